@@ -39,6 +39,25 @@ def refused(machine, deferred):
     return caught.value
 
 
+def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
+    machine = started()
+    told = []
+    machine.persistence.save_for(told.append, state(), entries(4, 4), None)
+    assert told == []
+    machine.worker.run_one()
+    assert told == [None]
+    assert machine.disk.calls[-1][0] == "sync"
+
+    machine.disk.failing["sync"] = EIO
+    machine.persistence.save_for(told.append, state(), entries(5, 5), None)
+    machine.worker.run_one()
+    assert told[1].check(StorageError)
+    assert machine.persistence.busyness.jobs == 0
+    del machine.disk.failing["sync"]
+    later = machine.persistence.save(state(), entries(5, 5), None)
+    assert "stopped before" in str(refused(machine, later))
+
+
 def everything(machine):
     """Every call that a member may make."""
     persistence = machine.persistence
