@@ -7,12 +7,12 @@ know each other's: from the founding on, and from what each member publishes of 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 import attrs
 
 from kvd.cluster.feature_level import FIRST
-from kvd.cluster.members import MemberRecord
+from kvd.cluster.machine import ClusterMachine
 
 UNKNOWN = 0
 
@@ -51,21 +51,16 @@ class FolderIds:
     :ivar founders: the founders of the cluster, or of the one that is to be founded.
     :ivar begun: true if this member takes part in the cluster, or is about to.
     :param own_id: id of this member.
-    :param member: returns the record of a member, as of the applied log.
+    :param cluster: the members, as of the applied log.
     """
 
     def __init__(
-        self,
-        *,
-        founders: Founders,
-        begun: bool,
-        own_id: int,
-        member: Callable[[int], MemberRecord | None],
+        self, *, founders: Founders, begun: bool, own_id: int, cluster: ClusterMachine
     ) -> None:
         self.founders = founders
         self.begun = begun
         self._own_id = own_id
-        self._member = member
+        self._cluster = cluster
 
     def of(self, member_id: int) -> int:
         """The id of a member's data folder, or ``UNKNOWN``."""
@@ -80,9 +75,11 @@ class FolderIds:
         ``UNKNOWN`` while this member has applied only what is older than itself: a member that
         ``force-new-cluster`` has left alone got another folder since, and sends that log.
         """
-        if self._member(self._own_id) is None:
+        cluster = self._cluster
+        # A leader that is removed has no record either, and still counts answers for a while.
+        if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
-        record = self._member(member_id)
+        record = cluster.member(member_id)
         return record.folder_id if record is not None else UNKNOWN
 
     def may_begin(self, member_id: int, folder_id: int) -> bool:
@@ -94,6 +91,6 @@ class FolderIds:
         """
         if not self.begun:
             return True
-        record = self._member(member_id)
+        record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)
         return self.founders.folder_ids.get(member_id) == folder_id and not has_run

@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.cluster.facts import ClusterFacts
 from kvd.cluster.folders import UNKNOWN, FolderIds, Founders, FounderState
+from kvd.cluster.machine import ClusterMachine
 from kvd.errors import NOTHING_HERE, DataLost, PeerError
 from kvd.node.completion import completion_of
 from kvd.node.interfaces import Persistence
@@ -59,7 +60,7 @@ class FoundingTransport:
             founders=founders,
             begun=False,
             own_id=identity.member_id,
-            member=lambda _: None,
+            cluster=ClusterMachine(),
         )
         settings = PeerSettings()
         facts = ClusterFacts(identity.cluster_id, "", ())

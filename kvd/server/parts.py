@@ -248,7 +248,7 @@ class Parts:
                 founders=self.folder.founders,
                 begun=True,
                 own_id=settings.member_id,
-                member=cluster.member,
+                cluster=cluster,
             ),
             may_lead=self.raft.may_be_led_by,
             facts=self._facts,

@@ -10,6 +10,7 @@ from kvd.cluster.facts import ClusterFacts, decode_facts, encode_facts
 from kvd.cluster.folders import UNKNOWN, FolderIds, Founders
 from kvd.cluster.members import MemberRecord
 from kvd.machine import at_once
+from kvd.raft.messages import ChangeKind, ConfigChange
 from tests.cluster.test_cluster import cluster, record, tell
 
 __all__ = ["cluster"]  # a fixture
@@ -22,7 +23,7 @@ def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
         founders=Founders(founders),
         begun=begun,
         own_id=own_id,
-        member=machine.member,
+        cluster=machine,
     )
 
 
@@ -38,6 +39,13 @@ def test_what_is_older_than_this_member_says_nothing_of_folders(cluster):
     """By force-new-cluster a member gets another folder, and its log has the old one."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     assert folders(cluster, founders={}, own_id=9).of(2) == UNKNOWN
+    assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
+
+
+def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster):
+    """If it leads, it must not count the answers of one that came back without its data."""
+    tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
 
 

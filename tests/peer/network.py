@@ -10,13 +10,15 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvd.cluster.codec import encode_publish, encode_record
 from kvd.cluster.facts import ClusterFacts
 from kvd.cluster.folders import FolderIds, Founders
+from kvd.cluster.machine import ClusterMachine
 from kvd.cluster.members import MemberRecord
 from kvd.errors import NoRoom, StorageError
 from kvd.peer.settings import PeerIdentity, PeerSettings
 from kvd.peer.transport import AmpTransport
-from kvd.raft.messages import Configuration, SnapshotMeta
+from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
 from kvd.turn import AfterReading
 
 BUFFER_BYTES = 64 << 10
@@ -340,12 +342,12 @@ class Member:
         self.removed_ids = set()
         self.may_go = True
         self.founders = {}  # folder ids with which the cluster was founded
-        self.published = {}  # records of those who have published themselves
+        self._cluster = ClusterMachine()  # with those who have published themselves
         self.records = ()
         self.applied = 0
         self.leader = 99
         self.events = Events()
-        known = {member_id: MemberRecord(member_id, "", (), ())}
+        self._add(member_id)
         self.transport = AmpTransport(
             connect=network.endpoint,
             clock=network.clock,
@@ -359,7 +361,7 @@ class Member:
                 founders=Founders(self.founders, FEATURE_LEVEL),
                 begun=True,
                 own_id=member_id,
-                member=lambda each: self.published.get(each, known.get(each)),
+                cluster=self._cluster,
             ),
             may_lead=lambda other: self.leader in {0, other},
             facts=lambda: ClusterFacts(
@@ -370,12 +372,17 @@ class Member:
         self.transport.set_events(self.events)
         network.listening[self.url] = self.transport.factory
 
+    def _add(self, member_id):
+        record = MemberRecord(member_id, "", (f"http://m{member_id}:2380",), ())
+        change = ConfigChange(ChangeKind.ADD_VOTER, member_id, encode_record(record))
+        self._cluster.change(change)
+
     def publishes(self, member_id, folder_id):
         """This member has applied what another one, or itself, says of itself."""
         urls = (f"http://m{member_id}:2379",)
-        self.published[member_id] = MemberRecord(
-            member_id, "", (), urls, folder_id=folder_id
-        )
+        self._add(member_id)
+        body = encode_publish(member_id, f"m{member_id}", urls, folder_id)
+        self._cluster.apply(index=1, time_ns=0, body=body)
 
     def folder_of(self, member_id):
         """The id that a member knows for another one's folder."""

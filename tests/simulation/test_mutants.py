@@ -634,7 +634,7 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
         return states
 
     def may_begin(self, member_id, folder_id):
-        record = self._member(member_id)
+        record = self._cluster.member(member_id)
         return record is None or not record.client_urls
 
     monkeypatch.setattr(Founding, "_round", deaf)

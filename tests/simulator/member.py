@@ -239,7 +239,7 @@ class JudgedRun(Run):
             founders=self._folder.founders,
             begun=True,
             own_id=identity.member_id,
-            member=self.cluster.member,
+            cluster=self.cluster,
         )
         self._listener = self._receive(log, persistence)
         self._port.accept(self._listener.factory)
