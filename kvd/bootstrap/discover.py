@@ -94,7 +94,9 @@ class FounderDiscovery:
         config = self._config
         urls, proxy = config.initial_advertise_peer_urls, config.discovery_proxy
         fetch = self._fetch or HttpFetch(
-            agent=agent_of(self._reactor, proxy), clock=self._reactor
+            agent=agent_of(self._reactor, proxy),
+            clock=self._reactor,
+            is_proxied=bool(proxy),
         )
         self._log.info(
             "looking for the other founders at the discovery service {url}{proxy}",

@@ -89,10 +89,14 @@ class HttpFetch:
     Implements :class:`Fetch` over an agent.
 
     Redirects are followed with the same method, as in etcd.
+
+    :ivar is_proxied: true if the agent sends to a proxy, which would get requests for ``https`` in
+        plain text.
     """
 
     agent: IAgent
     clock: IReactorTime
+    is_proxied: bool = False
 
     def __call__(
         self, method: str, url: str, *, form: str = "", seconds: float
@@ -125,8 +129,11 @@ class HttpFetch:
             if response.code not in _MOVED:
                 return Fetched(response.code, _index(response), body)
             url = urljoin(url, _header(response, b"location"))
-            if urlsplit(url).scheme not in {"http", "https"}:
-                raise DiscoveryFailed(f"discovery: redirected to {url}")
+            scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
+            if scheme not in {"http", "https"}:
+                raise DiscoveryFailed(moved)
+            if scheme == "https" and self.is_proxied:
+                raise DiscoveryFailed(f"{moved}, which discovery-proxy does not carry")
         raise DiscoveryFailed(f"discovery: too many redirects, the last one to {url}")
 
 

@@ -64,12 +64,12 @@ class Server(Resource):
 
 
 class Asked:
-    def __init__(self, path, method="GET", form="", server=None):
+    def __init__(self, path, method="GET", form="", server=None, **options):
         self.server = server or Server()
         self.agent = RequestTraversalAgent(self.server)
         self.clock = Clock()
         self.result = None
-        fetch = HttpFetch(agent=self.agent, clock=self.clock)
+        fetch = HttpFetch(agent=self.agent, clock=self.clock, **options)
         self.fetching = fetch(method, f"http://d{path}", form=form, seconds=5)
         self.fetching.addBoth(self.ended)
         self.agent.flush()
@@ -106,6 +106,20 @@ def test_redirects_end():
 def test_a_redirect_stays_with_http():
     asked = Asked("/ftp")
     assert str(asked.result) == "discovery: redirected to ftp://elsewhere/"
+
+
+def test_a_redirect_to_https_is_not_given_to_a_proxy():
+    """Twisted's agent would send it the request in plain text."""
+    server = Server()
+    server.render = lambda request: (
+        request.setResponseCode(302)
+        or request.setHeader("Location", "https://safe/token")
+        or b""
+    )
+    asked = Asked("/", server=server, is_proxied=True)
+    assert str(asked.result) == (
+        "discovery: redirected to https://safe/token, which discovery-proxy does not carry"
+    )
 
 
 @pytest.mark.parametrize("place", ["http://[::1", "http://[x]/", "http://a b/"])
