@@ -15,7 +15,7 @@ from kvd.kvctl.move.mover import Mover
 from kvd.kvctl.progress import Advance
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.side import Tell
-from kvd.kvctl.transfer.v3_store import Leases
+from kvd.kvctl.transfer.v3_store import Leases, V3Store
 
 _TICK_SECONDS: Final = 0.5
 _TOLD_SECONDS: Final = 5.0
@@ -92,12 +92,14 @@ class Move:
                 lambda failure: self._tell(f"leases are not renewed: {failure.value}")
             )
         try:
+            await self._copy_leases()
             moving = list(self.movers)
             while moving:
                 runs = [Deferred.fromCoroutine(each.run()) for each in moving]
                 await gatherResults(runs, consumeErrors=True)
                 # The first that was done may have been written to until the last was.
                 moving = [each for each in self.movers if not await each.is_current()]
+            await self._copy_leases()
             await renew()
             if self.is_equal:
                 for each in self.movers:
@@ -109,6 +111,10 @@ class Move:
                 if loop.running:
                     loop.stop()
         self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
+
+    async def _copy_leases(self) -> None:
+        if any(isinstance(each.source, V3Store) for each in self.movers):
+            await self._leases.copy()
 
     @property
     def is_equal(self) -> bool:

@@ -35,7 +35,7 @@ _TRIES: Final = 3
 
 class Leases:
     """
-    The leases of moved keys, in the target under their own ids.
+    The leases of the source, in the target under their own ids.
 
     A client that renews its lease finds it in the target, too. Until then it is renewed there
     as long as it lives in the source. It has some bytes here for each lease, and none for keys.
@@ -47,12 +47,20 @@ class Leases:
         # The seconds at which each has to be renewed next.
         self._due: dict[int, float] = {}
 
+    async def copy(self) -> None:
+        """Grant all leases of the source: also those without keys, or whose keys are copied."""
+        found = await self._source.call("lease/leases")
+        ids = (int(each["ID"]) for each in found.get("leases", ()))
+        await for_each([each for each in ids if not self.has(each)], self._grant)
+
     async def grant(self, record: Record) -> None:
         """
         Grant the lease of a key in the target, if it is not there yet: with the key's time to
         live, or else with all that it has in the source, if it lives there.
         """
-        lease_id, ttl = record.lease, record.ttl
+        await self._grant(record.lease, record.ttl)
+
+    async def _grant(self, lease_id: int, ttl: int | None = None) -> None:
         if self.has(lease_id):
             return
         if ttl is None and not (ttl := await self._left(lease_id)):
@@ -62,6 +70,7 @@ class Leases:
         except Refused as problem:
             if "lease already exists" not in problem.message:
                 raise
+            ttl = 0  # it may have hardly any time left there: renew it at once
         self._plan(lease_id, ttl)
 
     def has(self, lease_id: int) -> bool:

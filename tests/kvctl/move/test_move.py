@@ -166,6 +166,32 @@ def test_an_interrupted_move_goes_on_with_what_was_changed_and_removed_meanwhile
     assert target.tree() == {"/kept": "1"}
 
 
+def test_a_move_that_goes_on_renews_the_leases_of_keys_that_are_there(clusters):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(6))
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    clusters.moved(clusters.move(3))
+    move = clusters.move(3, when_equal=False)
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    ends = clusters.begin(move.run())
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 12)
+    assert "/session" in target.values_by_key()
+    switched(clusters, move, ends)
+    source.do(lease.release())
+
+
+def test_leases_without_keys_are_in_the_target_too(clusters):
+    """A client that waits to take a lock has one, and goes on renewing it."""
+    source, target = clusters.source, clusters.target
+    source.do(source.side.call("lease/grant", ID=1, TTL=60))
+    move, ends = begun(clusters, 3)
+    source.do(source.side.call("lease/grant", ID=2, TTL=60))
+    switched(clusters, move, ends)
+    found = target.do(target.side.call("lease/leases"))
+    assert {int(each["ID"]) for each in found["leases"]} == {1, 2}
+
+
 def lose_data(cluster):
     """Let a member begin anew with an empty disk; its cluster has the same id."""
     cluster.member.kill()
