@@ -85,10 +85,12 @@ def start_round(state: State) -> None:
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
     safe_commit = state.settled_commit
-    reads = state.reads
+    reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
         if member_id != me:
-            known = min(progress.match, safe_commit)
+            # A learner may have begun anew with an empty disk: only appends, which check its log,
+            # tell it what is committed.
+            known = 0 if member_id in learners else min(progress.match, safe_commit)
             state.messages.append(
                 Heartbeat(member_id, me, term, known, number, state.established)
             )

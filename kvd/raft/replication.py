@@ -196,6 +196,11 @@ def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
     progress.active = True
     progress.settled = max(progress.settled, message.settled)
     progress.writable = message.writable
+    if message.sender in state.configuration.learners:
+        if progress.match and not message.settled:  # it may have an empty disk
+            unreachable(state, message.sender)
+        elif progress.stalled and message.settled < state.settled_commit:
+            progress.sent_commit = 0  # no heartbeat repeats it
     if not progress.stalled:
         return
     progress.stalled = False

@@ -814,6 +814,49 @@ def test_a_learner_that_comes_back_without_its_log_gets_it_again(compacted):
     assert leader.raft.promotable({4}) == 4
 
 
+@pytest.mark.parametrize("compacted", [False, True])
+@pytest.mark.parametrize("is_reported", [False, True])
+def test_a_learner_without_its_log_is_not_told_a_commit_index_by_an_old_answer(
+    compacted, is_reported
+):
+    """Its last answer came behind the report of its end, or there was no report."""
+    network = Network([1, 2, 3])
+    leader = network.elect(1)
+    network.add(4)
+    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    network.tick(count=3)
+    if compacted:
+        leader.snapshot()
+    network[4].crash()
+    network[4].disk = Disk()
+    if is_reported:
+        leader.raft.report_unreachable(4)
+        last = leader.log.last
+        leader.raft.step(AppendResponse(1, 4, leader.raft.term, last, False, 0, 0))
+    network[4].start()
+    network.tick(count=5)
+    assert network[4].applied == leader.applied
+
+
+def test_a_learner_whose_commit_index_was_lost_is_told_it_again():
+    network = Network([1, 2, 3])
+    leader = network.elect(1)
+    network.add(4)
+    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    network.tick(count=3)
+    send = network.send
+    network.send = lambda messages: send(
+        [each for each in messages if each.to != 4 or getattr(each, "entries", ())]
+    )
+    leader.propose(b"x")
+    network.settle()
+    assert network[4].log.last == leader.log.last
+    assert network[4].applied != leader.applied
+    network.send = send
+    network.tick(count=3)
+    assert network[4].applied == leader.applied
+
+
 def test_too_much_uncommitted_refuses_a_change():
     member = leading(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
