@@ -179,6 +179,7 @@ move                          move all keys to another cluster while programs go
     --from urls               client URLs of all members to read from; nothing is written there
     --to urls                 client URLs of all members to write to
     --when-equal              switch as soon as the target has everything, not when Enter is pressed
+    --quiet duration=2s       time without a write after which the writers count as stopped
     --delete-others           the target may lose the keys that it has before
     --only api                only the keys of this API: 2 or 3
     --hidden key...           also this hidden key of the v2 API, with all below it; may be repeated

@@ -3,53 +3,66 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
 
+from kvd.client import Refused
 from kvd.kvctl.transfer.side import Side
 
-_PASSWORD_BYTES = 24
+_PASSWORD_BYTES: Final = 24
+_ROOT: Final = "root"
+"""Name of the role that may do everything, whatever permissions it shows."""
 
 
-async def copy_v2_accounts(source: Side, target: Side) -> list[str]:
-    """
-    Create the users and roles of the v2 API that the target does not have.
-
-    :return: names of the created users, each of whom needs a password.
-    """
+async def copy_v2_accounts(source: Side, target: Side) -> None:
+    """Create the users and roles of the v2 API that the target does not have."""
     there, auth = source.v2.auth, target.v2.auth
     roles = {each.name for each in await target.ask(auth.roles)}
     for role in await source.ask(there.roles):
-        if role.name not in {*roles, "root"}:  # root may do everything, everywhere
-            await target.ask(auth.create_role, role.name, role.read, role.write)
+        if role.name not in {*roles, _ROOT}:
+            with _created():
+                await target.ask(auth.create_role, role.name, role.read, role.write)
     users = {each.name for each in await target.ask(auth.users)}
-    created = [each for each in await source.ask(there.users) if each.name not in users]
-    for user in created:
-        password = secrets.token_urlsafe(_PASSWORD_BYTES)
-        await target.ask(auth.create_user, user.name, password, user.roles)
-    return [each.name for each in created]
+    for user in await source.ask(there.users):
+        if user.name not in users:
+            password = _password(target, user.name, "v2")
+            with _created():
+                await target.ask(auth.create_user, user.name, password, user.roles)
 
 
-async def copy_v3_accounts(source: Side, target: Side) -> list[str]:
+async def copy_v3_accounts(source: Side, target: Side) -> None:
     """
     Create the users and roles of the v3 API that the target does not have; the others get what
     they may do in the source, too.
-
-    :return: names of the created users, each of whom needs a password.
     """
-    present = (await target.call("auth/role/list")).get("roles", ())
     for role in (await source.call("auth/role/list")).get("roles", ()):
-        if role not in present:
+        with _created():
             await target.call("auth/role/add", name=role)
-        for permission in (await source.call("auth/role/get", role=role)).get(
-            "perm", ()
-        ):
+        found = {} if role == _ROOT else await source.call("auth/role/get", role=role)
+        for permission in found.get("perm", ()):
             await target.call("auth/role/grant", name=role, perm=permission)
     present = (await target.call("auth/user/list")).get("users", ())
-    created = []
     for user in (await source.call("auth/user/list")).get("users", ()):
         if user not in present:
-            password = secrets.token_urlsafe(_PASSWORD_BYTES)
-            await target.call("auth/user/add", name=user, password=password)
-            created.append(user)
+            password = _password(target, user, "v3")
+            with _created():
+                await target.call("auth/user/add", name=user, password=password)
         for role in (await source.call("auth/user/get", name=user)).get("roles", ()):
             await target.call("auth/user/grant", user=user, role=role)
-    return created
+
+
+def _password(target: Side, user: str, api: str) -> str:
+    """Make a password that is never shown; say so first, since the move may be interrupted."""
+    target.tell(f"user {user} of the {api} API needs a new password")
+    return secrets.token_urlsafe(_PASSWORD_BYTES)
+
+
+@contextmanager
+def _created() -> Iterator[None]:
+    """Accept that a user or role exists: a request whose answer was lost is sent again."""
+    try:
+        yield
+    except Refused as problem:
+        if "already exists" not in problem.message:
+            raise

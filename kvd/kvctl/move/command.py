@@ -147,14 +147,12 @@ async def _move(
         source.tell,
         context.on("when-equal"),
         advance,
+        context.seconds("quiet"),
     )
     await move.claim(delete_others=context.on("delete-others"))
     for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
         if source is not target and context.text("only") in {"", api}:
-            for user in await copy(source, target):
-                context.warn(
-                    f"kvctl: user {user} of the v{api} API needs a new password"
-                )
+            await copy(source, target)
     if not context.on("when-equal"):
         context.warn("kvctl: press Enter to switch")
         _when_pressed(context, reactor, move.switch)

@@ -99,7 +99,9 @@ class Comparison:
     """
     The result of reading both sides once.
 
-    :ivar position: revision or index of the source when it began.
+    :ivar position: revision or index of the source when it began, or after the keys that have
+        expired since.
+    :ivar is_overtaken: True if the source has changed since, other than by keys that expired.
     :ivar different: keys that were not the same.
     :ivar refused: keys that the target does not take, and its reasons.
     :ivar lossy: keys that the v2 API may not show as they are.
@@ -108,6 +110,7 @@ class Comparison:
 
     def __init__(self, position: int) -> None:
         self.position = position
+        self.is_overtaken = False
         self.count = 0
         self.different = Names()
         self.refused = Names()
@@ -124,7 +127,12 @@ class Comparison:
             one = source or target
             if one is None or one.is_ending:
                 return None
-            self.different.add(key, f"only in the {'target' if target else 'source'}")
+            if (
+                source or not one.lease
+            ):  # else its lease has ended since the reading began
+                self.different.add(
+                    key, f"only in the {'target' if target else 'source'}"
+                )
             return source or Record(key, None)
         if source.matches(target):
             self._digest(key).add(source)

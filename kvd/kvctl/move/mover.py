@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from typing import Any, Final
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 
@@ -49,6 +51,8 @@ class Mover:
     written since the last comparison of all, and the numbers of keys. So the writers wait for
     seconds, whatever the size of the store.
 
+    Keys that expire are no writes: sessions go on ending long after their clients have stopped.
+
     No state is kept: a move that begins again begins with a comparison, which reads all and
     writes little.
 
@@ -60,6 +64,7 @@ class Mover:
     :ivar behind: revisions or indexes of the source that the target does not have yet.
     :ivar comparison: the present or the last one.
     :ivar complete: the last one of all keys.
+    :ivar compared_seconds: the time at which the source was first compared as it is now.
     """
 
     source: Store
@@ -73,6 +78,7 @@ class Mover:
     behind: int = attrs.field(default=0, init=False)
     comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
     complete: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
+    compared_seconds: float = attrs.field(default=0.0, init=False)
     # Keys that were written since the last comparison of all began; None: too many to know.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
     _written_bytes: int = attrs.field(default=0, init=False)
@@ -83,6 +89,8 @@ class Mover:
     _overtaken: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
+    # True if a key was written, not only removed, since the last look.
+    _has_put: bool = attrs.field(default=False, init=False)
     # Position up to which the watch or a comparison has told all changes.
     _applied: int = attrs.field(default=0, init=False)
     # The newest position that the source has had.
@@ -140,8 +148,32 @@ class Mover:
                 await self._follow()
 
     async def is_current(self) -> bool:
-        """True if the source was not written to since the last comparison began."""
-        return await self._position() == self.comparison.position
+        """
+        True if the source was not written to since the last comparison began. Keys that have
+        expired there since are removed from the target.
+        """
+        position, found = await self._position(), self.comparison
+        if position > found.position and not found.is_overtaken:
+            await self._follow_expiries(position)
+            found.is_overtaken = position > found.position
+        return not found.is_overtaken
+
+    async def _follow_expiries(self, until: int) -> None:
+        """Move the comparison on towards a position, while each change is known to be an expiry."""
+        found, batch = self.comparison, Batch()
+        watch = self.source.watch_expiries(found.position)
+        with closing(watch), suppress(ClientError, DeferredTimeout):
+            while found.position < until:
+                change: Any = await watch.next().addTimeout(
+                    _ENDING_SECONDS, self._clock
+                )
+                position, changes = self.source.changed(change)
+                # A gap is a change that this watch does not tell, as of a hidden key.
+                if position != found.position + 1 or not self.source.is_expiry(change):
+                    break
+                batch.add(changes)
+                found.position = self._applied = position
+        await self._write(batch)
 
     async def _position(self) -> int:
         """
@@ -170,6 +202,8 @@ class Mover:
     async def _compare(self) -> None:
         """Read both sides, or what was written of them, and write to the target what differs."""
         position = await self._position()
+        if position != self.comparison.position:
+            self.compared_seconds = self._clock.seconds()
         self.comparison = Comparison(position)
         only = await self._unverified() if self.is_switching else None
         if only is None:
@@ -190,18 +224,20 @@ class Mover:
 
     async def _unverified(self) -> Sequence[bytes] | None:
         """The keys that need to be compared at the end; None: all."""
-        is_late = self._applied < self.comparison.position
         if self._is_short or self._written is None or self._overtaken == _TRIES:
             return None
-        if is_late:  # by a lease that ended after the watch: follow that first
-            self._overtaken += 1
+        if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            return ()
+            if (
+                not await self.is_current()
+            ):  # a write after the watch: follow that first
+                self._overtaken += 1
+                return ()
         for _ in range(_TRIES):
-            is_same = await self.source.count() == await self.target.count()
+            count = await self.source.count()
             # A key whose lease ends is gone on one side first: then the source moves on, too.
-            if is_same or not await self.is_current():
-                return sorted(self._written or ())
+            if not await self.is_current() or count == await self.target.count():
+                return sorted(self._written)
             await deferLater(self._clock, _ENDING_SECONDS)
         return None
 
@@ -227,6 +263,7 @@ class Mover:
                 change: Any = await next_change  # as the source's store knows it
                 self._is_idle = False
                 position, changes = self.source.changed(change)
+                self._has_put |= any(each.value is not None for each in changes)
                 await self._add(batch, changes)
                 self._applied = position
                 next_change = watch.next()
@@ -254,10 +291,13 @@ class Mover:
         is_quiet = self._is_idle and self._applied == seen_applied
         self.behind = 0 if is_quiet else max(0, position - self._applied)
         self._backlog = max(self.behind, self._backlog) if self.behind else 1
-        if self._is_idle and (is_quiet or self._applied >= seen_position):
-            self.is_level = True
-        is_still = self.is_switching and position == seen_position
-        is_over = is_still and (is_quiet or self._is_short)
+        has_all = self._is_idle and (is_quiet or self._applied >= seen_position)
+        self.is_level |= has_all
+        is_still = has_all and not self._has_put
+        self._has_put = False
+        is_over = self.is_switching and (
+            is_still or (self._is_short and position == seen_position)
+        )
         is_late = self.is_preparing and self.is_level and not self.is_ready
         if is_over or is_late:
             watch.close()

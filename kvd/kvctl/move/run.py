@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
+from twisted.internet.task import LoopingCall, deferLater
 
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.move.mover import Mover
@@ -28,6 +28,7 @@ class Move:
 
     :param when_equal: True: switch as soon as the target has everything.
     :param advance: shows the progress of the store that has the most left; None: lines tell it.
+    :param quiet_seconds: time without a write after which the writers count as stopped.
     :ivar read_only_seconds: time from the switch to the end.
     """
 
@@ -37,6 +38,7 @@ class Move:
     _tell: Tell
     _when_equal: bool = False
     _advance: Advance | None = None
+    _quiet_seconds: float = 0.0
     read_only_seconds: float = attrs.field(default=0.0, init=False)
     _told: str = attrs.field(default="", init=False)
     _told_seconds: float = attrs.field(default=0.0, init=False)
@@ -93,12 +95,7 @@ class Move:
             )
         try:
             await self._copy_leases()
-            moving = list(self.movers)
-            while moving:
-                runs = [Deferred.fromCoroutine(each.run()) for each in moving]
-                await gatherResults(runs, consumeErrors=True)
-                # The first that was done may have been written to until the last was.
-                moving = [each for each in self.movers if not await each.is_current()]
+            await self._move_keys()
             await self._copy_leases()
             await renew()
             if self.is_equal:
@@ -111,6 +108,25 @@ class Move:
                 if loop.running:
                     loop.stop()
         self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
+
+    async def _move_keys(self) -> None:
+        """Run all movers, until their sources were not written to for long enough."""
+        moving = self.movers
+        hidden = [each for each in moving[1:] if each.source.is_hidden]
+        # The index of the v2 API's root counts the writes of hidden keys, too.
+        watched = [each for each in moving if each not in hidden]
+        while moving:
+            # Hidden keys once more: they go with a directory that the root's mover makes anew.
+            for movers in (moving, hidden):
+                runs = [Deferred.fromCoroutine(each.run()) for each in movers]
+                await gatherResults(runs, consumeErrors=True)
+            since = max(
+                self._switched_seconds or 0, *(e.compared_seconds for e in watched)
+            )
+            left = since + self._quiet_seconds - self._clock.seconds()
+            await deferLater(self._clock, max(0.0, left))
+            # The first that was done may have been written to until the last was.
+            moving = [each for each in watched if not await each.is_current()]
 
     async def _copy_leases(self) -> None:
         if any(isinstance(each.source, V3Store) for each in self.movers):

@@ -84,7 +84,7 @@ def _exported(context: Context) -> tuple[Header, Iterator[Record]]:
         asked = side.ask(side.v2.get, prefix, recursive=not in_pieces, quorum=True)
         found = result_of(asked)
         index, top = found.etcd_index, None if in_pieces else found.node
-        tree = V2Store(side, prefix, in_pieces, implied=False)
+        tree = V2Store(side, prefix, in_pieces, implied=False, ages=False)
         records = each_of(tree.records(top=top))
     tell_left_out(context, cluster, prefix)
     return Header(prefix=prefix, index=index, piecewise=in_pieces, api=api), records

@@ -86,7 +86,8 @@ class Record:
             return False
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
-        return abs(self.ttl - other.ttl) <= TTL_SECONDS
+        # Times are whole seconds, rounded where they are read, aged and written.
+        return abs(self.ttl - other.ttl) <= TTL_SECONDS + min(self.ttl // 10, 3)
 
     @property
     def stays(self) -> bool:

@@ -25,7 +25,8 @@ cluster. It lets a move go on after an interruption, and keeps another one from 
 Tell = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _TOLD_SECONDS: Final = 10.0
-_FULL: Final = 429  # HTTP's status for "database space exceeded"
+_PASSING: Final = ("database space exceeded", "too many requests")
+"""Refusals that time or an operator mends; a request that is too large has their status, too."""
 
 
 @attrs.define
@@ -59,8 +60,8 @@ class Side:
         return await self.ask(self.v3.call, method, message, reads=True)
 
     def _may_pass(self, problem: ClientError) -> bool:
-        is_full = isinstance(problem, Refused) and problem.status == _FULL
-        if not is_full and not is_unanswered(problem):
+        said = problem.message if isinstance(problem, Refused) else ""
+        if not any(each in said for each in _PASSING) and not is_unanswered(problem):
             return False
         now = self.v3.clock.seconds()
         if now - self._told_seconds >= _TOLD_SECONDS:

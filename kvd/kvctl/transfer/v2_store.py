@@ -38,6 +38,8 @@ class V2Store:
     :param top: the root, or another key without a slash at its end.
     :param in_pieces: True: no answer has more than one directory.
     :param implied: True to read also directories that are there because of what is in them.
+    :param ages: True: a time to live is as of the moment at which its key is taken; False: as of
+        the answer that had it.
     :ivar size: number of keys that the present reading has found so far.
     """
 
@@ -47,11 +49,17 @@ class V2Store:
     _top: str = "/"
     _in_pieces: bool = False
     _implied: bool = True
+    _ages: bool = True
     size: int = attrs.field(default=0, init=False)
 
     @property
     def title(self) -> str:
         return "v2" if self._top == "/" else f"v2 {self._top}"
+
+    @property
+    def is_hidden(self) -> bool:
+        """True if no listing of the root shows these keys."""
+        return "/_" in self._top
 
     async def cluster_id(self) -> str:
         return (await self._side.ask(self._side.v2.get, "/")).cluster_id
@@ -85,24 +93,27 @@ class V2Store:
         :param top: the store's key, if it was read with all that is below it.
         """
         self.size = 0
-        # Nodes in reversed order; False: what is in this one is not known yet.
-        waiting = [(top or Node(self._top, dir=True), top is not None)]
+        now = self._side.v3.clock.seconds if self._ages else float
+        # Nodes in reversed order, whether what is in each is known, and when it was asked for.
+        waiting = [(top or Node(self._top, dir=True), top is not None, now())]
         while waiting:
-            node, is_whole = waiting.pop()
+            node, is_whole, asked = waiting.pop()
             if node.dir and not is_whole:
+                asked = now()
                 found = await self._read(node.key, is_whole=not self._in_pieces)
                 if found is not None:
                     node, is_whole = found
                     self.size += sum(1 for _ in node.walk())
                 elif REPLACEMENT not in node.key:  # such a name cannot be asked for
                     continue
-            if node.expiration and (node.ttl or 0) <= 0:
+            ttl = (node.ttl or 0) - int(now() - asked) if node.expiration else None
+            if ttl is not None and ttl <= 0:
                 continue
             is_implied = bool(node.nodes) and not node.expiration
             if node.key != "/" and (self._implied or not is_implied):
-                yield _record(node)
+                yield attrs.evolve(_record(node), ttl=ttl)
             children = sorted(node.nodes, key=_key, reverse=True)
-            waiting.extend((child, is_whole) for child in children)
+            waiting.extend((child, is_whole, asked) for child in children)
 
     async def _read(self, key: Text, *, is_whole: bool) -> tuple[Node, bool] | None:
         """
@@ -129,6 +140,11 @@ class V2Store:
         return self._side.v2.watch(
             self._top, recursive=True, after_index=after, relist=False
         )
+
+    watch_expiries = watch
+
+    def is_expiry(self, event: Event) -> bool:
+        return event.action == "expire"
 
     def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         record = _record(event.node)

@@ -116,6 +116,7 @@ class V3Store:
     """
 
     reads_some = True
+    is_hidden = False
 
     _side: Side
     _leases: Leases
@@ -196,6 +197,15 @@ class V3Store:
 
     def watch(self, after: int) -> Watch:
         return self._side.v3.watch(prefix(self._first), after=after, relist=False)
+
+    def watch_expiries(self, after: int) -> Watch:
+        """Watch with the keys before their changes, which :meth:`is_expiry` needs."""
+        keys = prefix(self._first)
+        return self._side.v3.watch(keys, after=after, previous=True, relist=False)
+
+    def is_expiry(self, change: Changes) -> bool:
+        """True if a change looks like the end of a lease."""
+        return all(e.removed and e.previous and e.previous.lease for e in change.events)
 
     def changed(self, change: Changes) -> tuple[int, tuple[Record, ...]]:
         return change.revision, tuple(

@@ -12,9 +12,9 @@ def test_users_and_roles_are_created_and_those_without_a_password_are_told(clust
     source.do(auth.create_user("ann", "sesame", ["reader"]))
     source.do(auth.create_user("bob", "sesame"))
     target.do(target.v2.auth.create_user("bob", "his own"))
-    for expected in (["ann"], []):
-        ends = clusters.begin(copy_v2_accounts(source.side, target.side))
-        assert clusters.finish(ends) == expected
+    for _ in range(2):
+        clusters.finish(clusters.begin(copy_v2_accounts(source.side, target.side)))
+        assert clusters.told == ["user ann of the v2 API needs a new password"]
     assert target.do(target.v2.auth.users()) == source.do(auth.users())
     assert target.do(target.v2.auth.role("reader")) == source.do(auth.role("reader"))
 
@@ -30,14 +30,18 @@ def test_users_and_roles_of_the_v3_api_are_created(clusters):
     permission = {"permType": "READWRITE", "key": b"/a/\xff", "range_end": b"/b"}
     call(source, "role/add", name="writer")
     call(source, "role/grant", name="writer", perm=permission)
+    call(
+        source, "role/add", name="root"
+    )  # it shows a permission that cannot be granted
     call(source, "user/add", name="ann", password="sesame")
     call(source, "user/grant", user="ann", role="writer")
-    for expected in (["ann"], []):
-        ends = clusters.begin(copy_v3_accounts(source.side, target.side))
-        assert clusters.finish(ends) == expected
+    for _ in range(2):
+        clusters.finish(clusters.begin(copy_v3_accounts(source.side, target.side)))
+        assert clusters.told == ["user ann of the v3 API needs a new password"]
     for method, message in {
         "role/get": {"role": "writer"},
         "user/get": {"name": "ann"},
         "user/list": {},
+        "role/list": {},
     }.items():
         assert call(target, method, **message) == call(source, method, **message)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from contextlib import closing
 from random import Random
 
+import attrs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
 
 from kvd.client import Limits, Refused
 from kvd.client.v3 import Delete, Put
@@ -17,7 +19,7 @@ from kvd.kvctl.transfer.side import Side
 from kvd.kvctl.transfer.v2_store import MigratedStore
 from kvd.kvctl.transfer.v3_store import Leases, V3Store
 from kvd.testing.disk import SimulatedDisk
-from tests.kvctl.move.two_clusters import TwoClusters
+from tests.kvctl.move.two_clusters import Cluster, TwoClusters
 
 ODD = {b"/a/\xff\x00": b"\x00\xff", b"a": b"", b"/a": b"1", b"/a/": b"2", b"/a-b": b"3"}
 
@@ -275,6 +277,106 @@ def test_a_full_target_costs_time_only(clusters):
     clusters.until(lambda: any("space exceeded" in line for line in clusters.told))
     target.do(target.v3.call("maintenance/alarm", alarm | {"action": "DEACTIVATE"}))
     switched(clusters, move, ends)
+
+
+def test_a_value_that_the_target_does_not_read_is_not_waited_for():
+    """Its refusal has the status of a full target."""
+    with closing(TwoClusters()) as both:
+        put_all(both.source, {"/a": "1"})
+        move = both.move(3)
+        source = both.source.side
+        move.movers[0].source = Swollen(source, Leases(source, both.target.side))
+        both.moved(move)
+        assert move.movers[0].comparison.refused.count == 1
+
+
+class Swollen(V3Store):
+    """A source with a higher ``max-request-bytes`` than the target."""
+
+    async def records(self, only=None):
+        async for each in super().records(only):
+            yield attrs.evolve(each, value=b"x" * (12 << 20))
+
+
+def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(clusters):
+    source = clusters.source
+    put_all(source, {"/a": "1"})
+    move = clusters.move(2, 3, quiet=4)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    for number in range(4):
+        before = source.member.seconds
+        clusters.until(lambda before=before: source.member.seconds > before + 3)
+        assert not ends
+        put_all(source, {"/a": f"{number}"})
+    switched(clusters, move, ends)
+
+
+def slow(store, clock, seconds):
+    """Let each key that a store reads take some time."""
+
+    class Slow(type(store)):
+        __slots__ = ()
+
+        async def records(self, only=None):
+            async for each in super().records(only):
+                yield each
+                await deferLater(clock, seconds)
+
+    store.__class__ = Slow
+
+
+@pytest.mark.parametrize(
+    ("apis", "few_keys"), [((2,), 99), ((2, "/_x"), 99), ((3,), 99), ((3,), 50)]
+)
+def test_sessions_that_go_on_expiring_do_not_hold_the_switch_up(
+    clusters, apis, few_keys
+):
+    source, target = clusters.source, clusters.target
+    for ttl in range(10, 70):
+        source.do(source.v2.set(f"/{ttl}", "1", ttl=ttl))
+        source.do(source.side.call("lease/grant", ID=ttl, TTL=ttl))
+        source.do(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
+    move = clusters.move(*apis, when_equal=False, quiet=2)
+    move.movers[0].few_keys = few_keys
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: "/12" not in source.tree())
+    slow(move.movers[0].source, source.side.v3.clock, 0.04)
+    move.switch()
+    clusters.finish(ends)
+    assert move.is_equal
+    assert move.read_only_seconds < 5  # simulated ones
+    keys = Cluster.tree if apis[0] == 2 else Cluster.values_by_key
+    assert "/40" in keys(source)
+    assert keys(source).keys() <= keys(target).keys()
+    assert "/13" not in keys(target)
+
+
+def test_a_time_to_live_is_what_is_left_when_its_key_is_written(clusters):
+    source, target = clusters.source, clusters.target
+    for number in range(300):
+        source.do(source.v2.set(f"/{number:03}", "1", ttl=600))
+    move = clusters.move(2, when_equal=False)
+    slow(move.movers[0].source, source.side.v3.clock, 0.03)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: move.movers[0].is_level)
+    left = [each.do(each.v2.get("/299")).node.ttl for each in (source, target)]
+    assert abs(left[0] - left[1]) <= 4
+    switched(clusters, move, ends)
+
+
+def test_a_hidden_key_outlives_its_directory_being_made_anew(clusters):
+    source, target = clusters.source, clusters.target
+    source.do(source.v2.set_dir("/app", ttl=100))
+    source.do(source.v2.set("/app/_x", "1"))
+    source.do(source.v2.set("/a", "1"))
+    move, ends = begun(clusters, 2, "/app/_x")
+    slow(move.movers[0].source, source.side.v3.clock, 1)
+    source.do(source.v2.refresh("/app", ttl=900))  # which no watch tells
+    switched(clusters, move, ends)
+    assert target.do(target.v2.get("/app/_x")).node.value == "1"
 
 
 def test_what_is_too_long_for_one_answer_is_read_in_pieces():

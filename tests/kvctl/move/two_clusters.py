@@ -60,8 +60,8 @@ class TwoClusters:
         for each in (self.source, self.target):
             each.member.close()
 
-    def move(self, *apis, when_equal=True, back=False, advance=None):
-        """A move of the keys of these APIs, from one to the other."""
+    def move(self, *apis, when_equal=True, back=False, advance=None, quiet=0):
+        """A move of the keys of these APIs, or of hidden keys by their names, from one to the other."""
         ends = self.source.side, self.target.side
         source, target = reversed(ends) if back else ends
         leases = Leases(source, target)
@@ -69,9 +69,11 @@ class TwoClusters:
             2: (V2Store(source), V2Store(target)),
             3: (V3Store(source, leases), V3Store(target, leases)),
         }
+        for top in set(apis) - stores.keys():
+            stores[top] = V2Store(source, top), V2Store(target, top)
         clock = source.v3.clock
         movers = [Mover(*stores[api], clock) for api in apis]
-        return Move(movers, leases, clock, self.told.append, when_equal, advance)
+        return Move(movers, leases, clock, self.told.append, when_equal, advance, quiet)
 
     def pass_time(self):
         """Let a moment pass in both clusters."""
