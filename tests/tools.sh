@@ -66,7 +66,35 @@ if [ -n "$tools" ] && [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null; then
     rm -f "$log"
 fi
 
+# kvctl move is tested with etcd 3.5, too. Debian 13 has it, and its programs run on Debian 12; apt
+# checks and downloads them with lists of its own, so that nothing is installed.
+newer=build/etcd-3.5
+download_newer() (
+    server=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | head -n 1)
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    mkdir -p build "$work/lists/partial"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $server trixie main" \
+        > "$work/sources.list"
+    apt=(apt-get -qq -o Acquire::Retries=3 -o Acquire::Languages=none -o APT::Sandbox::User="$(id -un)"
+        -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts=-
+        -o Dir::State::Lists="$work/lists" -o Dir::Cache="$work")
+    "${apt[@]}" update &&
+        (cd "$work" && "${apt[@]}" download etcd-server/trixie etcd-client/trixie) &&
+        for each in "$work"/*.deb; do dpkg-deb -x "$each" "$work/files"; done &&
+        rm -rf "$newer" && mv "$work/files/usr/bin" "$newer"
+)
+has_newer() { "$newer/etcd" --version > /dev/null 2>&1 && [ -x "$newer/etcdctl" ]; }
+if ! has_newer && command -v apt-get > /dev/null; then
+    echo "downloading etcd 3.5 to $newer ..."
+    download_newer < /dev/null 2>&1 | tail -n 5 >&2 || true
+fi
+
 skipped=false
+if ! has_newer; then
+    echo "etcd 3.5 is missing in $newer (Debian 13: etcd-server, etcd-client): its moves are skipped"
+    skipped=true
+fi
 for tool in "${!package[@]}"; do
     if ! command -v "$tool" > /dev/null; then
         why="is missing (Debian: ${package[$tool]})"

@@ -11,9 +11,11 @@ import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 
 import pytest
 
+from tests.integration.pages import ROOT
 from tests.integration.reader import Reader
 from tests.servers import Make, Server, cluster, kill_all, missing_tools, start_all
 
@@ -33,6 +35,14 @@ def require(condition: bool, what: str) -> None:
 @pytest.fixture(scope="session")
 def etcdctl_installed() -> None:
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
+
+
+@pytest.fixture(scope="session")
+def newer_etcd() -> Path:
+    """The folder with the programs of etcd 3.5, which ``make tools`` downloads."""
+    folder = ROOT / "build" / "etcd-3.5"
+    require((folder / "etcd").exists(), "etcd 3.5 (make tools)")
+    return folder
 
 
 @pytest.fixture(scope="session")

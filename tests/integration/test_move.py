@@ -2,31 +2,49 @@
 
 from __future__ import annotations
 
+import os
+import re
 import subprocess
 import sys
 from contextlib import contextmanager
 
 import pytest
 
+from tests.integration.conftest import run
+from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held
 from tests.patience import PATIENCE_SECONDS, until
-from tests.servers import Make, cluster, kill_all, start_all
+from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.kvctl", "--no-sync"]
 # More than a move compares at its end, and a second's work for each side.
-KEYS = 12_000
+KEYS = int(os.environ.get("KVD_MOVE_KEYS", "12000"))
+GATEWAY = {"enable-grpc-gateway": True}
+
+
+def urls(servers):
+    return ",".join(each.url for each in servers)
+
+
+def switch(process, log, writer):
+    """Press Enter, stop the writer when the move says so, and wait for its good end."""
+    process.stdin.write(b"\n")
+    process.stdin.flush()
+    until(lambda: "stop the writers now" in log() or process.poll() is not None, log)
+    writer.stop()
+    assert process.wait(PATIENCE_SECONDS) == 0, log()
+    assert "all is equal" in log()
 
 
 @contextmanager
 def moving(folder, source, target, *flags):
     """A move between two clusters, which waits for Enter; gives its process and its log."""
-    ends = [",".join(each.url for each in side) for side in (source, target)]
     log = folder / "log"
     with open(log, "wb") as output:
         process = subprocess.Popen(
-            [*KVCTL, "move", "--from", ends[0], "--to", ends[1], *flags],
+            [*KVCTL, "move", "--from", source, "--to", target, *flags],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=output,
@@ -38,12 +56,35 @@ def moving(folder, source, target, *flags):
         process.communicate()
 
 
+def etcd_cluster(folder, size, programs):
+    """Members of etcd that serve both APIs over HTTP; ``programs`` None: the installed 3.4."""
+    servers = cluster(Make.ETCD, folder, size, **GATEWAY)
+    for server in servers:
+        server.program = str(programs / "etcd") if programs else "etcd"
+    return servers
+
+
+def kill_and_start_the_leader(servers, writer):
+    name = until(servers[0].leader_name, "a leader")
+    (leader,) = (each for each in servers if each.name == name)
+    leader.kill()
+    writer.wait(10)
+    leader.start()
+    leader.wait_ready()
+
+
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
 def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_sides(
-    etcdctl_installed, tmp_path
+    etcdctl_installed, request, tmp_path, release
 ):
-    gateway = {"enable-grpc-gateway": True}
-    old = cluster(Make.ETCD, tmp_path / "old", 3, **gateway)
-    new = cluster(Make.KVD, tmp_path / "new", 1)
+    """
+    The writers wait for what was written lately, not for all keys. ``pytest -s`` shows for how
+    long; ``tests/kvctl/move`` has the bound, in simulated time. ``KVD_MOVE_KEYS=100000``, as before
+    a release, takes some minutes.
+    """
+    programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
+    old = etcd_cluster(tmp_path / "old", 3, programs)
+    new = cluster(Make.KVD, tmp_path / "new", 3)
     try:
         start_all(old)
         start_all(new)
@@ -51,28 +92,84 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
         for source, target in ((old, new), (new, old)):
             writer = Writer(source)
             flags = ["--delete-others"] if source is new else []
-            with moving(tmp_path, source, target, *flags) as (process, log):
+            with moving(tmp_path, urls(source), urls(target), *flags) as (process, log):
                 until(lambda log=log: "press Enter" in log(), log)
-                for server in (old[0], new[0]):
-                    writer.wait(10)
-                    server.kill()
-                    if source != [server]:  # others go on
-                        writer.wait(10)
-                    server.start()
-                    server.wait_ready()
-                writer.wait(10)
-                process.stdin.write(b"\n")
-                process.stdin.flush()
-                until(lambda log=log: "stop the writers now" in log(), log)
-                writer.stop()
-                assert process.wait(PATIENCE_SECONDS) == 0, log()
-                assert "all is equal" in log()
+                kill_and_start_the_leader(old, writer)
+                kill_and_start_the_leader(new, writer)
+                switch(process, log, writer)
+            again = re.search(r"v3: (\d+) keys written since then", log())
+            assert again, log()
+            assert int(again[1]) < KEYS // 5
+            print(release, source[0].make.value, re.search("all is equal.*", log())[0])
             keys = held(source[0])
             assert {api for api, _ in keys} == {2, 3}
             assert len(keys) > KEYS
             assert held(target[0]) == keys
     finally:
         kill_all([*old, *new])
+
+
+def etcdctl(server, *words, typed=""):
+    command = ["etcdctl", "--endpoints", server.url, *words]
+    command += ["--dial-timeout=60s", "--command-timeout=60s"]
+    environment = os.environ | {"ETCDCTL_API": "3"}
+    subprocess.run(command, input=typed.encode(), env=environment, check=True)
+
+
+def with_tls(server, folder):
+    """Give a member a client port with an authority of its own; returns its URL and that file."""
+    files, url = Folder(folder), f"https://{HOST}:{free_ports(1)[0]}"
+    server.options |= {
+        "auth-token-ttl": 1,
+        "bcrypt-cost": 4,
+        "listen-client-urls": f"{url},{server.url}",
+        "client-transport-security": {
+            "cert-file": files.file("server.pem"),
+            "key-file": files.file("server.key"),
+        },
+    }
+    return url, files.file("ca.pem")
+
+
+def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_sides(
+    etcdctl_installed, newer_etcd, tmp_path
+):
+    """Each side has its own authority and root, and tokens end while the move waits."""
+    (old,) = etcd_cluster(tmp_path / "old", 1, newer_etcd)
+    (new,) = cluster(Make.KVD, tmp_path / "new", 1, **{"force-new-cluster": True})
+    sides = {
+        old: (*with_tls(old, tmp_path / "old-tls"), "root:old"),
+        new: (*with_tls(new, tmp_path / "new-tls"), "root:new"),
+    }
+    try:
+        start_all([old])
+        fill(old, 300)
+        old.ask("/v2/keys/color", "PUT", "value=red")
+        for words in ("user add root:old", "user add ann:hers", "auth enable"):
+            etcdctl(old, *words.split())
+        file = str(tmp_path / "old.db")
+        etcdctl(old, "--user=root:old", "snapshot", "save", file)
+        etcdctl(old, "--user=root:old", "user", "add", "bob:his")
+        etcdctl(old, "--user=root:old", "put", "/many/late", "1")
+        restore = [sys.executable, "-m", "kvd.restore", file, "--bump-revision=1000"]
+        assert run(*restore, "--data-dir", new.options["data-dir"]).returncode == 0
+        new.start()
+        new.wait_ready()
+        passwd = ("user", "passwd", "root", "--interactive=false")
+        etcdctl(new, "--user=root:old", *passwd, typed="new\n")
+        for source, target in ((old, new), (new, old)):
+            flags = ["--delete-others", "--when-equal", "--quiet=3s"]
+            for end, (_, ca, user) in (("from", sides[source]), ("to", sides[target])):
+                flags += [f"--{end}-cacert={ca}", f"--{end}-user={user}"]
+            ends = sides[source][0], sides[target][0]
+            with moving(tmp_path, *ends, *flags) as (process, log):
+                assert process.wait(PATIENCE_SECONDS) == 0, log()
+            assert "v3 /many/  301 keys" in log()
+            assert "v2 (not in a subtree)  1 keys" in log()
+            assert re.findall(r"user (\w+) of", log()) == ["bob"] * (source is old)
+        etcdctl(new, "--user=ann:hers", "user", "get", "ann")
+    finally:
+        kill_all([old, new])
 
 
 def test_a_url_at_which_nobody_has_ever_answered_ends_a_move():

@@ -148,6 +148,16 @@ def test_what_a_page_shows_is_what_happens(reader, document, chapter):
     reader.follow(steps(document, chapter))
 
 
+def test_the_steps_of_a_migration_are_the_same_with_etcd_3_5(reader, newer_etcd):
+    needs_clients()
+    reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
+    reader.terminal.type(f"PATH={newer_etcd}:$PATH")
+    reader.follow(steps("docs/migrating.rst"))
+    reader.type(
+        [Line("curl -s http://127.0.0.1:2379/version", '{"etcdserver":"3.5...\n')]
+    )
+
+
 def test_etcdctl_may_be_typed_for_kvctl(reader):
     needs_clients()
     reader.terminal.type("export ETCDCTL_API=2")
