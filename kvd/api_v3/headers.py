@@ -6,6 +6,7 @@ from typing import Final
 
 from kvd.node.node import Node
 from kvd.v3.messages import Message, ResponseHeader
+from kvd.v3.records import varint
 
 
 class Headers:
@@ -18,6 +19,9 @@ class Headers:
 
     def __init__(self, member: Node) -> None:
         self._member: Final = member
+        self._ids: Final = ResponseHeader(
+            cluster_id=member.cluster_id, member_id=member.member_id
+        ).SerializeToString()
         self._known = (0, 0)
         self._field = b""
 
@@ -25,14 +29,12 @@ class Headers:
         """Encode the field ``header`` of a response, for the store's revision then."""
         term = self._member.term
         if self._known != (revision, term):
-            header = ResponseHeader(
-                cluster_id=self._member.cluster_id,
-                member_id=self._member.member_id,
-                revision=revision,
-                raft_term=term,
-            ).SerializeToString()
+            # Each write has a new revision, and protobuf takes five times as long.
+            header = self._ids + (b"\x18" + varint(revision) if revision else b"")
+            if term:
+                header += b"\x20" + varint(term)
             self._known = revision, term
-            self._field = b"\x0a%c%b" % (len(header), header)
+            self._field = b"\x0a" + varint(len(header)) + header
         return self._field
 
     def encode(self, revision: int, response: Message) -> bytes:

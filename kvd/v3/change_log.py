@@ -75,6 +75,10 @@ class ChangeMap:
         for part in self._parts:
             yield from part.values()
 
+    def shortest(self) -> Changes:
+        """The form in which a log keeps these changes: the only one, or this map."""
+        return next(iter(self._parts[0].values())) if self._size == 1 else self
+
     def free(self, most: int) -> None:
         """Free up to ``most`` changes of a map that is not read any more, the last first."""
         part = self._parts[-1]

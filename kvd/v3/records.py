@@ -19,20 +19,20 @@ from typing import Final
 _U64: Final = 1 << 64
 _DELETION: Final = 0x08
 _VALUE: Final = 0x2A
+_BYTES: Final = [bytes((number,)) for number in range(256)]  # faster than to make one
 
 
 def varint(number: int) -> bytes:
     """Encode a number as protobuf does; a negative one takes ten bytes."""
     if 0 <= number < 0x80:
-        return bytes((number,))
+        return _BYTES[number]
     if number < 0:
         number += _U64
-    parts = []
+    encoded = b""
     while number >= 0x80:
-        parts.append(number & 0x7F | 0x80)
+        encoded += _BYTES[number & 0x7F | 0x80]
         number >>= 7
-    parts.append(number)
-    return bytes(parts)
+    return encoded + _BYTES[number]
 
 
 def varint_size(number: int) -> int:

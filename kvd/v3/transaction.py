@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Final, cast
 
 from kvd.v3 import refusals
-from kvd.v3.change_log import NOTED_MAX, ChangeMap, Changes, PastRevision
+from kvd.v3.change_log import NOTED_MAX, ChangeMap, PastRevision
 from kvd.v3.intervals import Interval, interval
 from kvd.v3.leases import Lease
 from kvd.v3.messages import (
@@ -294,10 +294,7 @@ class Transaction:
             store.put(key, record, before)
             if leases:
                 self._attach(key, record, before)
-        only: Changes = changes
-        if len(changes) == 1:
-            (only,) = changes.values()
-        store.complete(only, turnover=self._turnover)
+        store.complete(changes.shortest(), turnover=self._turnover)
         for at, (lease, key) in enumerate(self._detached, start=1):
             holder = leases.get(lease)
             if holder is not None:
