@@ -61,6 +61,7 @@ COMPILED = {
     "lease_clock lease_deadlines leases waiting_line watch_responses watches",
     "peer": "message_stream peer_counts send_queue transport",
     "ports": "poll_set",
+    "process": "main_loop",
     "web": "change_memory change_rates changes",
     "storage": "log_state persistence records segments snapshots wal worker",
     "tls": "records",
@@ -96,6 +97,9 @@ def compiled() -> list[object]:
         multi_file=True,
         group_name="kvd",
     )
+    if sys.platform == "linux":
+        # Else each call from one module to another goes through the dynamic linker's tables.
+        library.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
     if optimise == "0":
         library.sources = joined(library.sources)
     return [library, *modules]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
 
 
 class Histogram:
@@ -24,21 +23,9 @@ class Histogram:
 
     def observe(self, value: float) -> None:
         """Count a value."""
-        self.counts[bisect_left(self.bounds, value)] += 1
+        bounds = self.bounds
+        self.counts[0 if value <= bounds[0] else bisect_left(bounds, value)] += 1
         self.total += value
-
-    def observer(self) -> Callable[[float], None]:
-        """Make a function that does as :meth:`observe`, in two thirds of the time."""
-        bounds, counts, first = self.bounds, self.counts, self.bounds[0]
-
-        def observe(value: float) -> None:
-            if value <= first:
-                counts[0] += 1
-            else:
-                counts[bisect_left(bounds, value)] += 1
-            self.total += value
-
-        return observe
 
 
 class Peak:

@@ -68,7 +68,7 @@ class Keys:
         self._member = member.node
         self._counts = counts
         self._received = counts.received
-        self._succeeded = counts.succeeded
+        self._taken_seconds = counts.taken_seconds
         self._seconds = member.clock.seconds
         self._store = member.v2
         self._auth = member.auth
@@ -209,7 +209,7 @@ class Keys:
             event,
             bodiless=method == "HEAD",
         )
-        self._succeeded[method](self._seconds() - began)
+        self._taken_seconds[method].observe(self._seconds() - began)
         return answer
 
     def _quorum_get(self, request: Request, parsed: _KeysRequest) -> Deferred[Answer]:
@@ -269,7 +269,7 @@ class Keys:
         event = applied.value
         method = parsed.method
         if isinstance(event, Event):
-            self._succeeded[method](self._seconds() - parsed.began)
+            self._taken_seconds[method].observe(self._seconds() - parsed.began)
             action = event.action
             created = action == "create" or (action == "set" and event.prev is None)
             status = 201 if created else 200

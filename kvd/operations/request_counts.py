@@ -17,14 +17,12 @@ class RequestCounts:
     :ivar received: number of requests by method, without watches.
     :ivar failed: number of failed requests by method and status.
     :ivar taken_seconds: durations of successful requests by method, without watches.
-    :ivar succeeded: functions that add a duration to ``taken_seconds``, by method.
     """
 
     __slots__ = (
         "failed",
         "healthy",
         "received",
-        "succeeded",
         "taken_seconds",
         "unhealthy",
     )
@@ -33,10 +31,6 @@ class RequestCounts:
         self.received = dict.fromkeys(METHODS, 0)
         self.failed: dict[tuple[str, int], int] = {}
         self.taken_seconds = {method: Histogram(TAKEN_SECONDS) for method in METHODS}
-        self.succeeded = {
-            method: histogram.observer()
-            for method, histogram in self.taken_seconds.items()
-        }
         self.healthy = 0
         self.unhealthy = 0
 

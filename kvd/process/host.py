@@ -15,16 +15,17 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from types import FrameType
 from typing import ClassVar, Final, Protocol
 
 import attrs
 from twisted.internet.error import ReactorNotRunning
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from kvd.errors import ConfigError
 from kvd.histogram import Histogram, Peak, doubling
+from kvd.process import main_loop
 from kvd.process.allocator import give_large_pieces_back
 from kvd.process.clock import use_monotonic_clock
 from kvd.process.descriptors import (
@@ -34,13 +35,12 @@ from kvd.process.descriptors import (
     allow_descriptors,
     divide_descriptors,
 )
-from kvd.process.event_dispatch import dispatch_directly
 from kvd.process.gc_pauses import YOUNG_MAX, GcPauses
 from kvd.process.logs import Logs
 from kvd.process.systemd import NOT_AGAIN
-from kvd.process.turn_times import measure_turns
 from kvd.process.watchdog import Watchdog
 from kvd.reactor import Reactor
+from kvd.timers import Timers
 
 _SWITCH_SECONDS: Final = 0.0005
 # Every other time the collector looks also at what was left by the time before.
@@ -201,8 +201,9 @@ class OwnProcess:
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         give_large_pieces_back()
         self._pauses.begin()
-        dispatch_directly(self._reactor)
-        self.turns = measure_turns(self._reactor)
+        main_loop.dispatch_directly(self._reactor)
+        self.turns = main_loop.measure_turns(self._reactor)
+        main_loop.poll_until_timers_are_due(self._reactor)
         if problems:
             raise ConfigError(problems)
         return room
@@ -317,8 +318,9 @@ class StallWatchdog:
 
     def __attrs_post_init__(self) -> None:
         self._last = 0.0
-        self._loop = LoopingCall(self._measure)
-        self._loop.clock = self._clock
+        self._timers = Timers(
+            self._clock, partial(self._log.failure, "the stall watchdog ended")
+        )
         self.stalls = 0
         self.longest_seconds = 0.0
         self.lag_seconds = Histogram(_LAG_SECONDS)
@@ -327,14 +329,11 @@ class StallWatchdog:
     def start(self) -> None:
         """Begin to measure."""
         self._last = self._clock.seconds()
-        self._loop.start(self._interval_seconds, now=False).addErrback(
-            lambda failure: self._log.failure("the stall watchdog ended", failure)
-        )
+        self._timers.every(self._interval_seconds, self._measure)
 
     def stop(self) -> None:
         """Stop measuring."""
-        if self._loop.running:
-            self._loop.stop()
+        self._timers.stop()
 
     def _measure(self) -> None:
         now = self._clock.seconds()

@@ -1,12 +1,17 @@
 """Events go from the kernel to readers of a real epoll reactor, which is neither installed nor run."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.selectreactor import SelectReactor
 
-from kvd.process.event_dispatch import dispatch_directly
+from kvd.process.main_loop import (
+    dispatch_directly,
+    measure_turns,
+    poll_until_timers_are_due,
+)
 
 
 class Reader:
@@ -104,3 +109,46 @@ def test_other_reactors_stay_as_they_are():
     for reactor in (other, strange):
         end(reactor)
     poller.close()
+
+
+@pytest.mark.parametrize(
+    "need",
+    [
+        lambda reactor, timer: reactor.callLater(9, int),
+        lambda reactor, timer: reactor.threadCallQueue.append((int, (), {})),
+        lambda reactor, timer: timer.reset(0),
+        lambda reactor, timer: reactor.stop(),
+        lambda reactor, timer: reactor.crash(),
+    ],
+    ids=["new timer", "call of a thread", "timer that is due", "stop", "crash"],
+)
+def test_polls_follow_each_other_until_the_main_loop_is_needed(reactor, need):
+    timer = reactor.callLater(600, int)
+    reactor.timeout()
+    reactor.running, reactor._stopped = True, False
+    waits = []
+
+    def poll(seconds):
+        waits.append(seconds)
+        assert len(waits) <= 3
+        if len(waits) == 3:
+            need(reactor, timer)
+
+    reactor.doIteration = poll
+    poll_until_timers_are_due(reactor)
+    reactor.doIteration(0)
+    assert len(waits) == 3
+    assert waits[0] == 0 < waits[2] <= waits[1] <= 600
+
+
+def test_a_turn_is_measured_from_one_poll_to_the_next():
+    polled = []
+    reactor = SimpleNamespace(doIteration=polled.append)
+    now = iter((5.0, 5.001, 5.2))
+    turns = measure_turns(reactor, lambda: next(now))
+    for delay in (0, 1.5, None):
+        reactor.doIteration(delay)
+    assert polled == [0, 1.5, None]
+    assert dict(zip(turns.bounds, turns.counts, strict=False))[0.1] == 0
+    assert turns.counts[0] == 1
+    assert dict(zip(turns.bounds, turns.counts, strict=False))[0.2] == 1

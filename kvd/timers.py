@@ -1,0 +1,50 @@
+"""Work that is repeated at intervals."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
+
+_Work: TypeAlias = Callable[[], object]
+
+
+class Timers:
+    """
+    The periodic work of one part, which is stopped together.
+
+    :param failed: called with the failure of a function, which is not repeated after that.
+    """
+
+    def __init__(
+        self, clock: IReactorTime, failed: Callable[[Failure], object]
+    ) -> None:
+        self._clock = clock
+        self._failed = failed
+        self._loops: list[LoopingCall] = []
+
+    @property
+    def running(self) -> bool:
+        """True while any function is repeated."""
+        return any(loop.running for loop in self._loops)
+
+    def every(self, seconds: float, work: _Work, *, now: bool = False) -> None:
+        """
+        Repeat a function; if it returns a Deferred, not before that has fired.
+
+        :param now: true to call it at once, too.
+        """
+        loop = LoopingCall(work)
+        loop.clock = self._clock
+        self._loops.append(loop)
+        loop.start(seconds, now=now).addErrback(self._failed)
+
+    def stop(self) -> None:
+        """Repeat nothing any more; :meth:`every` may begin anew."""
+        loops, self._loops = self._loops, []
+        for loop in loops:
+            if loop.running:
+                loop.stop()
