@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
-from kvd.client import Refused
-from kvd.kvctl.transfer.side import Side
+from kvd.kvctl.transfer.side import Side, created
 
 _PASSWORD_BYTES: Final = 24
 _ROOT: Final = "root"
@@ -21,14 +18,14 @@ async def copy_v2_accounts(source: Side, target: Side) -> None:
     roles = {each.name for each in await target.ask(auth.roles)}
     for role in await source.ask(there.roles):
         if role.name not in {*roles, _ROOT}:
-            with _created():
-                await target.ask(auth.create_role, role.name, role.read, role.write)
+            await created(
+                target.ask(auth.create_role, role.name, role.read, role.write)
+            )
     users = {each.name for each in await target.ask(auth.users)}
     for user in await source.ask(there.users):
         if user.name not in users:
             password = _password(target, user.name, "v2")
-            with _created():
-                await target.ask(auth.create_user, user.name, password, user.roles)
+            await created(target.ask(auth.create_user, user.name, password, user.roles))
 
 
 async def copy_v3_accounts(source: Side, target: Side) -> None:
@@ -37,8 +34,7 @@ async def copy_v3_accounts(source: Side, target: Side) -> None:
     they may do in the source, too.
     """
     for role in (await source.call("auth/role/list")).get("roles", ()):
-        with _created():
-            await target.call("auth/role/add", name=role)
+        await created(target.call("auth/role/add", name=role))
         found = {} if role == _ROOT else await source.call("auth/role/get", role=role)
         for permission in found.get("perm", ()):
             await target.call("auth/role/grant", name=role, perm=permission)
@@ -46,8 +42,7 @@ async def copy_v3_accounts(source: Side, target: Side) -> None:
     for user in (await source.call("auth/user/list")).get("users", ()):
         if user not in present:
             password = _password(target, user, "v3")
-            with _created():
-                await target.call("auth/user/add", name=user, password=password)
+            await created(target.call("auth/user/add", name=user, password=password))
         for role in (await source.call("auth/user/get", name=user)).get("roles", ()):
             await target.call("auth/user/grant", user=user, role=role)
 
@@ -56,13 +51,3 @@ def _password(target: Side, user: str, api: str) -> str:
     """Make a password that is never shown; say so first, since the move may be interrupted."""
     target.tell(f"user {user} of the {api} API needs a new password")
     return secrets.token_urlsafe(_PASSWORD_BYTES)
-
-
-@contextmanager
-def _created() -> Iterator[None]:
-    """Accept that a user or role exists: a request whose answer was lost is sent again."""
-    try:
-        yield
-    except Refused as problem:
-        if "already exists" not in problem.message:
-            raise

@@ -70,6 +70,17 @@ class Side:
         return True
 
 
+async def created(asked: Awaitable[object]) -> bool:
+    """Await a request that creates something; False: it exists, as after a lost answer."""
+    try:
+        await asked
+    except Refused as problem:
+        if "already exists" not in problem.message:
+            raise
+        return False
+    return True
+
+
 async def for_each(
     items: Iterable[T], work: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client import BadAnswer, Refused
+from kvd.client import BadAnswer
 from kvd.client.v3 import (
     Changes,
     Delete,
@@ -24,7 +24,7 @@ from kvd.client.v3 import (
     prefix,
 )
 from kvd.kvctl.transfer.records import Record
-from kvd.kvctl.transfer.side import MARKER, Only, Side, for_each
+from kvd.kvctl.transfer.side import MARKER, Only, Side, created, for_each
 
 _PAGE_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
@@ -51,27 +51,21 @@ class Leases:
         """Grant all leases of the source: also those without keys, or whose keys are copied."""
         found = await self._source.call("lease/leases")
         ids = (int(each["ID"]) for each in found.get("leases", ()))
-        await for_each([each for each in ids if not self.has(each)], self._grant)
+        await for_each([each for each in ids if not self.has(each)], self.grant)
 
-    async def grant(self, record: Record) -> None:
+    async def grant(self, lease_id: int, ttl: int | None = None) -> None:
         """
-        Grant the lease of a key in the target, if it is not there yet: with the key's time to
-        live, or else with all that it has in the source, if it lives there.
-        """
-        await self._grant(record.lease, record.ttl)
+        Grant a lease in the target, if it is not there yet.
 
-    async def _grant(self, lease_id: int, ttl: int | None = None) -> None:
+        :param ttl: None: all the time that it has in the source, if it lives there.
+        """
         if self.has(lease_id):
             return
         if ttl is None and not (ttl := await self._left(lease_id)):
             return
-        try:
-            await self._target.call("lease/grant", ID=lease_id, TTL=ttl)
-        except Refused as problem:
-            if "lease already exists" not in problem.message:
-                raise
-            ttl = 0  # it may have hardly any time left there: renew it at once
-        self._plan(lease_id, ttl)
+        is_new = await created(self._target.call("lease/grant", ID=lease_id, TTL=ttl))
+        # One that was there may have hardly any time left: it is renewed at once.
+        self._plan(lease_id, ttl if is_new else 0)
 
     def has(self, lease_id: int) -> bool:
         """True if keys can be written with it, or with none."""
@@ -231,10 +225,10 @@ class V3Store:
         self, records: tuple[Record, ...], **condition: Sequence[Any]
     ) -> Done:
         """:param condition: further arguments of the transaction."""
-        leased = {each.lease: each for each in records if each.value is not None}
+        leased = {each.lease: each.ttl for each in records if each.value is not None}
         tries = 0
         while True:
-            await for_each(leased.values(), self._leases.grant)
+            await for_each(leased.items(), lambda lease: self._leases.grant(*lease))
             operations = [
                 Delete(each.key)
                 if each.value is None
