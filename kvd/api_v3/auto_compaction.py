@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import Final
 
 import attrs
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.failures import refusal_for
 from kvd.node.interfaces import Applied
+from kvd.timers import Timers
 from kvd.v3.accounts import member_request
 from kvd.v3.messages import CompactionRequest, Request
 
@@ -40,8 +41,9 @@ class AutoCompaction:
         self._noted: deque[tuple[float, int]] = deque()
         self._compacted = 0
         self._compacted_at = 0.0
-        self._loop = LoopingCall(self._look)
-        self._loop.clock = self._context.clock
+        self._timers = Timers(
+            self._context.clock, partial(refusal_for, doing="compacting")
+        )
 
     def start(self) -> None:
         """Begin, if there is anything to do."""
@@ -52,12 +54,11 @@ class AutoCompaction:
         else:
             return
         self._compacted_at = self._context.clock.seconds()
-        self._loop.start(seconds).addErrback(refusal_for, "compacting")
+        self._timers.every(seconds, self._look, now=True)
 
     def stop(self) -> None:
         """Compact no more."""
-        if self._loop.running:
-            self._loop.stop()
+        self._timers.stop()
 
     def _look(self) -> None:
         revision = self._context.store.revision

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 import attrs
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from kvd.api_v3.context import ServiceContext
+from kvd.timers import Timers
 from kvd.v3.store import FORGOTTEN_MAX
 
 _log: Final = Logger(__name__)
@@ -35,19 +35,16 @@ class GarbageCollection:
     def __attrs_post_init__(self) -> None:
         self._is_going = False
         self._looks = 0
-        self._loop = LoopingCall(self._look)
-        self._loop.clock = self._context.clock
+        failed = partial(_log.failure, "while freeing what was compacted")
+        self._timers = Timers(self._context.clock, failed)
 
     def start(self) -> None:
         """Look for garbage from now on."""
-        self._loop.start(LOOK_SECONDS, now=False).addErrback(
-            partial(_log.failure, "while freeing what was compacted")
-        )
+        self._timers.every(LOOK_SECONDS, self._look)
 
     def stop(self) -> None:
         """Leave what there is."""
-        if self._loop.running:
-            self._loop.stop()
+        self._timers.stop()
 
     def _look(self) -> None:
         self._looks += 1
@@ -57,7 +54,7 @@ class GarbageCollection:
             self._go_on()
 
     def _go_on(self) -> None:
-        self._is_going = self._context.store.has_garbage and self._loop.running
+        self._is_going = self._context.store.has_garbage and self._timers.running
         if self._is_going:
             self._context.store.forget(FORGOTTEN_MAX)
             self._context.slices.later(self._go_on)

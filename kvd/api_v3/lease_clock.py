@@ -10,13 +10,13 @@ from math import ceil
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.lease_deadlines import LeaseDeadlines, Spread
 from kvd.errors import PeerError, Unavailable
+from kvd.timers import Timers
 from kvd.v3 import messages as pb
 from kvd.v3.accounts import member_request
 from kvd.v3.leases import Lease
@@ -82,8 +82,7 @@ class LeaseClock:
         self._clock = context.clock
         self._election_seconds = context.config.election_timeout / 1000
         self._makes_checkpoints = context.config.lease_checkpoints
-        self._loop = LoopingCall(self._tick)
-        self._loop.clock = context.clock
+        self._timers = Timers(context.clock, self._failed)
         self.renewed = self.expired = 0
         self._ticks = 0
         self._ticked_at = 0.0
@@ -110,7 +109,7 @@ class LeaseClock:
         self._run()
 
     def _run(self) -> None:
-        self._loop.start(TICK_SECONDS, now=False).addErrback(self._failed)
+        self._timers.every(TICK_SECONDS, self._tick)
 
     def _failed(self, failure: Failure) -> None:
         """Log a fault of ours, and go on: leases must end all the same."""
@@ -119,8 +118,7 @@ class LeaseClock:
 
     def stop(self) -> None:
         """Count no more."""
-        if self._loop.running:
-            self._loop.stop()
+        self._timers.stop()
         self._end()
 
     # -- answers, at the leader alone -----------------------------------------------

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from twisted.internet.defer import Deferred, fail, gatherResults, succeed
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -63,6 +62,7 @@ from kvd.raft.messages import (
     Role,
     SnapshotMeta,
 )
+from kvd.timers import Timers
 
 _log: Final = Logger(__name__)
 
@@ -111,7 +111,7 @@ class Node:
         self._leader_callbacks: list[Callable[[int], None]] = []
         self._stopping = False
         self._disowned_since: float | None = None
-        self._tick_loop: LoopingCall | None = None
+        self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
         self.room = DiskRoom(settings.disk_floor_bytes)
@@ -199,13 +199,10 @@ class Node:
         if self._stopping:
             return
         self._membership.changed()
-        self._tick_loop = LoopingCall(self._tick)
-        self._tick_loop.clock = self._clock
+        self._ticks = Timers(self._clock, self._failed)
         # Without others it is the leader with its first tick, and need not wait for that.
         is_alone = self._raft.configuration.voters == {self.member_id}
-        self._tick_loop.start(self._settings.tick_seconds, now=is_alone).addErrback(
-            self._failed
-        )
+        self._ticks.every(self._settings.tick_seconds, self._tick, now=is_alone)
         self._upkeep.start()
         self.driver.wake()
 
@@ -229,8 +226,8 @@ class Node:
             self._stopping = True
             self._upkeep.stop()
             self.comparison.stop()
-            if self._tick_loop is not None and self._tick_loop.running:
-                self._tick_loop.stop()
+            if self._ticks is not None:
+                self._ticks.stop()
             self.proposals.stop()
             self.reads.stop()
             self._leader_requests.stop()
@@ -502,7 +499,7 @@ class Node:
 
     def received(self, message: Message) -> None:
         """Handle a message of another member; dropped until our machines are filled."""
-        if self._tick_loop is None:
+        if self._ticks is None:
             return
         now = self._clock.seconds()
         self.traffic.received(message, now=now)

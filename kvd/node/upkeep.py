@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -17,6 +16,7 @@ from kvd.node.context import NodeContext
 from kvd.node.disk_room import DiskRoom
 from kvd.node.interfaces import Applied
 from kvd.raft.messages import Role
+from kvd.timers import Timers
 
 _log: Final = Logger(__name__)
 PUBLISH_RETRY_SECONDS = 0.5
@@ -62,7 +62,7 @@ class Upkeep:
         self._yield_leadership = yield_leadership
         self._failed = failed
         self._running = False
-        self._loops: list[LoopingCall] = []
+        self._timers = Timers(self._clock, failed)
         self._raising = False
         self._is_stuck = False
         self._is_only_choice = False
@@ -74,24 +74,16 @@ class Upkeep:
     def start(self) -> None:
         """Begin the periodic work; the disk is checked at once."""
         self._running = True
-        self._every(self._settings.expiry_seconds, self._expire)
-        self._every(self._settings.disk_check_seconds, self._check_disk, now=True)
-        self._every(self._settings.election_seconds, self._check_leadership)
+        self._timers.every(self._settings.expiry_seconds, self._expire)
+        self._timers.every(
+            self._settings.disk_check_seconds, self._check_disk, now=True
+        )
+        self._timers.every(self._settings.election_seconds, self._check_leadership)
         self._publish()
 
     def stop(self) -> None:
         self._running = False
-        for loop in self._loops:
-            if loop.running:
-                loop.stop()
-
-    def _every(
-        self, seconds: float, work: Callable[[], object], *, now: bool = False
-    ) -> None:
-        loop = LoopingCall(work)
-        loop.clock = self._clock
-        loop.start(seconds, now=now).addErrback(self._failed)
-        self._loops.append(loop)
+        self._timers.stop()
 
     def leader_changed(self) -> None:
         """Decide the cluster's version as a new leader, if it is undecided."""

@@ -21,12 +21,13 @@ from __future__ import annotations
 import atexit
 import ctypes
 import signal
+from functools import partial
 from typing import Any, Final
 
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from kvd.reactor import Reactor
+from kvd.timers import Timers
 
 STATUS: Final = int(signal.SIGABRT)
 """Exit status of a process that hung; from glibc 2.41 on this signal kills it instead."""
@@ -90,8 +91,7 @@ class Watchdog:
             f"kvd: one turn of the event loop has computed for {seconds:g} s "
             "(hang-timeout), so the process is ended; what it did follows".encode()
         )
-        self._loop = LoopingCall(self._begin_anew)
-        self._loop.clock = clock
+        self._timers = Timers(clock, partial(self._log.failure, "the watchdog ended"))
 
     def start(self) -> None:
         """Watch from now on, to the end of the process."""
@@ -103,9 +103,7 @@ class Watchdog:
         exit_on(signal.SIGABRT)  # with which Py_FatalError ends
         # The interpreter's own end is no turn of the event loop, and frees the words.
         atexit.register(self._set_timer, 0)
-        self._loop.start(self._seconds / _TURNS).addErrback(
-            lambda failure: self._log.failure("the watchdog ended", failure)
-        )
+        self._timers.every(self._seconds / _TURNS, self._begin_anew, now=True)
 
     def _make_timer(self) -> None:
         libc = ctypes.CDLL(None, use_errno=True)

@@ -5,15 +5,15 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from kvd.errors import ConfigError
+from kvd.timers import Timers
 from kvd.tls.material import days_left
 from kvd.tls.port import TlsPort
 
@@ -44,27 +44,19 @@ class Rotation:
     _interval_seconds: float
     _renew: Callable[[], bool] = lambda: False
     _logged_problems: dict[str, Sequence[str]] = attrs.field(factory=dict, init=False)
-    _loops: list[LoopingCall] = attrs.field(factory=list, init=False)
+    _timers: Timers = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        failed = partial(self._log.failure, "the certificates are not watched any more")
+        self._timers = Timers(self._clock, failed)
 
     def start(self) -> None:
         """Check the certificates' dates now, and watch the files from now on."""
-        self._every(_DAY_SECONDS, self._daily, now=True)
-        self._every(self._interval_seconds, self.reload, now=False)
+        self._timers.every(_DAY_SECONDS, self._daily, now=True)
+        self._timers.every(self._interval_seconds, self.reload)
 
     def stop(self) -> None:
-        for loop in self._loops:
-            if loop.running:
-                loop.stop()
-        self._loops.clear()
-
-    def _every(self, seconds: float, work: Callable[[], object], *, now: bool) -> None:
-        loop = LoopingCall(work)
-        loop.clock = self._clock
-        loop.start(seconds, now=now).addErrback(self._watch_failed)
-        self._loops.append(loop)
-
-    def _watch_failed(self, failure: Failure) -> None:
-        self._log.failure("the certificates are not watched any more", failure)
+        self._timers.stop()
 
     def _daily(self) -> None:
         if self._renew():

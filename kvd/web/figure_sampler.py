@@ -8,13 +8,13 @@ from math import nan
 from typing import Final
 
 import attrs
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from kvd.histogram import Peak
 from kvd.node.interfaces import MemberStatus
 from kvd.operations.served_member import ServedMember
 from kvd.raft.messages import Role
+from kvd.timers import Timers
 from kvd.web.figure_rings import Figure, FigureRings, member_code
 from kvd.web.member_history import Incident, MemberHistory, Note
 
@@ -43,8 +43,8 @@ class FigureSampler:
         self._node = self._member.node
         self.rings = FigureRings()
         self.history = MemberHistory(self._member.now_ms)
-        self._loop = LoopingCall(self._sample)
-        self._loop.clock = self._member.clock
+        failed = partial(self._log.failure, "the figures of this member")
+        self._timers = Timers(self._member.clock, failed)
         self._second = 0
         self._written: int | None = None
         self._snapshot_index: int | None = None
@@ -57,13 +57,11 @@ class FigureSampler:
     def start(self) -> None:
         """Begin to sample."""
         self._node.on_leader_changed(lambda _: self._observe(self._node.status()))
-        failed = partial(self._log.failure, "the figures of this member")
-        self._loop.start(1.0, now=False).addErrback(failed)
+        self._timers.every(1.0, self._sample)
 
     def stop(self) -> None:
         """Sample no more."""
-        if self._loop.running:
-            self._loop.stop()
+        self._timers.stop()
 
     def _sample(self) -> None:
         status = self._node.status()

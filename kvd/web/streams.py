@@ -11,13 +11,13 @@ from functools import partial
 from typing import Final, TypeAlias, cast
 
 import attrs
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.http.exchange import Outlet
 from kvd.http.slices import SliceQueue, run_in_slices
 from kvd.operations.served_member import ServedMember
+from kvd.timers import Timers
 from kvd.web.change_memory import ChangeMemory
 from kvd.web.changes import Change, Root, change_json, removes_directory
 from kvd.web.cluster_page import ClusterPage
@@ -134,8 +134,7 @@ class Streams:
         self._groups: dict[Scope, Group] = {}
         self._keys: dict[Key, dict[OpenPage, None]] = {}
         self._noticed_ms = 0
-        self._loop = LoopingCall(self._tell_figures)
-        self._loop.clock = self._member.clock
+        self._timers = Timers(self._member.clock, self._failed)
 
     def answer(self, query: Query) -> EventStream:
         """See :data:`kvd.web.endpoints.Endpoint`."""
@@ -167,7 +166,7 @@ class Streams:
         if not self._pages:
             self._memory.listen(self._tell_changes)
             self._noticed_ms = self._member.now_ms
-            self._loop.start(FIGURES_SECONDS, now=False).addErrback(self._failed)
+            self._timers.every(FIGURES_SECONDS, self._tell_figures)
         self._pages[page] = None
         page.tell(self._figures())
         if page.key is not None:
@@ -194,8 +193,7 @@ class Streams:
                 del self._groups[page.scope]
         if not self._pages:
             self._memory.listen(None)
-            if self._loop.running:
-                self._loop.stop()
+            self._timers.stop()
 
     def _end_after_change_of_rights(self) -> None:
         if self._rights != self._newest_rights:

@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -16,7 +17,7 @@ from twisted.application.service import IService, MultiService
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.error import CannotListenError
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvd.client import Client, ClientError
@@ -24,6 +25,7 @@ from kvd.client.recipes import Election, Held
 from kvd.client.v3 import Client as V3Client
 from kvd.process.watchdog import exit_on
 from kvd.reactor import Reactor
+from kvd.timers import Timers
 from kvd.whenleader.program import Program
 from kvd.whenleader.settings import Settings
 
@@ -199,7 +201,7 @@ class WhenLeader(MultiService):
         if not began:
             await self._later()
 
-    def _look(self, held: Held) -> LoopingCall:
+    def _look(self, held: Held) -> Timers:
         """Arm the guard at short intervals, as long as this process leads."""
         seconds = self._settings.margin_seconds * 3 / 4
 
@@ -207,11 +209,8 @@ class WhenLeader(MultiService):
             if held.is_held:
                 self._guard.arm(seconds)
 
-        looking = LoopingCall(look)
-        looking.clock = self._reactor
-        looking.start(seconds / _LOOKS).addErrback(
-            lambda failure: self._log.failure("looking", failure)
-        )
+        looking = Timers(self._reactor, partial(self._log.failure, "looking"))
+        looking.every(seconds / _LOOKS, look, now=True)
         return looking
 
     def _start(self, token: int) -> bool:

@@ -10,7 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 
 from kvd.client import ClientError, Closed, KeysError, Refused, Unauthorized, Watch
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
@@ -19,6 +19,7 @@ from kvd.kvctl.errors import SERVER_ERROR, Failed
 from kvd.kvctl.move.comparison import Batch, Comparison, Names, pairs
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.records import Record
+from kvd.timers import Timers
 
 LOOK_SECONDS: Final = 0.3
 """Pause between two looks at how far the source is."""
@@ -247,10 +248,8 @@ class Mover:
         until nobody writes any more and that is the moment to switch.
         """
         watch = self.source.watch(self.comparison.position)
-        looking = LoopingCall(lambda: Deferred.fromCoroutine(self._look(watch)))
-        looking.clock = self._clock
-        ended = looking.start(LOOK_SECONDS, now=False)
-        ended.addErrback(lambda _: watch.close())
+        looking = Timers(self._clock, lambda _: watch.close())
+        looking.every(LOOK_SECONDS, lambda: Deferred.fromCoroutine(self._look(watch)))
         self._seen = _NO_LOOK
         self._is_following = True
         batch = Batch()
@@ -279,8 +278,7 @@ class Mover:
             self._is_idle = self._is_following = False
             next_change.addErrback(lambda _: None)
             watch.close()
-            if looking.running:
-                looking.stop()
+            looking.stop()
 
     async def _look(self, watch: Watch | V3Watch) -> None:
         """Find out how far behind the target is; end the watch if that is the moment."""

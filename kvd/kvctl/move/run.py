@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.move.mover import Mover
@@ -16,6 +16,7 @@ from kvd.kvctl.progress import Advance
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.side import Tell
 from kvd.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.timers import Timers
 
 _TICK_SECONDS: Final = 0.5
 _TOLD_SECONDS: Final = 5.0
@@ -83,16 +84,13 @@ class Move:
         if self._when_equal:
             self.switch()
         renew = self._leases.renew
-        loops = [
-            LoopingCall(self._tick),
-            LoopingCall(lambda: Deferred.fromCoroutine(renew())),
-        ]
-        for loop in loops:
-            loop.clock = self._clock
-            # The end renews what is due once more, and fails if that is refused.
-            loop.start(_TICK_SECONDS).addErrback(
-                lambda failure: self._tell(f"leases are not renewed: {failure.value}")
-            )
+        # The end renews what is due once more, and fails if that is refused.
+        timers = Timers(
+            self._clock,
+            lambda failure: self._tell(f"leases are not renewed: {failure.value}"),
+        )
+        timers.every(_TICK_SECONDS, self._tick, now=True)
+        timers.every(_TICK_SECONDS, lambda: Deferred.fromCoroutine(renew()), now=True)
         try:
             await self._copy_leases()
             await self._move_keys()
@@ -104,9 +102,7 @@ class Move:
         except FirstError as first:
             first.subFailure.raiseException()
         finally:
-            for loop in loops:
-                if loop.running:
-                    loop.stop()
+            timers.stop()
         self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
 
     async def _move_keys(self) -> None:
