@@ -203,7 +203,6 @@ class OwnProcess:
         self._pauses.begin()
         main_loop.dispatch_directly(self._reactor)
         self.turns = main_loop.measure_turns(self._reactor)
-        main_loop.poll_until_timers_are_due(self._reactor)
         if problems:
             raise ConfigError(problems)
         return room

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.epollreactor import EPollReactor
 
@@ -12,7 +12,6 @@ from kvd.histogram import Histogram, doubling
 from kvd.reactor import Reactor
 
 TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
-_SLEEP_SECONDS_MAX: Final = 3600  # the main loop knows how long the kernel can wait
 
 
 def dispatch_directly(reactor: Reactor) -> None:
@@ -39,32 +38,6 @@ def dispatch_directly(reactor: Reactor) -> None:
                 handle(selectable, descriptor, event)
 
     reactor.doIteration = poll  # type: ignore[method-assign]  # it is a hook of the main loop
-
-
-def poll_until_timers_are_due(reactor: Any) -> None:  # noqa: ANN401 -- its private names
-    """
-    Poll again and again while the main loop would find nothing to do between two polls.
-
-    It takes seven calls to find that out, twice for a write that is alone. A reactor of a release
-    that has other private names stays as it is.
-    """
-    names = ("_newTimedCalls", "_pendingTimedCalls", "_justStopped", "threadCallQueue")
-    if not all(hasattr(reactor, name) for name in names):
-        return
-    poll = reactor.doIteration
-
-    def poll_on(seconds: object) -> None:
-        poll(seconds)
-        while reactor.running and not (
-            reactor._newTimedCalls or reactor.threadCallQueue or reactor._justStopped  # noqa: SLF001
-        ):
-            timers = reactor._pendingTimedCalls  # noqa: SLF001 -- a heap
-            left = timers[0].time - reactor.seconds() if timers else 0.0
-            if not 0 < left < _SLEEP_SECONDS_MAX:
-                return
-            poll(left)
-
-    reactor.doIteration = poll_on
 
 
 def measure_turns(

@@ -10,7 +10,6 @@ from twisted.internet.selectreactor import SelectReactor
 from kvd.process.main_loop import (
     dispatch_directly,
     measure_turns,
-    poll_until_timers_are_due,
 )
 
 
@@ -109,36 +108,6 @@ def test_other_reactors_stay_as_they_are():
     for reactor in (other, strange):
         end(reactor)
     poller.close()
-
-
-@pytest.mark.parametrize(
-    "need",
-    [
-        lambda reactor, timer: reactor.callLater(9, int),
-        lambda reactor, timer: reactor.threadCallQueue.append((int, (), {})),
-        lambda reactor, timer: timer.reset(0),
-        lambda reactor, timer: reactor.stop(),
-        lambda reactor, timer: reactor.crash(),
-    ],
-    ids=["new timer", "call of a thread", "timer that is due", "stop", "crash"],
-)
-def test_polls_follow_each_other_until_the_main_loop_is_needed(reactor, need):
-    timer = reactor.callLater(600, int)
-    reactor.timeout()
-    reactor.running, reactor._stopped = True, False
-    waits = []
-
-    def poll(seconds):
-        waits.append(seconds)
-        assert len(waits) <= 3
-        if len(waits) == 3:
-            need(reactor, timer)
-
-    reactor.doIteration = poll
-    poll_until_timers_are_due(reactor)
-    reactor.doIteration(0)
-    assert len(waits) == 3
-    assert waits[0] == 0 < waits[2] <= waits[1] <= 600
 
 
 def test_a_turn_is_measured_from_one_poll_to_the_next():
