@@ -77,12 +77,12 @@ native: $(TESTS)
 	@$(BIN)/python -m pip install -q --no-deps --target $(NATIVE) $(NATIVE)/wheel/*.whl
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
-# Two stages at a time: integration waits for most of its time, so it begins, and others compute
+# Three stages at a time: integration waits for most of its time, so it begins, and others compute
 # beside it. Stages that start servers take turns, for these choose ports by the number of a worker.
 # The comparison with etcd is a part of on-native.
 test: ## all of it, as CI runs it
 	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
-	@$(MAKE) --no-print-directory --jobs=2 ONCE=yes \
+	@$(MAKE) --no-print-directory --jobs=3 ONCE=yes \
 		integration lint types imports docs compiled simulation unit browser on-native
 
 # With ONCE the tools are there: a stage that waits for them again begins behind all others.

@@ -13,6 +13,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
 import kvd.value_class
+from kvd.process.gc_pauses import YOUNG_MAX
 from kvd.process.logs import is_compiled
 
 # No test fails because the machine is busy.
@@ -37,9 +38,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Spare the garbage collector all modules and tests, which stay to the end anyway."""
+    """
+    Spare the garbage collector all modules and tests, which stay to the end anyway; and let it come
+    as seldom as in a member.
+    """
     gc.collect()
     gc.freeze()
+    gc.set_threshold(YOUNG_MAX)
 
 
 @pytest.fixture(autouse=True)

@@ -26,6 +26,10 @@ CANDIDATES = (
     "/usr/bin/python3",
     *(f"python3.{minor}" for minor in range(19, OLDEST[1] - 1, -1)),
 )
+# Two fifths of the installed lines: other packages' tests, and what is native or hardly used.
+NEVER_IMPORTED = (
+    r"site-packages/(.*/tests?|mypyc?|pip|pygments/lexers|playwright/async_api)/"
+)
 # An interpreter that was optimised with a profile needs about a sixth less processor time.
 # Distributions build theirs so; others must have been told to.
 PROBE = """
@@ -151,7 +155,8 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
         with open(log, errors="replace") as file:
             raise Unusable(f"{file.read()}\nkvd could not be installed: see above")
     # Pip would do it on one processor. What is no Python for this version may fail.
-    run([python, "-m", "compileall", "-q", "-j", "0", os.path.join(folder, "lib")], log)
+    compileall = [python, "-m", "compileall", "-q", "-j", "0", "-x", NEVER_IMPORTED]
+    run([*compileall, os.path.join(folder, "lib")], log)
     with open(made, "w") as file:
         file.write(f"{os.path.realpath(folder)} {os.path.realpath(python)}")
 

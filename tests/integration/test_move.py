@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from kvd.kvctl.move.mover import FEW_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held
@@ -19,8 +20,8 @@ from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.kvctl", "--no-sync"]
-# More than a move compares at its end, and a second's work for each side.
-KEYS = int(os.environ.get("KVD_MOVE_KEYS", "12000"))
+# By release of etcd: more keys than a move compares at its end, and fewer.
+KEYS = {"3.4": FEW_KEYS + 2000, "3.5": 1000}
 GATEWAY = {"enable-grpc-gateway": True}
 
 
@@ -73,7 +74,7 @@ def kill_and_start_the_leader(servers, writer):
     leader.wait_ready()
 
 
-@pytest.mark.parametrize("release", ["3.4", "3.5"])
+@pytest.mark.parametrize("release", KEYS)
 def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_sides(
     etcdctl_installed, request, tmp_path, release
 ):
@@ -83,12 +84,13 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
     a release, takes some minutes.
     """
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
+    count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))
     old = etcd_cluster(tmp_path / "old", 3, programs)
     new = cluster(Make.KVD, tmp_path / "new", 3)
     try:
         start_all(old)
         start_all(new)
-        fill(old[0], KEYS)
+        fill(old[0], count)
         for source, target in ((old, new), (new, old)):
             writer = Writer(source)
             flags = ["--delete-others"] if source is new else []
@@ -98,12 +100,11 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
                 kill_and_start_the_leader(new, writer)
                 switch(process, log, writer)
             again = re.search(r"v3: (\d+) keys written since then", log())
-            assert again, log()
-            assert int(again[1]) < KEYS // 5
+            assert count < FEW_KEYS or (again and int(again[1]) < count // 5), log()
             print(release, source[0].make.value, re.search("all is equal.*", log())[0])
             keys = held(source[0])
             assert {api for api, _ in keys} == {2, 3}
-            assert len(keys) > KEYS
+            assert len(keys) > count
             assert held(target[0]) == keys
     finally:
         kill_all([*old, *new])
