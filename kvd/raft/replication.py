@@ -201,6 +201,10 @@ def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
             unreachable(state, message.sender)
         elif progress.stalled and message.settled < state.settled_commit:
             progress.sent_commit = 0  # no heartbeat repeats it
+            if progress.state is ProgressState.PROBE:
+                progress.match = (
+                    0  # else a former voter that has all entries is sent nothing
+                )
     if not progress.stalled:
         return
     progress.stalled = False

@@ -857,6 +857,22 @@ def test_a_learner_whose_commit_index_was_lost_is_told_it_again():
     assert network[4].applied == leader.applied
 
 
+def test_a_former_voter_with_all_entries_that_was_unreachable_is_told_the_commit_index():
+    member = leading()
+    member.change(ChangeKind.ADD_LEARNER, 3)
+    member.raft.step(
+        AppendResponse(1, 3, member.raft.term, member.log.last, False, 0, 0)
+    )
+    member.raft.report_unreachable(3)
+    ack(member, 2)
+    assert member.state.configuration == configuration(1, 2, learners=[3])
+    member.tick(count=2)
+    take(member)
+    member.step(HeartbeatResponse(1, 3, member.raft.term, 0, 1, True))
+    (append,) = take(member, AppendEntries)
+    assert (append.to, append.commit) == (3, member.log.last)
+
+
 def test_too_much_uncommitted_refuses_a_change():
     member = leading(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
