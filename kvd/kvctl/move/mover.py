@@ -163,14 +163,19 @@ class Mover:
         """Move the comparison on towards a position, while each change is known to be an expiry."""
         found, batch = self.comparison, Batch()
         watch = self.source.watch_expiries(found.position)
-        with closing(watch), suppress(ClientError, DeferredTimeout):
+        with closing(watch), suppress(ClientError):
             while found.position < until:
-                change: Any = await watch.next().addTimeout(
-                    _ENDING_SECONDS, self._clock
-                )
+                try:
+                    change: Any = await watch.next().addTimeout(
+                        _ENDING_SECONDS, self._clock
+                    )
+                except DeferredTimeout:
+                    found.position = until if self.source.is_part else found.position
+                    break
                 position, changes = self.source.changed(change)
-                # A gap is a change that this watch does not tell, as of a hidden key.
-                if position != found.position + 1 or not self.source.is_expiry(change):
+                # In a whole store a gap is a change that no watch tells, as of a hidden key.
+                is_next = self.source.is_part or position == found.position + 1
+                if not is_next or not await self.source.is_expiry(change):
                     break
                 batch.add(changes)
                 found.position = self._applied = position

@@ -94,8 +94,6 @@ class Move:
         try:
             await self._copy_leases()
             await self._move_keys()
-            await self._copy_leases()
-            await renew()
             if self.is_equal:
                 for each in self.movers:
                     await each.target.mark("")
@@ -108,7 +106,7 @@ class Move:
     async def _move_keys(self) -> None:
         """Run all movers, until their sources were not written to for long enough."""
         moving = self.movers
-        hidden = [each for each in moving[1:] if each.source.is_hidden]
+        hidden = [each for each in moving[1:] if each.source.is_part]
         # The index of the v2 API's root counts the writes of hidden keys, too.
         watched = [each for each in moving if each not in hidden]
         while moving:
@@ -121,8 +119,11 @@ class Move:
             )
             left = since + self._quiet_seconds - self._clock.seconds()
             await deferLater(self._clock, max(0.0, left))
+            await self._copy_leases()
+            await self._leases.renew()
+            has_lost, self._leases.has_lost = self._leases.has_lost, False
             # The first that was done may have been written to until the last was.
-            moving = [each for each in watched if not await each.is_current()]
+            moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
         if any(isinstance(each.source, V3Store) for each in self.movers):

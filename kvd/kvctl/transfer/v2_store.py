@@ -57,9 +57,9 @@ class V2Store:
         return "v2" if self._top == "/" else f"v2 {self._top}"
 
     @property
-    def is_hidden(self) -> bool:
-        """True if no listing of the root shows these keys."""
-        return "/_" in self._top
+    def is_part(self) -> bool:
+        """True if it is not the whole tree: its index counts changes of other keys, too."""
+        return self._top != "/"
 
     async def cluster_id(self) -> str:
         return (await self._side.ask(self._side.v2.get, "/")).cluster_id
@@ -94,26 +94,26 @@ class V2Store:
         """
         self.size = 0
         now = self._side.v3.clock.seconds if self._ages else float
-        # Nodes in reversed order, whether what is in each is known, and when it was asked for.
+        # Nodes in reversed order, whether what is in each is known, and when it was read.
         waiting = [(top or Node(self._top, dir=True), top is not None, now())]
         while waiting:
-            node, is_whole, asked = waiting.pop()
+            node, is_whole, read = waiting.pop()
             if node.dir and not is_whole:
-                asked = now()
                 found = await self._read(node.key, is_whole=not self._in_pieces)
+                read = now()
                 if found is not None:
                     node, is_whole = found
                     self.size += sum(1 for _ in node.walk())
                 elif REPLACEMENT not in node.key:  # such a name cannot be asked for
                     continue
-            ttl = (node.ttl or 0) - int(now() - asked) if node.expiration else None
+            ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
             if ttl is not None and ttl <= 0:
                 continue
             is_implied = bool(node.nodes) and not node.expiration
             if node.key != "/" and (self._implied or not is_implied):
                 yield attrs.evolve(_record(node), ttl=ttl)
             children = sorted(node.nodes, key=_key, reverse=True)
-            waiting.extend((child, is_whole, asked) for child in children)
+            waiting.extend((child, is_whole, read) for child in children)
 
     async def _read(self, key: Text, *, is_whole: bool) -> tuple[Node, bool] | None:
         """
@@ -143,7 +143,7 @@ class V2Store:
 
     watch_expiries = watch
 
-    def is_expiry(self, event: Event) -> bool:
+    async def is_expiry(self, event: Event) -> bool:
         return event.action == "expire"
 
     def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:

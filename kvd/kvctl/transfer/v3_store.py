@@ -39,11 +39,14 @@ class Leases:
 
     A client that renews its lease finds it in the target, too. Until then it is renewed there
     as long as it lives in the source. It has some bytes here for each lease, and none for keys.
+
+    :ivar has_lost: True once a lease that lives in the source has ended in the target, with its keys.
     """
 
     def __init__(self, source: Side, target: Side) -> None:
         self._source = source
         self._target = target
+        self.has_lost = False
         # The seconds at which each has to be renewed next.
         self._due: dict[int, float] = {}
 
@@ -61,7 +64,7 @@ class Leases:
         """
         if self.has(lease_id):
             return
-        if ttl is None and not (ttl := await self._left(lease_id)):
+        if ttl is None and not (ttl := await self.left(lease_id)):
             return
         is_new = await created(self._target.call("lease/grant", ID=lease_id, TTL=ttl))
         # One that was there may have hardly any time left: it is renewed at once.
@@ -82,13 +85,14 @@ class Leases:
         await for_each(due, self._renew)
 
     async def _renew(self, lease_id: int) -> None:
-        ttl = await self._left(lease_id)
+        ttl = await self.left(lease_id)
         if ttl and "TTL" in await self._target.call("lease/keepalive", ID=lease_id):
             self._plan(lease_id, ttl)
         else:
+            self.has_lost |= bool(ttl)
             self.forget(lease_id)
 
-    async def _left(self, lease_id: int) -> int:
+    async def left(self, lease_id: int) -> int:
         """The whole time to live of a lease in the source; 0: it has ended."""
         found = await self._source.call("lease/timetolive", ID=lease_id)
         return int(found["grantedTTL"]) if int(found.get("TTL", 0)) > 0 else 0
@@ -110,7 +114,7 @@ class V3Store:
     """
 
     reads_some = True
-    is_hidden = False
+    is_part = False
 
     _side: Side
     _leases: Leases
@@ -197,9 +201,13 @@ class V3Store:
         keys = prefix(self._first)
         return self._side.v3.watch(keys, after=after, previous=True, relist=False)
 
-    def is_expiry(self, change: Changes) -> bool:
-        """True if a change looks like the end of a lease."""
-        return all(e.removed and e.previous and e.previous.lease for e in change.events)
+    async def is_expiry(self, change: Changes) -> bool:
+        """True if a change only removes the keys of a lease that has ended."""
+        lease, *others = {
+            each.previous.lease if each.removed and each.previous else 0
+            for each in change.events
+        }
+        return bool(lease) and not others and not await self._leases.left(lease)
 
     def changed(self, change: Changes) -> tuple[int, tuple[Record, ...]]:
         return change.revision, tuple(

@@ -312,6 +312,63 @@ def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(cluster
     switched(clusters, move, ends)
 
 
+def test_a_client_that_only_deletes_keys_of_a_lease_is_waited_for(clusters):
+    source = clusters.source
+    source.do(source.side.call("lease/grant", ID=1, TTL=600))
+    for number in range(5):
+        source.do(source.side.call("kv/put", key=b"/%d" % number, lease=1))
+    move = clusters.move(3, quiet=4)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    for number in range(4):
+        before = source.member.seconds
+        clusters.until(lambda before=before: source.member.seconds > before + 3)
+        assert not ends
+        source.do(source.v3.delete(f"/{number}"))
+    switched(clusters, move, ends)
+
+
+def test_keys_whose_lease_ends_in_the_target_alone_at_the_end_are_written_again(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(6))
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    move = clusters.move(3, quiet=9)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 4)
+    target.do(target.side.call("lease/revoke", ID=lease.id))
+    switched(clusters, move, ends)
+    source.do(lease.release())
+
+
+def test_writers_of_other_directories_do_not_hold_up_a_part_of_the_tree(clusters):
+    source = clusters.source
+    source.do(source.v2.set("/app/a", "1"))
+    move = clusters.move("/app", quiet=2)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: source.do(source.v2.set("/other", "1")) and ends)
+    assert move.is_equal
+    assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
+
+
+def test_an_old_value_that_the_target_does_not_let_go_is_named_among_many_keys(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {"/a": each.side.name} | dict.fromkeys("bcdefgh", "1"))
+    move = clusters.move(3)
+    (only,) = move.movers
+    only.few_keys = 3
+    only.target = Choosy(target.side, Leases(source.side, target.side))
+    clusters.moved(move, delete_others=True)
+    assert not move.is_equal
+
+
 def slow(store, clock, seconds):
     """Let each key that a store reads take some time."""
 
@@ -625,7 +682,7 @@ def test_a_change_just_before_the_last_comparison_is_followed(clusters):
 class EndedLeases(Leases):
     """The source says that they have ended, and will remove their keys in a moment."""
 
-    async def _left(self, lease_id):
+    async def left(self, lease_id):
         return 0
 
 
