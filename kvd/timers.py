@@ -39,7 +39,7 @@ class Timers:
         """
         loop = LoopingCall(work)
         loop.clock = self._clock
-        self._loops.append(loop)
+        self._loops = [*(each for each in self._loops if each.running), loop]
         loop.start(seconds, now=now).addErrback(self._failed)
 
     def stop(self) -> None:

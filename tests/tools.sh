@@ -70,7 +70,8 @@ fi
 # checks and downloads them with lists of its own, so that nothing is installed.
 newer=build/etcd-3.5
 download_newer() (
-    server=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | head -n 1)
+    server=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
+        sed -nE 's,^(.*debian.*) (bookworm|trixie|stable|oldstable)$,\1,p' | sed -n 1p)
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     mkdir -p build "$work/lists/partial"
