@@ -153,7 +153,7 @@ def explain(error: StorageError, folders: Mapping[str, str]) -> str:
     :param folders: absolute, by the options that name them.
     """
     around = [name for name, path in folders.items() if error.path.startswith(path)]
-    # The longest, should one of them lie in another.
+    # Take the folder with the longest path, in case one folder lies inside another.
     option = max(around, key=lambda name: len(folders[name]), default="")
     line = f"{option}: {error}" if option else str(error)
     data = folders["data-dir"]

@@ -139,7 +139,7 @@ def _check_sum(data: mmap.mmap) -> None:
     checksum = hashlib.sha256()
     rest = len(data) % _SECTOR_BYTES
     if not rest:
-        return  # the database of an etcd itself has none
+        return  # a database from etcd's own data folder has no checksum
     if rest != checksum.digest_size:
         raise StorageError("the file is cut, or no snapshot of etcd's")
     size = len(data) - rest

@@ -260,7 +260,7 @@ def refuse_foreign_data(
         path = os.path.dirname(path)
     found = os.stat(path)
     owner = found.st_uid
-    # New data are its owner's in a folder where nobody else may look, as /var/lib/kvd is.
+    # New data belong to the folder's owner only if the folder is private, as /var/lib/kvd is.
     is_shared = stat.S_ISDIR(found.st_mode) and found.st_mode & 0o077
     if not owner or is_shared:
         return

@@ -48,7 +48,8 @@ class AfterReading:
         self._call_all()
 
     def _call_all(self) -> None:
-        self._is_reading = True  # what is called may have others called behind it
+        # Calls that these calls add run in this same loop, and need no turn of their own.
+        self._is_reading = True
         waiting = self._waiting
         try:
             while waiting:

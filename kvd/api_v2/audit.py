@@ -46,7 +46,7 @@ class Audit:
         def answer(request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
             given = handler(request)
             if isinstance(given, PendingAnswer):
-                # A write on its way. Its body was read, and may be large.
+                # A pending write. Its body was parsed already and may be large, so it is dropped.
                 request.body = b""
                 given.observe(self.note, request)
                 return given
@@ -97,7 +97,8 @@ class Audit:
             key = key[:-1] or "/"
         if answer is not None and status < 300 and is_for_keys:
             headers, begin = answer.headers, self._index_at
-            if headers[begin - _INDEX_AT : begin] != _INDEX:  # mostly it stays there
+            # The index header is mostly at the same offset as in the last answer.
+            if headers[begin - _INDEX_AT : begin] != _INDEX:
                 begin = self._index_at = headers.find(_INDEX) + _INDEX_AT
             end = begin
             while headers[end] != _CR:
@@ -124,6 +125,7 @@ class Audit:
         if status == 401:
             result = "refused"
             claimed = read_credentials(request.block.authorization)
-            if claimed is not None and not request.user:  # it was not proved
+            # The client claimed a user's name, but did not prove it.
+            if claimed is not None and not request.user:
                 facts += f',"name":{quoted(claimed.user)}'
         self._log.write(facts, request.user, request.client.address, result)

@@ -42,7 +42,7 @@ T = TypeVar("T")
 PREFIX = "/v2/auth"
 BODY_BYTES_MAX = 1 << 20
 ACCOUNTS_BYTES_MAX = 1 << 20
-"""Size of all users and roles from which on none is made, and none gets anything more."""
+"""Size of all users and roles from which on new accounts and new grants are refused."""
 
 _ROOTS_SHOWN = 20
 _ON = "{user} turned authentication of the v2 API on; {roots} may do everything"
@@ -126,7 +126,8 @@ class AuthApi:
             return self._shown_user(name, request)
         if request.method == "PUT":
             return self._put_user(by, name, request)
-        self._count_get(self._member.auth.written)  # whether root may go
+        # etcd reads its auth switch here, to see whether root may be removed.
+        self._count_get(self._member.auth.written)
         return self._change(by, RemoveUser(name))
 
     def _shown_user(self, name: str, request: Request) -> Reply:
@@ -202,7 +203,8 @@ class AuthApi:
 
     def _turn(self, by: Principal, *, on: bool) -> Deferred[Answer]:
         auth = self._member.auth
-        for _ in range(2):  # the handler looks at it, then the store
+        # etcd reads its auth switch twice: in the handler, then in the store.
+        for _ in range(2):
             self._count_get(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
@@ -242,7 +244,7 @@ class AuthApi:
                 self._log.info(text, user=who, roots=", ".join(self._roots()))
         match value:
             case Done(account=User() as user, created=created):
-                # With roles it is created, too, but etcd says 200 then.
+                # A user that is put with roles may be created, too, but etcd answers 200 then.
                 with_roles = isinstance(change, PutUser) and change.roles
                 status = 201 if created and not with_roles else 200
                 shown = account_json.changed_user_texts(user)
@@ -304,7 +306,7 @@ class AuthApi:
             held_bytes=0,  # accounts are not copied
         )
 
-    # -- looks --
+    # -- reads, counted in the store's statistics as etcd counts them --
 
     def _count_get(self, found: bool) -> None:
         self._member.v2.stats.count_get(ok=found)

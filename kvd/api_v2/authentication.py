@@ -81,13 +81,15 @@ class Authentication:
         hash_of: Callable[[str], str],
         date: Callable[[], int] = lambda: 0,
     ) -> None:
-        remembered_max = config.auth_cache_max  # right fields, and as many wrong ones
+        # The limit holds for right credentials, and again for wrong ones.
+        remembered_max = config.auth_cache_max
         self._find_hash = hash_of
         self._date = date
         self._checks = checks
         self._cost = config.bcrypt_cost  # of new passwords
         self._unknown_user_hash = unmatched_hash(self._cost)
-        # Fields, not passwords: the time of an answer does not tell which users there are.
+        # These caches hold whole ``Authorization`` fields, not passwords, so that the time of an
+        # answer does not tell which users exist.
         self._right = ComparedPasswords(secret, remembered_max)
         self._wrong = ComparedPasswords(secret, remembered_max)
         self._under_way: dict[bytes, _Check] = {}

@@ -119,7 +119,8 @@ class Authorization:
         if principal is None:
             return False
         if not self._auth.enabled:
-            return True  # it was turned off while a password was checked
+            # Authentication was turned off while the password was checked.
+            return True
         allowed, found, missing = self._auth.check_access(
             principal, path, write=write, recursive=recursive
         )
@@ -155,7 +156,7 @@ class Authorization:
             request.user = principal.user
         if principal is None or not self._auth.is_root(principal):
             return DENIED if self._auth.enabled else _DENIED_BY_V3
-        # A Deferred of a Response is one of an Answer, which its type does not know.
+        # A Deferred[Response] is a Deferred[Answer], but mypy does not know that.
         return cast(Answer | Deferred[Answer], handle(principal))
 
     def _count_get(self, found: bool) -> None:

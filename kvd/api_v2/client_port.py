@@ -117,7 +117,7 @@ class ClientPort(HttpPort):
             counts=self.counts,
             slices=self.slices,
         )
-        # With an audit log it stands between the port and all handlers that may change something.
+        # The audit log, if there is one, wraps all handlers that may change something.
         self._audited = _unaudited if audit is None else audit.wrap
         self._answer_keys = self._audited(self._keys.answer, is_for_keys=True)
         self.control = Routes(
@@ -152,7 +152,8 @@ class ClientPort(HttpPort):
         In etcd's order: Host, OPTIONS, ``*``, clean path, routes. Origins come before routes.
         """
         path = line.path
-        # Most requests need no more than a look at a flag; a call costs as much as all this.
+        # The flag is tested here: most requests need no more, and a call would cost as much as the
+        # rest of the routing.
         refused = None if self.any_host else self.foreign_host_handler(line, fields)
         if refused is not None:
             return path, refused, 0
@@ -174,7 +175,7 @@ class ClientPort(HttpPort):
             return path, self._gateway.answer, limit
         page = None if self.page is None else self.page.route(line, fields)
         if page is not None:
-            # It checks the same passwords, which may be guessed.
+            # The web page is audited, too: it checks the same passwords, which may be guessed.
             return path, self._audited(page), 0
         limit = self.control.body_bytes_max(line.method, path)
         return path, self._answer_control, limit

@@ -28,7 +28,8 @@ Members that one token may be for; a founder that looks for others accepts no mo
 """
 
 _FOLDER: Final = "/v2/keys/_etcd/registry"
-_SIZE: Final = b"3"  # the public service's
+# Default number of members for a token, as at etcd's public discovery service.
+_SIZE: Final = b"3"
 _DIGITS: Final = re.compile(rb"[0-9]{1,3}")
 _SHOWN_MAX: Final = 40
 

@@ -95,11 +95,11 @@ def _node(node: NodeView, now_ns: int) -> str:
 
 def _node_texts(root: NodeView, now_ns: int) -> Iterator[str]:
     """JSON of any node; deep trees are walked with a list, not by recursion."""
-    # Of the directories on the way down: children not yet seen, and what ends each.
+    # For each directory on the way down: its children not yet seen, and its closing text.
     above: list[tuple[Iterator[NodeView | None], str]] = []
     children: Iterator[NodeView | None] = iter((root,))
     ending = ""
-    before = ""  # the next child
+    before = ""  # the separator before the next child
     while True:
         for node in children:
             if node is None:

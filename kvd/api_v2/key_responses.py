@@ -18,7 +18,7 @@ from kvd.operations.served_member import ServedMember
 from kvd.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
-"""Counted for a long listing: an estimate of what is replaced while it is shown."""
+"""Memory counted for a long listing: an estimate of the nodes replaced while it is sent."""
 
 UNAUTHORISED = 110
 
@@ -52,7 +52,7 @@ class KeyAnswers:
     def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
         self._slices = slices
         self._cluster_id = f"{member.node.cluster_id:x}"
-        # What was got in this turn is looked at in later ones.
+        # A long response is rendered in later turns, so its nodes must stay as they were read.
         self._freeze = member.v2.freeze
         self._wall_time_ns = member.wall_time_ns
 

@@ -85,7 +85,8 @@ class Keys:
             b"Content-Type: application/json\r\n"
             b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
         )
-        self._headers = b""  # the last ones, of these indexes and this term:
+        # The headers that were built last, and the indexes and the term that they show.
+        self._headers = b""
         self._etcd_index = self._raft_index = self._raft_term = -1
 
     def answer(self, request: Request) -> Reply:
@@ -344,7 +345,7 @@ class _PendingWrite:
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             _log.failure("while answering {method}", method=self._parsed.method)
             answer = INTERNAL_ERROR
-        # To ask whether it is a Deferred is slow, and most are no such thing.
+        # Response is tested first: most answers are one, and the test for a Deferred is slow.
         if isinstance(answer, Response) or not isinstance(answer, Deferred):
             self.answer.give(answer)
         else:

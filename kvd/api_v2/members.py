@@ -23,7 +23,7 @@ from kvd.operations.membership import Membership
 from kvd.operations.served_member import ServedMember
 
 PREFIX = "/v2/members"
-# Hundreds of URLs.
+# Maximum size of a request's body: enough for hundreds of URLs.
 BODY_BYTES_MAX = 64 << 10
 _JSON_TYPE = "application/json"
 _BODY: json_struct.Struct = {"peerURLs": list}

@@ -66,7 +66,8 @@ class Watches:
         # The event that was rendered last: its other watchers take the same bytes.
         self._event: Event | None = None
         self._rendered: Rendered = b""
-        self._forgets = False  # it in a later slice
+        # True if a later slice is scheduled to forget that event.
+        self._forgets = False
 
     def open(
         self,
@@ -108,7 +109,8 @@ class Watches:
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
                 self._rendered = LongEvent(event_pieces(event, now_ns=now_ns), size)
-                self._forget_soon()  # or all of its pieces would be kept
+                # Otherwise this cache would keep all pieces of the long event in memory.
+                self._forget_soon()
             self._event = event
         return self._rendered
 
@@ -143,8 +145,9 @@ class Watch:
         # Events not yet sent, None for the end; made only when one has to wait.
         self._backlog: deque[Rendered | None] | None = None
         self._backlog_bytes = 0
-        self._pieces: Iterator[bytes] | None = None  # left of a long event
-        self._pieces_bytes = 0  # of all of it
+        # The unsent pieces of a long event.
+        self._pieces: Iterator[bytes] | None = None
+        self._pieces_bytes = 0  # size of that whole event
         self._is_called = False  # a slice of ours waits for its turn
         self._is_ending = False  # once the long event is complete
 
@@ -211,7 +214,8 @@ class Watch:
 
     def resume(self) -> None:
         """See ``Stream.resume``; also sends what waited for its turn."""
-        left = 0  # of what a client that has taken everything is sent at one time
+        # Bytes left of the batch that a client gets at one time once it has taken everything.
+        left = 0
         while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
             left = left if left > 0 else SLICE_BYTES
             backlog = self._backlog

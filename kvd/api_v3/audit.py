@@ -39,14 +39,14 @@ _GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 # Traits of methods whose calls are written only if they are refused.
 _UNWRITTEN: Final = frozenset(("reads", "of-others"))
 _FORBIDDEN: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
-# These have the status of a wrong argument.
+# Refusals for a user that was not proved; their status is only that of a wrong argument.
 _UNPROVED: Final = (
     refusals.USER_EMPTY,
     refusals.AUTH_FAILED,
     refusals.AUTH_OLD_REVISION,
     refusals.NO_PASSWORD_USER,
 )
-# A request that ends so may have been carried out or not.
+# Statuses after which a request may or may not have been carried out.
 _UNDECIDED: Final = frozenset(
     (
         Status.CANCELLED,
@@ -72,7 +72,7 @@ _SHOWN: Final = {
     "create_request": "",
 }
 _OPERATIONS_MAX: Final = 2048
-"""Maximum number of a transaction's operations that are looked at: it may not be allowed so many."""
+"""Maximum number of operations read for a line; a refused transaction may have far more."""
 
 _ID_MAX: Final = (1 << 64) - 1
 _ACCESS: Final = {0: "READ", 1: "WRITE", 2: "READWRITE"}
@@ -111,7 +111,7 @@ class Audit:
         try:
             return open_(call, outlet)
         finally:
-            # Else its headers would stay in memory until a full garbage collection.
+            # Otherwise the call's headers would stay in memory until a full garbage collection.
             call.notes = None
 
     def _answer(
@@ -146,7 +146,7 @@ class Audit:
         put: list[bytes] = []
         deleted: list[bytes] = []
         changes = self._machine.changes_at(revision)
-        # There may be a million, but there is room for no more than this.
+        # A revision may have a million changes, but a line has no room for more than this.
         for key, record in islice(changes, NAMES_BYTES_MAX):
             (deleted if is_deletion(record) else put).append(key)
         shown = names("put", put) + names("deleted", deleted)
@@ -196,7 +196,8 @@ class AuditedCall(Caller):
             return response
         facts = self.asked
         if self._path == _TXN:
-            facts = ""  # what it has changed says it
+            # The line names the keys that the transaction changed, not those that it asked for.
+            facts = ""
         elif self._path == _GRANT and isinstance(response, bytes):
             facts = _asked(pb.LeaseGrantResponse.FromString(response))
         facts += self._audit.changes_at(self.changed)

@@ -191,7 +191,7 @@ class _UserStream:
     def received(self, request: Message) -> Deferred[None] | None:
         if self._authorization.refusal_of(self._caller, request) is None:
             return self._stream.received(request)
-        # Whether this member has caught up or not: what it knows then counts.
+        # Check again after catching up; if that fails, what the member knows by then counts.
         caught_up = self._member.read_index()
         return caught_up.addBoth(lambda _: self._received_later(request))
 

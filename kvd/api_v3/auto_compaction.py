@@ -20,7 +20,8 @@ HOUR: Final = 3600.0
 REVISIONS_SECONDS: Final = 300.0
 """Time between two looks whether there are more revisions than are to be kept."""
 
-_PARTS: Final = 10  # of a period, after each of which the revision is noted
+# The revision is noted this many times in a period, or in an hour if the period is longer.
+_PARTS: Final = 10
 
 
 @attrs.define(eq=False, slots=False)
@@ -34,7 +35,7 @@ class AutoCompaction:
     _context: ServiceContext
 
     def __attrs_post_init__(self) -> None:
-        # What is kept: changes up to an age, or a number of revisions; 0: the other counts.
+        # History is kept up to an age, or up to a number of revisions; the unused limit is 0.
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
         # Revisions, and when they were new.

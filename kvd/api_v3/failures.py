@@ -32,7 +32,8 @@ _UNAVAILABLE: Final = {
     UnavailableReason.FEATURE_LEVEL: refusals.NOT_CAPABLE,
 }
 
-# Others are a matter of moments, and etcd has no words for them.
+# etcd's refusals for refused changes of members. The other reasons pass in a moment, and etcd has
+# no message for them.
 _RECONFIGURATION: Final = {
     ChangeRefusal.NO_LEADER.value: refusals.NO_LEADER,
     ChangeRefusal.LAST_VOTER.value: refusals.MEMBER_NOT_ENOUGH_STARTED,

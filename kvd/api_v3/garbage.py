@@ -15,7 +15,7 @@ from kvd.v3.store import FORGOTTEN_MAX
 _log: Final = Logger(__name__)
 LOOK_SECONDS: Final = 1.0
 UNTAKEN_LOOKS: Final = 30
-"""Looks after which a compaction waits no longer for clients of watchers that take nothing."""
+"""Number of looks for garbage after which a compaction stops waiting for stalled watchers."""
 
 
 @attrs.define(eq=False, slots=False)

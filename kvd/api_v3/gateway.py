@@ -64,7 +64,7 @@ _HEADERS: Final = common_responses.JSON + (
 _METADATA: Final = b"grpc-metadata-"
 _AUTHORIZATION: Final = b"authorization"
 
-# A service, then its paths with the methods where these are not called the same.
+# Each service is followed by its paths; ``path=Method`` where the method has another name.
 _TABLE: Final = """
 etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
 etcdserverpb.Watch watch
@@ -274,7 +274,8 @@ def _read_later(
 ) -> Generator[None, None, Message]:
     """Read a request that is long, or has come together with many others."""
     body = JsonBody(data) if len(data) <= LONG_BYTES else (yield from long_body(data))
-    slices.spend(len(data))  # all but its long values is read in one step
+    # The body, except for its long values, is parsed in one step.
+    slices.spend(len(data))
     return (yield from body.next_in_steps(kind)) or kind()
 
 

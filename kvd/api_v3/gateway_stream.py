@@ -35,7 +35,7 @@ from kvd.v3.messages import Message, Method
 from kvd.v3.refusals import CANCELED, Refusal
 
 SHORT_BYTES: Final = 4 << 10
-"""An encoded response that is no longer is written at once."""
+"""Maximum size of an encoded response that is written at once."""
 
 CHUNK_BYTES: Final = 8 << 20
 """
@@ -68,10 +68,12 @@ class GatewayStream:
         self._requests: RequestStream | None = None
         self._outlet: Outlet | None = None
         self._waiting: deque[Encoded] = deque()
-        self._line: Iterator[bytes] | None = None  # the rest of a long response's
+        # The unsent rest of a long response's line of JSON.
+        self._line: Iterator[bytes] | None = None
         self._making: Deferred[bytes] | None = None  # its next chunk
         self._was_blocked = False  # the service waits for a call of ``resume``
-        self._last: bytes | None = None  # of the body, once the call has ended
+        # The last bytes of the body; None until the call has ended.
+        self._last: bytes | None = None
         self._is_over = False
         self.held_bytes = 0
 

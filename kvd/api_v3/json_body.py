@@ -24,15 +24,16 @@ from kvd.http.slices import SLICE_BYTES
 from kvd.v3.messages import Message
 
 LONG_BYTES: Final = 4 * SLICE_BYTES
-"""A body that is no longer is read at once."""
+"""Maximum size of a body that is parsed at once; a longer one is parsed in steps."""
 
 MESSAGES_MAX: Final = 10_000
-"""Maximum number of messages in one, inside of each other or side by side."""
+"""Maximum number of messages in one request, nested or side by side."""
 
 DEPTH_MAX: Final = 60
 """Messages inside of each other; protobuf itself reads a hundred."""
 
-_CUT_OUT_BYTES: Final = 1 << 10  # from this length on, of a long body
+# Length above which a value is cut out of a long body, to be decoded in steps.
+_CUT_OUT_BYTES: Final = 1 << 10
 _REST_BYTES_MAX: Final = 2 << 20  # of a long body without its long values
 _STRINGS_MAX: Final = 100_000  # in a long body
 _VALUES_MAX: Final = 100_000  # likewise, counted by commas and brackets
@@ -40,7 +41,7 @@ _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
 _NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
-_ESCAPE_BYTES: Final = 6  # the longest
+_ESCAPE_BYTES: Final = 6  # length of JSON's longest escape
 _BACKSLASHES_MAX: Final = 1000  # in a row, before a quote in a long body
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 

@@ -21,7 +21,7 @@ from kvd.v3.results import Deleted, Put
 
 SHORT_RECORDS: Final = 1024
 SHORT_BYTES: Final = 256 << 10
-"""A response with more of either is made in several turns."""
+"""Size of records above which a response takes several turns, as above ``SHORT_RECORDS``."""
 
 _STEP_RECORDS: Final = 512
 

@@ -48,14 +48,14 @@ T = TypeVar("T")
 Response: TypeAlias = Encoded | Deferred[Encoded]
 _Finding: TypeAlias = Generator[None, None, Found]
 _FoundNow: TypeAlias = tuple[bytes, Found]  # with the header of that moment
-# Of the fields of ``kvdpb.Request``, the body of an entry.
+# Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd's
 LOOKS_MAX: Final = 1000
 """Keys that a transaction may look at while others do; that takes less than a millisecond."""
 
 TXN_BYTES_MAX: Final = 512 << 20
-"""Maximum size of the response to a transaction, which may ask for all a thousand times."""
+"""Maximum size of the response to a transaction, which may ask for all keys a thousand times."""
 
 _TOO_LONG: Final = Refusal(
     Status.RESOURCE_EXHAUSTED,
@@ -125,7 +125,7 @@ class Keys:
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
         """Carry out a transaction; one that only reads needs no entry in the log."""
-        # A comparison makes it another kind; most writes of Kubernetes have one.
+        # A transaction with a comparison, as most writes of Kubernetes, is not one of plain puts.
         puts = [] if request.compare else plain_puts(request.SerializeToString())
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
             put_all = partial(self._put_all, plain_puts_cost(puts))
@@ -258,7 +258,7 @@ class Keys:
         if txn.succeeded and all(map(_is_plain_put, txn.results)):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
-        # All of them hold their revisions from now on, however long the first one takes.
+        # All ranges hold their revisions from now on, however long the first range takes.
         store, selected = self._store, _selections(txn)
         findings = [store.find(each.request, each.view) for each in selected]
         size = sum([store.size_of(each.request) for each in selected])

@@ -90,7 +90,8 @@ class LeaseClock:
         self._applied = 0  # log index at the last tick
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
-        self._term = 0  # the one whose deadlines these are; 0: another member leads
+        # The term in which the deadlines were set; 0: another member leads.
+        self._term = 0
         self._began = 0.0
         self._deadlines = LeaseDeadlines()
         self._unplaced: Iterator[int] | None = None
@@ -98,7 +99,8 @@ class LeaseClock:
         self._revoking: set[int] = set()
         self._checkpoint_at = 0.0
         self._cursor = 0  # of a round of checkpoints that is under way
-        self._marks: dict[int, int] = {}  # leases with a checkpoint, which one
+        # Ids of the leases with a checkpoint, each with the number of that checkpoint.
+        self._marks: dict[int, int] = {}
         self._checkpoints = 0
 
     def start(self) -> None:
@@ -327,7 +329,8 @@ class LeaseClock:
                 self._revoke_due()
                 self._checkpoint_some()
         except (PeerError, Unavailable):
-            pass  # another member leads, or will; or we do, and check again
+            # Another member leads, or soon will; if this one still leads, it checks again.
+            pass
         finally:
             self._is_checking = False
 

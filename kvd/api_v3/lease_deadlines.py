@@ -14,7 +14,8 @@ _ID_BITS: Final = 64
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
 _RUNS_FREED: Final = 10  # in one step; each has about 700 leases
-_PARTS: Final = 256  # of the table: to grow takes a single one of a million too long
+# Number of dicts that share the deadlines: growing one dict of a million takes too long.
+_PARTS: Final = 256
 
 
 def _place(lease_id: int, seconds: float) -> int:
@@ -112,7 +113,8 @@ class Spread:
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
-        self._later: dict[int, int] = {}  # full seconds, and where to look on
+        # For each second that is full of deadlines, a later second at which to look for room.
+        self._later: dict[int, int] = {}
 
     def place(self, deadline: float) -> float:
         """Take the first free place that is not before a deadline."""

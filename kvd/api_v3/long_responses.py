@@ -24,7 +24,8 @@ SHORT_MAX: Final = 1024
 KEPT_BYTES_MAX: Final = 128 << 20
 """Memory for the lists of items of all long responses, until they are sent."""
 
-_STEPS_AT_ONCE: Final = 4  # of work that is mostly short
+# Steps of a response that run at once, before the rest waits for a slice; most need no more.
+_STEPS_AT_ONCE: Final = 4
 
 
 class LongResponses:

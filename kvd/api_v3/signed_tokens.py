@@ -12,7 +12,8 @@ from kvd.v3.accounts import Principal
 from kvd.v3.refusals import Refusal, Refused, Status
 
 _REVISIONS: Final = 1 << 63
-# The end is checked by our own clock, and others mean nothing to etcd.
+# Claims that the library must not verify: the expiry is checked by our own clock, and the other
+# claims mean nothing to etcd.
 _UNCHECKED: Final = {
     f"verify_{claim}": False
     for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")

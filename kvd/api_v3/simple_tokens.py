@@ -19,7 +19,8 @@ TOKENS_MAX: Final = 100_000
 Maximum number of tokens; the least recently used make way, and their clients get new ones.
 """
 
-_LOOKS: Final = 3  # in a time to live, whether this member is up to date
+# Number of checks, in a token's time to live, that this member is up to date.
+_LOOKS: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16
 
@@ -42,9 +43,10 @@ class SimpleTokens:
 
     def __attrs_post_init__(self) -> None:
         self._ttl_seconds = self._context.config.auth_token_ttl
-        # With the time of their last use, which is their order.
+        # Each token with its user and the time of its last use; the least recently used first.
         self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
-        # All that was committed before the latter has been applied.
+        # Times of the last request for a read index, and of the last one that succeeded: all that
+        # was committed before ``_current_at`` has been applied.
         self._asked_at = self._current_at = -inf
         self._context.store.token_issued = self._add
 

@@ -38,7 +38,7 @@ class SnapshotStream(StepStream):
     _database: Callable[[], BoltFile]
     _clock: IReactorTime
     _ended: Callable[[], None]
-    # While the copy is under way.
+    # The timer that ends a slow copy; None unless a copy is under way.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def begin(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields

@@ -54,8 +54,9 @@ class _Division:
         self.parts: list[tuple[int, int, int, bool]] = []
         self._fragment_bytes_max = fragment_bytes_max
         self._count = 0  # events so far
-        self._first = self._size = 0  # of the response that is not complete
-        # Of the revision that is not complete: events before it, and their size.
+        # Number of the first event of the unfinished response, and that response's size.
+        self._first = self._size = 0
+        # The revision being added, the number of events before it, and the response's size then.
         self._revision = self._before = self._size_before = 0
 
     def add(self, change: bytes, size: int) -> None:

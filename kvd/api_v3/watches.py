@@ -46,22 +46,22 @@ SHORT_CHANGES: Final = 2_000
 """Maximum number of changes that are encoded in one turn."""
 
 SHORT_BYTES: Final = 64 << 10
-"""Maximum size of these; each watcher gets a copy of them."""
+"""Maximum size of the changes encoded in one turn; each watcher gets a copy of them."""
 
 SHORT_PREVIOUS: Final = 8
 """Maximum number of changes in one turn with the records before them, which may be large."""
 
 PROGRESS_SECONDS: Final = 0.01
 """
-Time between two looks whether watchers are up to date whose client asked for progress; and
-after a watcher was cancelled: etcd's Go client fails on an answer that comes sooner.
+Time between two checks that the watchers of a client that asked for progress are up to date. Also
+the pause after a watcher was cancelled: etcd's Go client fails on an earlier answer.
 """
 
 LOOKS_MAX: Final = 1000
 """Watchers that are looked at, resumed or ended in one turn, for one client or all."""
 
 FEW_WATCHERS: Final = 16
-"""A call with no more is told its progress at once, the others after a pause."""
+"""Maximum number of watchers of a call that is told its progress at once, without a pause."""
 
 _TOO_MANY: Final = "etcdserver: too many watchers"
 
@@ -85,11 +85,12 @@ class Watches:
         self._progress_seconds = config.watch_progress_seconds
         self._places = ClientShares(config.watchers_max)
         self._interval_bytes = ClientShares(INTERVAL_BYTES_MAX)
-        self._is_telling = False  # watchers that are behind
+        # True if a slice is scheduled for the watchers that are behind.
+        self._is_telling = False
         # Calls whose clients have asked for progress, and are not answered yet.
         self._asked: dict[WatchCall, None] = {}
         self._look: IDelayedCall | None = None
-        # Watchers that want to know, and when each last heard anything; the oldest first.
+        # Watchers that asked for progress notices, and when each last got anything; oldest first.
         self._notified: dict[_OpenWatcher, float] = {}
         self._notice: IDelayedCall | None = None
 
@@ -133,7 +134,7 @@ class Watches:
             _log.failure(
                 "while telling watchers, which have ended", level=LogLevel.error
             )
-            is_telling = True  # the others
+            is_telling = True  # the other watchers may still be behind
         if is_telling:
             self.tell_late()
 
@@ -235,7 +236,7 @@ class WatchCall:
         # stay so together, unless one falls behind.
         self._unseen: list[_OpenWatcher] = []
         self._next_request: Deferred[None] | None = None  # waits for the client
-        # Those that did not take their changes, because the client took nothing.
+        # Watchers that did not take their changes, because the client took nothing.
         self.waiting: dict[_OpenWatcher, None] = {}
 
     # -- requests -----------------------------------------------------------------------
@@ -251,7 +252,7 @@ class WatchCall:
                 watcher.end()
                 self.send(WatchResponse(watch_id=watcher.watch_id, canceled=True))
         elif kind == "progress_request":
-            # Those that wait for an answer share the next one.
+            # Requests for progress that wait for an answer share the next answer.
             if len(self._watchers) <= FEW_WATCHERS:
                 self.tell_progress(FEW_WATCHERS)
             else:
@@ -427,7 +428,7 @@ class _OpenWatcher:
         self._service = call.service
         self._previous = request.prev_kv
         self._bytes_max = call.service.response_bytes_max if request.fragment else inf
-        # False: puts; True: deletions.
+        # Kinds of changes that the client has filtered out. False: puts; True: deletions.
         self._unwanted = frozenset([bool(each) for each in request.filters])
         self._wants_progress = request.progress_notify
         self._request = request

@@ -27,7 +27,7 @@ from kvd.storage.data_dir import Identity
 from kvd.storage.open import Opened
 
 FORCED: Final = "force-new-cluster"
-"""The place of registration that a data folder has from a forced start until one that is none."""
+"""Name that a forced start registers in the data folder; it stays until a start without force."""
 
 _READ_BYTES: Final = 1 << 20
 _WAY_OUT: Final = (
@@ -94,7 +94,8 @@ async def force(
     hard_state, entries = found.hard_state, found.entries
     at = found.snapshot.index if found.snapshot is not None else 0
     last_index = entries[-1].index if entries else at
-    # The removal of the others may be in the log already, for want of them uncommitted.
+    # The removal of the other members may be in the log already, but uncommitted for lack of their
+    # votes.
     if changes or hard_state.commit < last_index:
         hard_state, added = forced_save(
             changes,

@@ -28,10 +28,10 @@ from kvd.options.checks import Places, differences
 from kvd.reactor import Reactor
 
 LOOKUP_SECONDS: Final = 30.0
-"""etcd's, for all names together."""
+"""Time limit for looking up all names together, as in etcd."""
 
 RETRY_SECONDS: Final = 1.0
-"""etcd's, after a name that has no address (yet)."""
+"""Pause before a name without an address is looked up again, as in etcd."""
 
 Lookup = Callable[[str], Deferred[frozenset[str]]]
 

@@ -78,7 +78,7 @@ class Bootstrap:
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST
     _waiting: Callable[[str], None] = lambda _: None
-    # Whatever is waited for.
+    # The step of the bootstrap that is being waited for, so that it can be cancelled.
     _search: Deferred[Any] | None = attrs.field(default=None, init=False)
     _founders: FoundingTransport | None = attrs.field(default=None, init=False)
 
@@ -195,7 +195,8 @@ class Bootstrap:
         )
         joined = await self._wait_for(request.ask())
         if begun is None:
-            await opened.persistence.new_folder()  # whatever it was copied from
+            # A new folder id, since this folder may be a copy of another member's.
+            await opened.persistence.new_folder()
             await opened.persistence.initialise(joined.identity)
         self._log.info(
             "joining cluster {cluster_id:x} of {count} members",
@@ -285,8 +286,8 @@ class Bootstrap:
         """
         own = identity.member_id
         folder = await persistence.folder()
-        # Only one that others may count on is kept: any other may be that of the machine
-        # whose image this one is made of.
+        # The folder's id is kept only if other founders may count on it: any other id may be that
+        # of the machine from whose image this machine was made.
         is_known = folder.founders.folder_ids.get(own) == folder.folder_id
         if not is_known:
             folder = await persistence.new_folder()

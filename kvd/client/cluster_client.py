@@ -38,7 +38,7 @@ class ClusterClient:
     """
 
     _sends_password: ClassVar[bool] = True
-    """True if each request carries it, as Basic authentication."""
+    """True if each request carries the password, as Basic authentication."""
 
     _reactor: Reactor
     _given: Sequence[str] = attrs.field(alias="endpoints")

@@ -116,7 +116,7 @@ class Failover:
                 is_final = answer.status < 500 or answer.status in request.final
                 if is_final:
                     self.endpoints.answered(endpoint)
-                    # A refusal says nothing of what was sent before.
+                    # A refusal does not tell whether an earlier attempt took effect.
                     if answer.status == 200 or not may_be_done:
                         return answer
                 else:

@@ -61,14 +61,14 @@ class Renewal:
     """
 
     _gone: ClassVar[str]
-    """The reason if it is lost because it does not exist any more."""
+    """The reason that is given for the loss when the key or lease does not exist any more."""
 
     _retries: Retries
     _times: Times
     why: str = attrs.field(default="", init=False)
     lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
     _relied_seconds: float = attrs.field(default=0.0, init=False)
-    """Clock time until which it may be relied on; its timer may be late."""
+    """Clock time until which the key or lease may be relied on; its timer may be late."""
 
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
     _keeping: Deferred[str] | None = attrs.field(default=None, init=False)

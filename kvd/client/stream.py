@@ -28,7 +28,7 @@ class Stream(Generic[Item]):
     _noun = "stream"
 
     _closed: bool = attrs.field(default=False, init=False)
-    # Of any calls.
+    # The calls under way, which closing cancels; Any: their results have different types.
     _running: set[Deferred[Any]] = attrs.field(factory=set, init=False)
 
     def next(self) -> Deferred[Item]:

@@ -35,7 +35,7 @@ from kvd.client.values import Event, Node
 from kvd.client.wire import Answer, Request
 
 _PROBES_MAX: Final = 10
-"""Number of probes after which it is asked anew, on another connection if need be."""
+"""Number of probes after which a silent watch is sent anew, on another connection if need be."""
 
 
 @attrs.frozen
@@ -170,13 +170,13 @@ class Watch(Stream[Change]):
             event, trouble = None, problem
             self._quorum_probe.reset()
         if event is None or event.index <= index:
-            # Nothing, or what was delivered: the member let go of the watch.
+            # No event, or one that was delivered already: the member dropped the watch.
             await self._backoff.wait(trouble)
             return None
         self._backoff.reset()
         self.index = event.index
         if 0 < accepted <= event.index:
-            # It did not come from a history in which there may be more.
+            # The event is new, not from the member's history, in which more might follow.
             self._is_known_to(endpoint)
         return event if concerns(self._key, event.node.key) else None
 
@@ -221,7 +221,7 @@ class Watch(Stream[Change]):
         """
         gone: list[Attempt] = []
         if self._quorum_probe.is_due(self._silent_seconds / 2):
-            # Who is told often is never silent, and has to look all the same.
+            # A watch with frequent events is never silent, but must probe all the same.
             gone.extend(await self._quorum_probe.probe(endpoint))
         if gone:
             raise NoAnswer(gone)

@@ -179,7 +179,7 @@ class Wire:
             reading = request.read_body(response)
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
-        # What an endless reader takes is endless; a refusal of it is not.
+        # The body of a stream may take for ever; the body of a stream's refusal may not.
         is_endless = request.patient and (
             request.read_body is None or response.code == 200
         )

@@ -7,7 +7,7 @@ from typing import TypeAlias
 from kvd.errors import KvdError
 
 Founders: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
-"""Name and peer URLs of each, as ``initial-cluster`` has them."""
+"""Name and peer URLs of each founding member, as ``initial-cluster`` has them."""
 
 
 class DiscoveryFailed(KvdError):

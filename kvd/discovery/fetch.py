@@ -46,10 +46,10 @@ BYTES_MAX: Final = 1 << 20
 """Limit of a response's body; a hundred members need a tenth of it."""
 
 REDIRECTS_MAX: Final = 10
-"""etcd's."""
+"""Maximum number of redirects that one request follows, as in etcd."""
 
 CONNECT_SECONDS: Final = 30.0
-"""etcd's."""
+"""Time limit for making a connection, as in etcd."""
 
 _MOVED: Final = frozenset({301, 302, 303, 307, 308})
 

@@ -27,7 +27,7 @@ from kvd.discovery.failures import (
 from kvd.errors import ErrorCode
 
 REQUEST_SECONDS: Final = 5.0
-"""etcd's."""
+"""Time limit for a request to the discovery service, as in etcd."""
 
 WATCH_SECONDS: Final = 60.0
 """Longest silence of a watch; then the keys are read again."""

@@ -23,7 +23,8 @@ from kvd.server.service import KvdService
 if TYPE_CHECKING:
     from twisted.web.server import Request
 
-# Not the member's business, and another one for each body: a head is remembered.
+# Header fields that are not passed on. The site has read the body already, and the member caches
+# header blocks, which these fields would make different for each body.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _CONNECTION: Final = b"connection"
 

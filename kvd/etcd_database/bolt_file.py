@@ -161,7 +161,7 @@ def _meta_page(number: int, pages: int) -> bytes:
         PAGE_BYTES,
         0,
         _NAMES_PAGE,
-        0,  # of the bucket with the names: a sequence that nobody uses
+        0,  # the unused sequence number of the bucket with the names
         _FREE_LIST_PAGE,
         pages,
         number,  # of the last transaction

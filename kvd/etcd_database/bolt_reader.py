@@ -56,7 +56,7 @@ class BoltReader:
         if len(value) < bolt.BUCKET.size:
             raise StorageError("a bucket has no place in the database")
         page, _ = bolt.BUCKET.unpack_from(value)
-        # A small bucket has its only page behind this.
+        # A small bucket has page number 0, and its only page follows inside the value.
         found = self._page(page) if page else _elements(value, bolt.BUCKET.size)
         before = b""
         for name, item, is_bucket in self._apart(found):

@@ -20,7 +20,7 @@ from kvd.v3.stored import ITEM_NAME
 
 _DELETED: Final = b"t"
 REVISION_MAX: Final = 1 << 62
-"""The latest revision of a store that is taken: there are as many behind it for its writes."""
+"""Highest revision of a store that can be restored; it leaves as many again for new writes."""
 
 
 def history_of(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
@@ -154,7 +154,7 @@ def _accounts(database: BoltReader) -> Accounts:
     accounts = Accounts()
     switch = dict(database.items(b"auth"))
     accounts.enabled = switch.get(b"authEnabled") == b"\1"
-    # One more, and what has proved a name before the copy proves nothing any more.
+    # Raise the auth revision by one, so that tokens from before the copy are no longer valid.
     now = 1 + int.from_bytes(switch.get(b"authRevision", b"\1"), "big")
     accounts.revision = now
     for _, item in database.items(b"authUsers"):

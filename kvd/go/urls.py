@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-# Of one member's; each list of the members has them all.
+# Maximum length of one member's peer URLs together; every list of members repeats them all.
 _CHARACTERS_MAX = 4096
 # What Go's TrimSpace takes for blanks.
 _BLANKS = (

@@ -12,7 +12,8 @@ TICK_SECONDS: Final = 0.1
 ENDED_MAX: Final = 16
 """Calls that end in one turn; to leave the line for a lock takes a transaction."""
 
-_TICKS_MAX: Final = 36_000  # of one hour; who waits longer is looked at again then
+# One hour of ticks; a call with a later deadline is looked at again after that time.
+_TICKS_MAX: Final = 36_000
 
 
 class Expiring(Protocol):
@@ -34,9 +35,9 @@ class Deadlines:
         self._clock = clock
         self._calls: dict[Expiring, tuple[int, float]] = {}  # tick and deadline
         self._due: dict[int, dict[Expiring, None]] = {}  # calls by tick
-        self._ticks: list[int] = []  # a heap of its keys
+        self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None
-        self._next = 0  # the tick of that call
+        self._next = 0  # the tick for which _tick_call is scheduled
         self._late: deque[Expiring] = deque()  # due, or removed since
 
     def add(self, call: Expiring, seconds: float) -> None:

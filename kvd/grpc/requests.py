@@ -13,7 +13,8 @@ Maximum number of fields of a request, with those of all messages in it. A trans
 operations and as many comparisons has 2,000; a million of them take 0.2 s to parse.
 """
 
-_SMALL_BYTES: Final = 16 << 10  # too few for so many fields that they matter
+# A request up to this size cannot have enough fields to matter, so they are not counted.
+_SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
 

@@ -71,13 +71,14 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max)
         self._requests: RequestStream | None = None
-        self._has_begun = False  # to answer
+        self._has_begun = False  # the head of the answer was sent
         self._has_ended = False
         self._is_waiting = False  # the service takes no request yet
         self._is_reading = False
-        self._has_request = False  # at least one
+        self._has_request = False  # at least one request has come
         self._input_ended = False
-        self._is_half_closed = False  # and the service knows
+        # The service was told that the client sends no more requests.
+        self._is_half_closed = False
 
     @property
     def is_idle(self) -> bool:
@@ -158,7 +159,7 @@ class StreamingCall(StreamReceiver):
             if body is None:
                 break
             if not left:
-                # Others have their turn; what was read comes back.
+                # Let other calls have their turn; this request is read again later.
                 reader.put_back(body)
                 self._is_waiting = True
                 self._method.slices.later(self._go_on)

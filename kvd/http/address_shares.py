@@ -10,15 +10,15 @@ from typing import Final
 from kvd.http.port_connection import PortConnection
 
 LOOKS_MAX: Final = 100
-"""Connections of one address that are looked at for one that may go."""
+"""Maximum number of an address's connections that are searched for one that may be closed."""
 
 
 class AddressShares:
     """Counts the connections of each address, and finds the one to give up first."""
 
     def __init__(self) -> None:
-        # Of each address, in the order in which they came or were last found at work,
-        # with the answers that each had completed then.
+        # The connections of each address, in the order in which they came or were last found at
+        # work, each with the number of answers that it had completed then.
         self._of: dict[str, dict[PortConnection, int]] = {}
 
     def add(self, connection: PortConnection, address: str) -> None:

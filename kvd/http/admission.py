@@ -17,7 +17,7 @@ from typing import Final, Generic, Protocol, TypeVar, cast
 from kvd.sorted_set import OrderedSet
 
 LARGE_BYTES: Final = 16 << 10
-"""A request that needs no more is read at any time."""
+"""Size up to which a request is read at any time, without waiting for admission."""
 
 BYTES_MAX: Final = 32 << 20
 """Memory for all large requests that are read or wait for their answer."""
@@ -85,8 +85,8 @@ class Admission(Generic[C]):
         self._left = size_max
         self._admitted: dict[C, _Place] = {}
         self._waiting: dict[C, _Place] = {}
-        # The same by address, the next one first: size, number and connection, the
-        # smallest first.
+        # The waiting requests by address, the address whose turn is next first. Each queue has
+        # size, number and connection of its requests, the smallest request first.
         self._queues: dict[str, OrderedSet[tuple[int, int, C]]] = {}
         self._number = 0
         self._shares: Counter[str] = Counter()  # bytes of those admitted, by address
@@ -152,7 +152,8 @@ class Admission(Generic[C]):
             request = self._waiting[connection]
             self._wait_no_more(connection)
             queue = self._queues.pop(request.address, None)
-            if queue is not None:  # others come before its next one
+            # Move the address to the end: other addresses come before its next request.
+            if queue is not None:
                 self._queues[request.address] = queue
             request.since = request.heard = self._seconds()
             self._admitted[connection] = request

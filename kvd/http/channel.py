@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10  # unread bytes beyond which the transport is paused
-# About what the transport has for a client that takes nothing.
+# Approximate memory that the transport holds for a client that reads nothing.
 _UNSENT_BYTES: Final = 64 << 10
 _FULL = "503 Service Unavailable"
 
@@ -293,7 +293,8 @@ class Connection:
         if parser.in_body:
             if not self._awaits_body:
                 self._awaits_body = True
-                self._port.clear_timeout(self)  # the head, in its own time
+                # The head came in time; the body gets a time limit of its own.
+                self._port.clear_timeout(self)
             if parser.continue_due:
                 parser.continue_due = False
                 self._transport.write(CONTINUE)
@@ -358,7 +359,7 @@ class Connection:
         if isinstance(answer, PendingAnswer):
             self._awaited = answer
             answer.listen(self._answer_soon)
-        # To ask whether it is a Deferred is slow, and most are no such thing.
+        # Response is tested first: most answers are one, and the test for a Deferred is slow.
         elif isinstance(answer, Response) or not isinstance(answer, Deferred):
             self._answer(request, answer)
         else:

@@ -9,7 +9,7 @@ from kvd.go import strings
 _LINE_MAX = 4096  # a chunk's size and extensions
 _TRAILER_MAX = 64 << 10  # all trailers
 _HEX = re.compile(rb"[0-9a-fA-F]+")
-# What is cut off below is left out here: blanks at its end, or extensions.
+# A chunk's size line. The group leaves out blanks at the line's end, and extensions.
 _SIZE_LINE = re.compile(rb"([0-9a-fA-F]{1,15}+)(?:;[^\n]{0,4000}+|[ \t\r]{0,4000}+)\n")
 TOO_LARGE = "http: POST too large"
 
@@ -34,7 +34,8 @@ class ChunkedBody:
         self.data = bytearray()
         self.complete = False
         self.problem = ""
-        self._left = self._SIZE  # of this chunk with its line end, or a state
+        # Bytes left of this chunk with its line end; if negative, a state such as _SIZE.
+        self._left = self._SIZE
         self._pending = bytearray()
         self._trailer_bytes = 0
 

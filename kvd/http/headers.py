@@ -24,9 +24,10 @@ _CREDENTIALS_LINE = re.compile(
     rb"(?:\A|(?<=\r\n))Authorization: ([!-~][ -~]*+)(?<! )(?:\r\n(?![ \t])|\Z)"
 )
 _TOKENS_MAX = 1000  # in all fields of one name
-_REMEMBERED_MAX = 1024  # blocks
+_REMEMBERED_MAX = 1024  # number of header blocks in the cache
 _REMEMBERED_BYTES_MAX = 2048  # of one block
-_CREDENTIALS_BYTES_MAX = 16384  # of one with credentials, which are left out
+# Maximum size of a header block that is cached without its ``Authorization`` line.
+_CREDENTIALS_BYTES_MAX = 16384
 
 
 class Refusal(Exception):

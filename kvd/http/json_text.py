@@ -13,10 +13,11 @@ from kvd.v2.text import Value
 
 _incremental_decoder = getincrementaldecoder("utf-8")
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with Z
-# Escaped at one time: each may become six, and a client that does not read has the last
-# piece in memory.
+# Bytes that are escaped at one time. Each may become six, and the last piece stays in memory for a
+# client that does not read.
 _ESCAPED_BYTES = 8 << 10
-_PIECE_TEXTS = 256  # of many short ones; they take as long as one long one
+# Maximum number of short texts in one piece; so many take as long as one long text.
+_PIECE_TEXTS = 256
 # Characters that Go escapes beyond what JSON needs.
 _ESCAPES = {
     "<": "\\u003c",
@@ -44,7 +45,7 @@ def quoted(text: str) -> str:
         return f'"{text}"'
     out = _plain_quote(text)
     if len(text) > SLICE_BYTES:
-        # One wide character makes all others as wide, also in what they become.
+        # In pieces: one wide character makes Python store a whole string, escapes too, as wide.
         return f'"{"".join(escaped_pieces(text))}"'
     if "\b" in text or "\f" in text:
         # Go has no short escapes for these two. An escaped backslash before a letter

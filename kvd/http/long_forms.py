@@ -13,7 +13,7 @@ from kvd.http.query import form_problem
 from kvd.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 
 LONG_BYTES: Final = 4 * SLICE_BYTES
-"""A form that is no longer is read at once."""
+"""Maximum size of a form that is parsed at once; a longer one is parsed in steps."""
 
 
 def read_long_form(slices: SliceQueue, request: Request) -> Deferred[Request]:
@@ -65,7 +65,7 @@ def _unescaped(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
         cut = at + SLICE_BYTES
         escape = data.find(b"%", cut - 2, cut)
         cut = cut if escape < 0 else escape  # an escape is not cut into two
-        # A bad one is shown with the two bytes behind it, wherever the cut is.
+        # An error shows a bad escape with the two bytes behind it, wherever the cut is.
         came = data[at : min(cut + 2, end)]
         parts.append(strings.unescape_query(data[at:cut], came))
         at = cut

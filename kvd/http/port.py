@@ -71,8 +71,9 @@ class HttpPort(Factory):
         self.is_draining = False
         self.connections: set[PortConnection] = set()
         self.calls: dict[Call, None] = {}  # in the order in which they came
-        self._places = ClientShares(config.connections_max)  # for them
-        # Refused for want of room, and not yet closed.
+        # The places for these calls, shared out among the clients' addresses.
+        self._places = ClientShares(config.connections_max)
+        # Connections that were refused for want of room, and are not yet closed.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
         self._shares = AddressShares()

@@ -203,7 +203,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     if query:
         raw += b"?" + query.encode("utf-8", "surrogateescape")
     text = raw.decode("latin-1")
-    # Go has numbers for quotes.
+    # Go escapes quotes in HTML as decimal character references.
     shown = escape(text).replace("&quot;", "&#34;").replace("&#x27;", "&#39;")
     return Redirect(
         text.translate(_IN_HEADER).encode("ascii"),

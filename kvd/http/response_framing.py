@@ -99,7 +99,7 @@ class Framing:
         # An HTTP/1.0 client sees the end of such a body by the end of the connection.
         endless = request.old and len(response.body) > LENGTH_MAX
         last = last or endless or response.last
-        # The headers of a response that is the last by its own will say so already.
+        # A response that itself ends the connection has a header that says so already.
         connection = b"" if response.last else _connection(old=request.old, last=last)
         data = self.frame(
             response,

@@ -25,7 +25,10 @@ SMALL_BYTES_MAX: Final = 256 << 10
 """Maximum size of a connection's incomplete requests without a place among the large ones."""
 
 WAITING_BYTES_MAX: Final = 1 << 20
-"""Maximum size of such requests while all places are taken: further parts end theirs."""
+"""
+Maximum size of a connection's incomplete requests while all places for large ones are taken: a
+request that gets more data beyond it is refused.
+"""
 
 
 class _Arrival:
@@ -64,8 +67,9 @@ class Arrivals:
         self._address = address
         self._arriving: dict[Stream, _Arrival] = {}
         self._complete: dict[Stream, _Arrival] = {}  # admitted, and not answered
-        self._queue: dict[_Arrival, None] = {}  # need a place, in their order
-        self._asking: _Arrival | None = None  # waits for one
+        # Requests that need a place among the large ones, in their order.
+        self._queue: dict[_Arrival, None] = {}
+        self._asking: _Arrival | None = None  # the request that waits for a place
         self._small_bytes = 0
 
     @property

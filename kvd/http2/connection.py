@@ -40,12 +40,13 @@ if TYPE_CHECKING:
     from kvd.http.port import HttpPort
 
 WAITING_FRAMES_MAX: Final = 10_000
-"""Control frames for a client that takes nothing."""
+"""Maximum number of control frames that wait for a client that reads nothing."""
 
 STREAMS_MAX: Final = 4
 """Streams that end in one slice of a turn, when all of a connection do."""
 
-_UNSENT_BYTES: Final = 64 << 10  # about what the transport has for such a client
+# Approximate memory that the transport holds for a client that reads nothing.
+_UNSENT_BYTES: Final = 64 << 10
 
 
 def _time_out(stream: Stream) -> None:
@@ -121,13 +122,15 @@ class Http2Connection:
         self._closing = False
         self._draining = False
         self._sent_bytes = 0  # when the client was last looked at
-        self._pongs_awaited = 0  # until the last word of a drain
+        # The count of PING answers at which a drain sends its final GOAWAY; 0: none is awaited.
+        self._pongs_awaited = 0
         self._is_flush_due = False  # at the end of this turn
-        self._is_resuming = False  # to send, in a later turn
+        self._is_resuming = False  # more output is sent in a later turn
         self._is_paused = False  # the transport does not read
         # Requests that were incomplete when a time limit for their bodies ended.
         self._late: set[Stream] = set()
-        self._completed = 0  # of the frame layer when the time limit began
+        # The frame layer's ``completed`` count when the time limit began.
+        self._completed = 0
 
     def route(self, head: RequestHead) -> None:
         """Set the receiver of a new head."""
@@ -172,7 +175,7 @@ class Http2Connection:
         if layer.fault:
             self._close(linger=True)
         elif self._draining or self._closing:
-            pass  # the deadline is that of the end
+            pass  # the time limit for closing is running, and stays
         elif layer.is_amid_frame or not self._arrivals.is_empty or self._port.deadlines:
             self._set_deadline()
 
@@ -364,7 +367,8 @@ class Http2Connection:
                 self._port.slices.later(self.abort)
             return
         self._write_output()
-        # Who has much to take must take more of it: a drop now and then keeps it all here.
+        # The more is held for a client, the more it must read to count as reading: otherwise a few
+        # bytes now and then would keep all of it in memory.
         enough = min(self._held_bytes() >> 7, _UNSENT_BYTES)
         if layer.sent_bytes - self._sent_bytes > enough:
             self._sent_bytes = layer.sent_bytes
@@ -403,7 +407,7 @@ class Http2Connection:
         for stream in self._arrivals.streams:
             self._layer.reset(stream, frames.REFUSED_STREAM)
         self._port.start_close_timeout(self)
-        # Also those that have begun since the first word.
+        # Also drain the streams that have begun since the first GOAWAY.
         self._for_each(list(self._layer.streams.values()), _drain)
 
     def _close(self, *, linger: bool) -> None:

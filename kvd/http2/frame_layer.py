@@ -30,11 +30,13 @@ ALLOWANCE: Final = 10_000
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
 _RECEIVE_WINDOW: Final = 4 << 20  # of the connection
-_RESET_COST: Final = 2  # of the allowance, for each stream that is begun and given up
-_SETTINGS_COST: Final = 10  # also of a frame that continues a head
+# Part of the allowance that a stream costs if it is reset or refused.
+_RESET_COST: Final = 2
+# Part of the allowance that a SETTINGS frame costs, or a frame that continues a head.
+_SETTINGS_COST: Final = 10
 
-# What is read before others have their turn, in halves of a byte of a header block, each of
-# which may be a field.
+# Least work that a request counts for; the work limits what is read before other connections have
+# their turn. Each byte of a header block counts 2, since it may be a whole field.
 _REQUEST_WORK: Final = 128
 _PART_WORK: Final = 32  # of a part of a body: maybe a message of its own
 

@@ -32,7 +32,8 @@ _CREDIT_BYTES: Final = 8 << 10  # told to the client at one time
 
 _DROPPED_MAX: Final = 64  # streams that are reset and still have a place in a queue
 
-_ANSWERED: Final = StreamReceiver()  # of streams that only have data to send
+# The receiver of streams that are answered, and only have data left to send.
+_ANSWERED: Final = StreamReceiver()
 
 
 class FrameSender:
@@ -77,7 +78,7 @@ class FrameSender:
         self._scheduled: deque[Stream] = deque()  # the next to send first
         self._parked: deque[Stream] = deque()  # not begun; the next to begin first
         self._waiting: deque[Stream] = deque()  # to be resumed, see Stream.is_waiting
-        # Ended by us before the client had: what it had sent already is not wrong.
+        # Ids of streams that we ended before the client did: frames under way are no error.
         self._abandoned: dict[int, None] = {}
         self._places_taken = 0  # by streams, see RequestHead.places
         self._is_busy = False  # what is answered now leaves without a call of flush
@@ -422,7 +423,7 @@ class FrameSender:
         self.arrivals.leave(stream)
         self._hold(-stream.held_bytes, -stream.unsent_bytes)
         stream.clear()
-        # Their turn may never come: a client need not take anything.
+        # Purge ended streams from the queues: if the client reads nothing, they never leave.
         for queue in (self._scheduled, self._parked, self._waiting):
             if len(queue) > len(self.streams) + _DROPPED_MAX:
                 left = [each for each in queue if each.id in self.streams]

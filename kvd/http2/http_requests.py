@@ -19,12 +19,13 @@ if TYPE_CHECKING:
 
 # Fields that HTTP/1 judges by rules of its own. The authority is the host.
 _OF_HTTP1: Final = frozenset((b"host", b"content-length", b"expect"))
-# Of the connection, which HTTP/2 has words of its own for (RFC 9113, 8.2.2).
+# Header fields about the connection, which HTTP/2 forbids (RFC 9113, 8.2.2).
 _OF_CONNECTION: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
 _CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
-_UNKNOWN_BYTES: Final = 64 << 10  # let in at one time of a body without a length
+# Bytes that are let in at one time of a body whose length is unknown.
+_UNKNOWN_BYTES: Final = 64 << 10
 
 
 class HttpRequests(StreamReceiver):
@@ -190,7 +191,7 @@ def _fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
     fields = [(b"Host", head.authority if HOST.fullmatch(head.authority) else b"")]
     for name, value in head.fields:
         if name == _CREDENTIALS:
-            # So it is known to the cache of header blocks, which leaves it out.
+            # The cache of header blocks knows the field in this spelling, and leaves it out.
             fields.append((b"Authorization", value))
         elif name not in _OF_HTTP1:
             fields.append((name, value))

@@ -160,7 +160,8 @@ def _check_exists(user: Account) -> None:
     answer = user.ask("GET", accepted=(200, 404))
     if answer.status == 404:
         said = documents.text(documents.read(answer.body), "message")
-        if not said.startswith("auth: Role "):  # one of the user's does not exist
+        # "auth: Role ..." means that the user exists, but one of its roles does not.
+        if not said.startswith("auth: Role "):
             documents.check_accepted(answer, (200,))
 
 

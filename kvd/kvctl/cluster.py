@@ -146,7 +146,7 @@ def _usable(endpoint: Endpoint, answer: Answer) -> Answer:
     """:raises EndpointFailed: the server, or a proxy in front of it, has an error."""
     if answer.status < 500:
         return answer
-    if b'"code":' in answer.body:  # the v3 API says which one
+    if b'"code":' in answer.body:  # the v3 API names the error
         said = documents.text(documents.read(answer.body), "message")
     elif answer.status in {500, 503}:
         said = f"client: etcd member {endpoint.url} has no leader"

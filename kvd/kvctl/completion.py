@@ -103,7 +103,8 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     for flag, word in pairwise(before):
         api = word if flag == "--api" else api
     top = command = program_of(api)
-    of_program: list[str] = []  # its flags, with which keys are asked for, too
+    # The program's own flags, which are also used to ask the cluster for keys.
+    of_program: list[str] = []
     placeholder = ""  # of the flag whose value comes next
     has_argument = False
     for word in before:

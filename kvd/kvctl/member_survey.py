@@ -179,7 +179,7 @@ class MemberSurvey:
                 seen.update(part(url))
             except ClusterError as error:
                 troubles.append(str(error))
-        if len(troubles) == 4:  # not one of them
+        if len(troubles) == 4:  # all four requests have failed
             seen = {}
         trouble = troubles[0] if troubles else ""
         at = self._clock()

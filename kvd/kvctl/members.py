@@ -264,7 +264,7 @@ def check_health(
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
     except KeyboardInterrupt:
-        if forever:  # there is no other end
+        if forever:  # Ctrl-C is the normal end of an endless check
             return 0
         raise
 

@@ -115,7 +115,8 @@ def walk(node: Node) -> Iterator[Node]:
         waiting.extend(reversed(each.nodes or ()))
 
 
-# Of Go's alone, all of them within strings; what JSON calls a character but is none becomes U+FFFD.
+# Characters that Go escapes and Python does not; they occur only within strings. A lone surrogate
+# becomes U+FFFD.
 _ESCAPES: Final = str.maketrans(
     {
         **{char: f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"},

@@ -103,7 +103,7 @@ class Connection(HTTPConnection):
         self._endpoint = endpoint
         self._tls = tls
         self._server_name = server_name
-        # http.client forgets it when it hands it to the last response.
+        # The socket: http.client forgets its own reference when the last response takes it over.
         self._connected: socket.socket | None = None
 
     def connect(self) -> None:
@@ -174,7 +174,7 @@ class Wire:
         self._settings = settings
         self._tell = tell
         self._clock = clock
-        # At most as many as there were requests at one time.
+        # Idle connections by URL; at most as many as there were requests at one time.
         self._idle: dict[str, list[Connection]] = {}
         self._tls: ssl.SSLContext | None = None
         self.authorization = ""

@@ -33,11 +33,11 @@ class LeastFree(Enum):
     """All of ``disk-floor-bytes``: needed to add data."""
 
     HALF = 2
-    """Half of it, 32 MiB at most: needed to make room, or to keep clients served."""
+    """Half of the floor, 32 MiB at most: needed to make room, or to keep clients served."""
 
     QUARTER = 4
     """
-    A quarter of it, 16 MiB at most: needed for requests that operators make room with, and
+    A quarter of the floor, 16 MiB at most: needed for requests that operators make room with, and
     that clients cannot repeat without end.
     """
 

@@ -200,7 +200,7 @@ class Node:
             return
         self._membership.changed()
         self._ticks = Timers(self._clock, self._failed)
-        # Without others it is the leader with its first tick, and need not wait for that.
+        # A lone voter becomes the leader with its first tick, so that tick comes at once.
         is_alone = self._raft.configuration.voters == {self.member_id}
         self._ticks.every(self._settings.tick_seconds, self._tick, now=is_alone)
         self._upkeep.start()

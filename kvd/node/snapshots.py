@@ -23,7 +23,7 @@ ROOM_WAIT_SECONDS = 60.0
 PIECE_SECONDS = 0.01
 CALM_SECONDS: Final = 10.0
 CALM_BYTES: Final = 1 << 20
-"""Size of the entries of these seconds up to which a member has time for a snapshot."""
+"""Maximum growth of the log in ``CALM_SECONDS`` at which a member has time for a snapshot."""
 # A member that is stopped finishes the snapshot that it is writing: the next start would
 # replay all those entries and begin the same snapshot anew. Supervisors kill after ten
 # seconds or more.
@@ -72,7 +72,7 @@ class Snapshots:
         self._deadline: IDelayedCall | None = None  # once the member stops
         self.lacks_room = False
         self._not_before = 0.0
-        # Of the log since the newest snapshot: that one's index, its size, and when it had it.
+        # Start of the calm period: the newest snapshot's index, the log's size since, the time.
         self._calm = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0

@@ -50,7 +50,7 @@ CLIENT_CHARACTERS_MAX: Final = 64
 LINE_BYTES_MAX: Final = 48 << 10
 """Maximum size of a line, which follows from the other limits; the journal takes no longer one."""
 
-_LINE_BYTES: Final = 49  # of a text in memory, beside its characters
+_LINE_BYTES: Final = 49  # memory of a line beside its characters
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 2.0
@@ -136,7 +136,8 @@ class AuditLog:
         self._user = self._address = self._result = self._end = ""
         self._client = ("", "")
         self.lost = 0
-        self._taken_bytes = 0  # by a stream that did not take the rest
+        # Bytes of the batch that were written before an error; a stream gets the rest later.
+        self._taken_bytes = 0
         # User and address by revision; the older ones are forgotten together.
         self._clients: dict[int, tuple[str, str]] = {}
         self._older_clients: dict[int, tuple[str, str]] = {}
@@ -301,7 +302,8 @@ class AuditLog:
                 left = left[written_bytes:]
             self._taken_bytes = 0
         except OSError:
-            if self._output not in _STREAMS:  # which have others' lines
+            # Cut a partial batch off a file, but not off a stream, which has others' lines too.
+            if self._output not in _STREAMS:
                 self._taken_bytes = 0
                 with suppress(OSError):  # it may be no file but a pipe
                     os.ftruncate(self._descriptor, before)

@@ -54,7 +54,7 @@ class LowPriorityThreads:
     def _low(self, call: Callable[[], _T]) -> _T:
         if not hasattr(self._lowered, "done"):
             self._lowered.done = True
-            # On Linux this is the thread's own; elsewhere it may not be possible.
+            # On Linux this lowers the priority of this thread alone; elsewhere it may fail.
             with contextlib.suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _NICENESS)
         return call()
@@ -151,7 +151,8 @@ class PasswordChecks:
 
     def _begin(self) -> None:
         while self._running < self._running_max and self._lanes:
-            lane = min(self._lanes, key=self._suspected)  # the first of the best
+            # The first lane that is not suspected, or else the first of all.
+            lane = min(self._lanes, key=self._suspected)
             waiting = self._lanes[lane][0]
             self._take(lane, waiting)
             if lane in self._lanes:

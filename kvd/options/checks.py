@@ -21,7 +21,7 @@ from kvd.options.setting import Setting, problem
 Places: TypeAlias = Mapping[str, AbstractSet[Place]]
 """The places to which each of some URLs leads."""
 _ELECTION_MAX: Final = 50_000  # ms, etcd's
-_HANG_MIN: Final = 1_000  # ms: less may be work
+_HANG_MIN: Final = 1_000  # ms; a shorter turn may be ordinary work, not a hang
 _HEARTBEATS_MIN: Final = 5  # in an election timeout, etcd's
 _NONE: Final[frozenset[str]] = frozenset()
 _WAYS: Final = ("initial-cluster", "discovery", "discovery-srv")

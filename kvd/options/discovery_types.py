@@ -11,7 +11,8 @@ from kvd.options.values import ValueType
 
 _LABEL: Final = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _DOMAIN: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?", re.ASCII)
-_DOMAIN_MAX: Final = 200  # what stands before it in an SRV name fits into the 253
+# Maximum length of a domain; with its SRV prefix it fits into a DNS name's 253 characters.
+_DOMAIN_MAX: Final = 200
 _SUFFIX: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,40}[A-Za-z0-9])?", re.ASCII)
 _PRINTABLE: Final = re.compile(r"[!-~]*", re.ASCII)
 _URL_MAX: Final = 2048
@@ -129,5 +130,5 @@ def _check_url(url: str, expected: str) -> None:
     ):
         raise ValueError(f"expected {expected}")
     if "@" in parts.netloc:
-        # It would be in the log of every member, and in every member's id.
+        # The password would be in the log of every member, and go into every member's id.
         raise ValueError(f"expected {expected}, without user and password")

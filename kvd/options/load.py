@@ -107,7 +107,7 @@ class _Gathered:
         self.problems: list[str] = []
         self.bad: set[str] = set()  # options whose own text is refused
         self.incomplete = False  # a file that may set more was not read
-        self.unread = False  # a flag's text is none that its option may have
+        self.unread = False  # a flag has a text that its option cannot read
         self.may_pass = False  # the disk with the file or the data may not be there yet
         self._noted: dict[str, Setting] = {}
 
@@ -116,7 +116,8 @@ class _Gathered:
         unsure = set(self.bad)
         if self.incomplete:
             unsure |= BY_NAME.keys() - self.given.keys()
-        if "name" in unsure:  # they follow from it
+        # The defaults of these two options follow from the name.
+        if "name" in unsure:
             unsure |= {"data-dir", "initial-cluster"} - self.given.keys()
         if unsure & {"discovery", "discovery-srv"}:
             unsure |= {"initial-cluster"} - self.given.keys()

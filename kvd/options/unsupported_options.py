@@ -99,7 +99,7 @@ UNHONOURED: Final = (
             )
         ),
     ),
-    # With both of its values: what it shortens is over before a client can connect.
+    # Both values are accepted: the wait that it shortens is over before a client can connect.
     _either(
         "initial-election-tick-advance",
         "the first election of several members waits its whole time-out, of a lone one "

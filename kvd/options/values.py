@@ -25,7 +25,7 @@ from kvd.tls.ciphers import REFUSED, SUITES, SUITES_1_3
 _DIGITS = re.compile(r"-?[0-9]{1,18}", re.ASCII)
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "n", "no", "off"})
-# The last ones are bytes that are no UTF-8, which only the name of a file may have.
+# Control characters, and surrogates: bytes that are no UTF-8, which only a file's name may have.
 _CONTROL = re.compile("[\x00-\x1f\x7f\ud800-\udfff]")
 _NO_PATH = re.compile("[\x00-\x1f\x7f]")
 _SCHEMES = frozenset({"http", "https", "unix", "unixs"})

@@ -227,7 +227,7 @@ class AcceptedConnection(MessageConnection):
         self._answer_hello(tag, version)
         self.start_ticks(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
-            # One more than the dialler counts: it notices first and says why.
+            # One more silent ping than the dialler allows, so that it notices first and says why.
             self._settings.silent_pings_max + 1,
         )
         self._listener.hello_accepted(self)

@@ -26,7 +26,7 @@ members of this one must still read it.
 """
 
 BOX_BYTES_MAX = 64 << 10
-"""Maximum size of the values in one box before its last one; one alone has less."""
+"""Maximum size of a box's values before its last value; any single value is smaller."""
 
 COMMAND = b"_command"
 ASK = b"_ask"

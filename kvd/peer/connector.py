@@ -53,7 +53,8 @@ def dial(
 
     def failed(failure: Failure) -> Failure:
         problem = failure.value
-        if cancelled:  # an endpoint has an error of its own for it
+        # An endpoint reports a cancellation with an error of its own.
+        if cancelled:
             return Failure(CancelledError())
         if isinstance(problem, PeerError):
             return failure

@@ -152,7 +152,7 @@ class Ports:
             backlog=_BACKLOG,
             interface=host,
         )
-        # Elsewhere, and in memory, it is the reactor's own transport.
+        # Without epoll, and with a reactor in memory, the reactor's own transport is used.
         if hasattr(select, "epoll") and isinstance(opened, tcp.Port):
             after_reading = self._after_reading or AfterReading(self._reactor)
             poll_set = PollSet(self._reactor, select.epoll(), after_reading)

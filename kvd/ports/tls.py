@@ -23,7 +23,7 @@ from kvd.tls.port import TlsPort
 from kvd.tls.rotation import WARN_DAYS, Rotation
 from kvd.tls.settings import TlsSettings, tls_settings
 
-# As in etcd.
+# Days for which a self-signed certificate is valid, as in etcd.
 _OWN_DAYS: Final = 365.0
 _NAMES: Final = ("client", "peer")
 

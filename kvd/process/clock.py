@@ -8,7 +8,7 @@ from functools import partial
 
 from kvd.reactor import Reactor
 
-# Linux has one that, other than ``time.monotonic``, goes on while the machine sleeps.
+# Linux has a clock that, unlike ``time.monotonic``, goes on while the machine sleeps.
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 # Read some twenty times for each write: a function in Python would take longer than this.
 _SINCE_BOOT: Callable[[], float] = partial(time.clock_gettime, _CLOCK)

@@ -15,7 +15,7 @@ LONG_SECONDS: Final = 0.008
 """Duration of a collection from which on the next one comes sooner."""
 
 YOUNG_MAX: Final = 5_000
-"""Maximum number of new containers from which on the collector looks at them."""
+"""Upper bound of the collector's first threshold, the number of new containers that starts it."""
 
 _YOUNG_MIN: Final = 300
 

@@ -43,7 +43,7 @@ from kvd.reactor import Reactor
 from kvd.timers import Timers
 
 _SWITCH_SECONDS: Final = 0.0005
-# Every other time the collector looks also at what was left by the time before.
+# The collector's second threshold: every other collection also takes the middle generation.
 _GC_MIDDLE: Final = 1
 _GC_OLD: Final = 5_000
 _LAG_SECONDS: Final = doubling(0.001, 12)

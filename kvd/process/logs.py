@@ -118,7 +118,7 @@ def standard_error() -> ILogObserver:
     What ``twistd`` and old parts of Twisted say of themselves is left out, unless it is
     a warning: a member's own lines come first.
     """
-    # None if the process was started without it.
+    # ``sys.__stderr__`` is None if the process was started without standard error.
     lines = Lines(sys.__stderr__ or _open_to_append(os.devnull))
     levels = LogLevelFilterPredicate(LogLevel.debug)
     for chatter in ("twisted.scripts", "log_legacy"):

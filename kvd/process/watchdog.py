@@ -32,7 +32,7 @@ from kvd.timers import Timers
 STATUS: Final = int(signal.SIGABRT)
 """Exit status of a process that hung; from glibc 2.41 on this signal kills it instead."""
 
-_TURNS: Final = 10  # the timer begins anew so often within the limit
+_TURNS: Final = 10  # number of restarts of the timer within its time limit
 # The time that the calling thread spends on its own code, as Linux numbers this clock
 # (CPUCLOCK_PERTHREAD_MASK and CPUCLOCK_VIRT of thread 0). It is counted in ticks, so that
 # no clock that leaps while a machine is moved is taken for work.
@@ -101,7 +101,8 @@ class Watchdog:
             self._log.warn("nothing will end a member that hangs: {why}", why=error)
             return
         exit_on(signal.SIGABRT)  # with which Py_FatalError ends
-        # The interpreter's own end is no turn of the event loop, and frees the words.
+        # Stop the timer at exit: the interpreter's shutdown is no turn of the event loop, and it
+        # frees ``_words``.
         atexit.register(self._set_timer, 0)
         self._timers.every(self._seconds / _TURNS, self._begin_anew, now=True)
 

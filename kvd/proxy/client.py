@@ -105,8 +105,8 @@ class MemberClient:
         headers = Headers()
         for name, value in upstream_request.fields:
             headers.addRawHeader(name, value)
-        # Looked at when the request gets its connection, which is now. Twisted itself would send
-        # a DELETE twice.
+        # The pool reads this flag when the request gets its connection, which is now. By default
+        # Twisted would send a DELETE twice.
         self._pool.retryAutomatically = upstream_request.method in SAFE
         pending = self._agent.request(
             upstream_request.method,
@@ -153,7 +153,7 @@ class _MemberEndpoint:
             return protocol
 
         def failed(failure: Failure) -> Failure:
-            # Also a handshake's, which would end the request with a KvdError of its own.
+            # A failed handshake, too: its own KvdError would end the request.
             return Failure(NotSent(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)

@@ -28,7 +28,8 @@ class ProxyPort(HttpPort):
     :param metrics: returns all metrics in the text format of Prometheus.
     """
 
-    # Most of them are gone, and nothing limits the time that a member takes. As in etcd.
+    # A client that has closed its sending side gets no answer, as in etcd: most such clients are
+    # gone, and nothing limits the time that a member takes.
     answers_half_closed = False
 
     def __init__(
@@ -43,7 +44,8 @@ class ProxyPort(HttpPort):
         super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
         self._forwarder = forwarder
         self._metrics = metrics
-        # Its API is the members'. An etcd has none, and the page does without.
+        # Only the web page's files are served here; its API is forwarded to the members. An etcd
+        # has no such API, and the page does without.
         self._page = None if config.ui == "off" else PageFiles()
         self._readonly = config.proxy == "readonly"
         self._request_bytes_max = config.request_bytes_max

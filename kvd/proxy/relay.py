@@ -29,7 +29,7 @@ from kvd.proxy.header_fields import answer_fields
 
 _BODILESS: Final = frozenset({204, 304})
 _EVENTS: Final = (b"Content-Type", b"text/event-stream")
-# In answers of the web page's API, which no other site may read.
+# The header field that marks answers of the web page's API, which no other site may read.
 _OURS_ALONE: Final = (b"Cross-Origin-Resource-Policy", b"same-origin")
 
 
@@ -71,7 +71,7 @@ def relayed(
         headers=b"".join(b"%b: %b\r\n" % field for field in fields),
         begin=begin,
         length=length,
-        # A load balancer may leave it out.
+        # A load balancer may leave the reason phrase out.
         phrase=response.phrase or REASONS.get(response.code, "Unknown").encode("ascii"),
         cors=_OURS_ALONE not in fields,
     )
@@ -111,7 +111,7 @@ class Relay(Protocol, TimeoutMixin):
     def begin(self, response: IResponse) -> None:
         """Begin to read the member's response."""
         response.deliverBody(cast(IProtocol, self))
-        # Twisted reads on once there is a protocol, whatever that did before.
+        # deliverBody() resumes reading even if the protocol has paused it, so pause only now.
         self._begun = True
         self._pause_if_blocked()
 

@@ -102,7 +102,7 @@ class KvdService(PortService):
         self._audit_log: AuditLog | None = None
         self._parts: Parts | None = None
         tls = self._tls
-        # A write passes all that share this one: client ports, log, and other members.
+        # Client ports, log and peer ports share one AfterReading, since a write passes them all.
         self._after_reading = after_reading = AfterReading(reactor)
         self._client_ports = Ports(
             reactor,

@@ -142,7 +142,8 @@ class _Target:
         self._random_bytes = random_bytes
         self._folders = [settings.data_folder]
         if settings.wal_folder:
-            # It is renamed first: the data folder has the identity, which completes all.
+            # The log's folder is renamed first: the data folder, with the identity, completes the
+            # backup.
             self._folders.insert(0, settings.wal_folder)
         self._settings = attrs.evolve(
             settings,

@@ -78,7 +78,7 @@ def recover(
     if identity is None:
         _check_fresh(disk, data, snapshots)
         return Parts(Recovered(None), snapshots, None)
-    # What an earlier run has not finished.
+    # Remove the snapshot files that an earlier run has not finished.
     remove_files(disk, data.snap_folder, (TEMPORARY, RECEIVED_SUFFIX))
     # A name that is seen here may not be durable yet, and all below rests on it.
     for folder in (data.member_folder, data.snap_folder, data.wal_folder):

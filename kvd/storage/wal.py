@@ -111,8 +111,8 @@ class Wal:
         if self._disk.size(path) > self._size:
             self._disk.truncate(path, self._size)
         self._file = self._disk.append_to(path)
-        # It was read, which does not say that it was ever synced; and nothing may be
-        # written behind a record that is not.
+        # That the segment could be read does not mean that it was ever synced, and nothing may be
+        # written behind a record that is not synced.
         self._file.sync()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
@@ -156,7 +156,7 @@ class Wal:
         if oldest.max_index > self._released_index:
             return False
         self._disk.remove(oldest.path)
-        # One at a time: a power cut must not bring back one before a missing one.
+        # Sync each removal: a power cut must not bring back a segment before a missing one.
         self._disk.sync_folder(self._folder)
         del self._segments[0]
         return True

@@ -28,7 +28,7 @@ class KvdTestMixin:
     .. versionadded:: 1.0
     """
 
-    # A TestCase has it; Any: whatever a cleanup returns.
+    # The TestCase provides this method; a cleanup may return anything.
     addCleanup: Callable[..., object]
 
     def kvd_member(self, *, seed: int = 0) -> InMemoryMember:

@@ -256,7 +256,7 @@ class SimulatedDisk:
         job, self.job = self.job, None
         if job is not None:
             self.crash_after = self._random.randrange(_CALLS_IN_JOB)
-            # What it raises would have gone to a process that is no more.
+            # An error of the job would have gone to the process that has crashed.
             with suppress(Exception, SimulatedCrash):
                 job()
 
@@ -281,7 +281,7 @@ class SimulatedDisk:
             kept = self._random.randint(0, unsynced)
         del inode.data[inode.synced + kept :]
         if inode.ahead and inode.synced_size == inode.synced:
-            # It was allocated for this write, and may be lost with it.
+            # The space ahead was allocated for this write, and may be lost with it.
             inode.ahead = self._random.choice((0, inode.ahead))
         elif inode.synced_size > inode.synced:
             # In allocated space the file keeps its length, and any part may be missing.

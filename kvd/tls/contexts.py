@@ -75,7 +75,7 @@ def _context(settings: TlsSettings, material: Material) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     oldest, newest = settings.versions
     if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
-        oldest = "TLS1.3"  # there is none left for an older one
+        oldest = "TLS1.3"  # no cipher suite is left for an older version
     context.set_min_proto_version(_VERSIONS.get(oldest, SSL.TLS1_2_VERSION))
     context.set_max_proto_version(_VERSIONS.get(newest, 0))
     context.set_options(SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION)
@@ -87,7 +87,7 @@ def _context(settings: TlsSettings, material: Material) -> SSL.Context:
             context.use_certificate(material.chain[0])
             for certificate in material.chain[1:]:
                 context.add_extra_chain_cert(certificate)
-            # Ed25519 and whatever else OpenSSL may take are cast with them.
+            # The cast names two kinds of keys; Ed25519 and all others that OpenSSL takes pass, too.
             key = cast("rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey", material.key)
             context.use_privatekey(key)
             context.check_privatekey()

@@ -156,7 +156,7 @@ class Handshake(PendingConnection):
         self._heard_bytes += size
         heard = self._heard_bytes
         if heard > _USUAL_BYTES and heard * len(self._factory.pending) > BYTES_MAX:
-            self._forget()  # others have its place
+            self._forget()  # other handshakes get its place at once
             self.give_up("it is too long while there are many others")
 
     def give_up(self, why: str) -> None:
@@ -183,7 +183,7 @@ class Handshake(PendingConnection):
             self.give_up(str(unwanted))
             return
         inner = self._factory.inner.buildProtocol(self._address)
-        if inner is None:  # not now
+        if inner is None:  # the inner factory takes no connection now
             self._quiet = True
             self._secured.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's
             cast(TLSMemoryBIOProtocol, self._secured.transport).loseConnection()  # type: ignore[no-untyped-call]

@@ -20,7 +20,7 @@ from kvd.certificate_names import UNREADABLE
 
 _DIGEST_BYTES_MIN: Final = 28
 _RSA_BITS_MIN: Final = 2048
-# What an authority may say of itself here; all else would limit for what it vouches.
+# Extensions that an authority's certificate may have; any other may limit what it vouches for.
 _UNDERSTOOD: Final = (
     x509.BasicConstraints,
     x509.KeyUsage,

@@ -33,7 +33,7 @@ class SilentConnection(PendingConnection):
         self._forget()
         transport: Any = self.transport  # no interface has the protocol of a transport
         protocol = self._factory.factory_for(data).buildProtocol(self._address)
-        if protocol is None:  # not now
+        if protocol is None:  # the factory takes no connection now
             transport.loseConnection()
             return
         transport.protocol = protocol

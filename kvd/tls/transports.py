@@ -38,7 +38,7 @@ class RecordBoundary:
     __slots__ = ("_header", "_missing_bytes")
 
     def __init__(self) -> None:
-        self._header = b""  # the first bytes of one that is not complete
+        self._header = b""  # the first bytes of a record's incomplete header
         self._missing_bytes = 0  # of a record whose header is known
 
     @property
@@ -93,7 +93,8 @@ class RecordTransport(BufferingTLSTransport):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)
-        del self.dataReceived, self._path  # which know this transport
+        # Both refer to this transport: break the reference cycle.
+        del self.dataReceived, self._path
 
     def receive_any(self, data: bytes) -> None:
         """

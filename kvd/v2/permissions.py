@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, TypeAlias
 
-# None if a client has never given any, which is shown as null.
+# Patterns of keys; None if a client has never given any, which is shown as null.
 Texts: TypeAlias = tuple[str, ...] | None
 
 

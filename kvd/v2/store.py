@@ -117,7 +117,8 @@ class Store:
                 raise RequestError(
                     ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
                 )
-            # From inside a chain the path does not reach its end: that was seen at its beginning.
+            # Try to skip a chain only on entering it: once inside, the path is known not to reach
+            # the chain's end.
             if (
                 isinstance(child, Directory)
                 and child.epoch == PASSING
@@ -256,7 +257,8 @@ def _visible(
             if not hidden % STEP_NODES:
                 yield None
         elif recursive and isinstance(node, Directory):
-            prefix = ""  # it would be kept while the directory is shown
+            # Free the prefix, or it would stay in memory while the subdirectory is shown.
+            prefix = ""
             below = Place(place, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
             yield view_of(below.key(), node, nodes)

@@ -308,7 +308,7 @@ class Descent:
 
     def __init__(self, path: str, node: Node) -> None:
         self._before = path
-        # Each node on the way to the path before, and where its own path ends in that.
+        # Each node on the way to the previous path, with the length of the node's own path.
         self._passed: list[tuple[int, File | Directory]] = [(len(path), node)]
 
     def finds(self, path: str) -> bool:

@@ -12,7 +12,8 @@ from kvd.value_class import ValueClass
 # Maximum length of a dict: to let one of a million keys grow takes longer than a turn may.
 _PART_MAX: Final = 1 << 15
 
-# Maximum number of forgotten revisions that still have a place in the list, or half of it.
+# Forgotten revisions keep their places in the list until they are more than this number, and more
+# than half of the list.
 _EMPTY_PLACES_MAX: Final = 10_000
 _FREED_MAX: Final = 1024
 

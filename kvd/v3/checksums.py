@@ -63,7 +63,7 @@ def _checking(
             if room < 0:
                 room = STEP_BYTES
                 yield
-        # Older records take longer to find, also where there are none.
+        # Records of an older revision take longer to find, even if none is found: end the step.
         if revision != store.revision:
             yield
     for _, _, change in logged(store, max(compacted + 1, store.log.first), revision):

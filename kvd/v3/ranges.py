@@ -73,7 +73,7 @@ def size_of(store: Store, request: RangeRequest) -> int:
     if request.revision > 0:
         size += store.past.count(least, end)
     if request.sort_target == _VALUE and size > 1:
-        # Their values are copied, and count as what a list keeps for so many records more.
+        # Sorting by value copies the values; that memory is counted as further records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     limit = request.limit
     if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted(request)):
@@ -276,7 +276,7 @@ def _sorted(
     order = _ORDERS[request.sort_target]
     descending = request.sort_order == _DESCEND
     limit = max(request.limit, 0)
-    # Records behind what orders them, which may be a copy of a long value: it is made once.
+    # Sorted runs of (sort key, record). A sort key may be a copy of a long value: it is made once.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
     for some in chain.from_iterable(map(_in_steps, batches)):

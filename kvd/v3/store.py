@@ -150,7 +150,7 @@ class Store:
         :returns: of each its revision, and the record; None: the key was deleted.
         """
         base, revisions = self.past.get(key) or (None, bytearray())
-        # One more may be on its way, which nobody sees yet.
+        # Take one revision more: the last may belong to a change that is not visible yet.
         last = memoryview(revisions).cast("q")[-most - 1 :]
         found = {each: self.log.of(each, key) for each in last if each <= self.revision}
         for record in (self.live.get(key), base):

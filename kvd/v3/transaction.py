@@ -121,7 +121,7 @@ class Transaction:
         live = self._store.live
         if not compare.range_end:
             return _holds(compare, [live.get(least)])
-        # Of a long value, each key takes a comparison of as many bytes.
+        # Fewer keys in a step for a long value: each key costs a comparison of that many bytes.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
         keys, records = live.some(least, end, count)
         if not keys:
@@ -346,7 +346,7 @@ def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> 
     for record in records:
         if record is None:
             return False
-        # No more of a long value than tells the order: a request may compare it often.
+        # Copy only as much of a long value as decides the order: a request may compare it often.
         value = bytes(value_view(record)[: len(given) + 1])
         if not _is_wanted(wanted, (value > given) - (value < given)):
             return False

@@ -176,7 +176,7 @@ class Round:
         self._gathered: dict[Watcher, list[bytes]] = {}
         # Changes that are still to be looked at, of a revision with several.
         self._left: Iterator[bytes] | None = None
-        # If it has very many: the changes that were looked at, by watched interval.
+        # For a revision with very many changes: those that were looked at, by watched interval.
         self._shared: dict[Interval, list[bytes]] | None = None
         self._first_gathered = position
 
@@ -268,7 +268,7 @@ class Round:
                     continue
                 if len(changes) > self._matches_max:
                     if self._gathered:
-                        return  # what is before them is told first
+                        return  # the changes gathered before are told first
                     self._shared = {}
                 left = self._left = iter(changes.values())
             change = next(left, None)

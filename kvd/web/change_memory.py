@@ -47,8 +47,8 @@ TAKEN_MAX: Final = 2000
 """Changes that are taken in one turn, which takes about 3 ms."""
 
 TOP: Final = "/"
-_DIRECTORY_BYTES: Final = 1200  # of a row without changes
-_ROOM_BYTES_MAX: Final = 1 << 20  # that are made free in one turn
+_DIRECTORY_BYTES: Final = 1200  # memory of a directory's row without changes
+_ROOM_BYTES_MAX: Final = 1 << 20  # maximum memory that is freed in one turn
 _STEP_CHANGES: Final = 512  # that a question looks at in one step
 _SHORT_ROW: Final = 64
 
@@ -112,7 +112,8 @@ class StorePast:
         self.rows: dict[str, _Row] = {}
         self.forgotten_until = 0
         self.lost = 0
-        self._due_ms = 1  # from then on a change is stamped; what has no time cannot be
+        # Time from which on the next change is stamped; 1, so that an unknown time (0) never is.
+        self._due_ms = 1
         self._is_behind_gap = False
 
     def miss(self, missed: Missed) -> None:

@@ -154,7 +154,7 @@ class ClusterSurvey:
         if member_id in self._unanswered:
             return fail(DeferredTimeoutError())
         self._unanswered.add(member_id)
-        # What is cancelled is this Deferred only: the question keeps its place.
+        # A timeout cancels only this Deferred: the member stays unanswered until the question ends.
         answer: Deferred[bytes] = Deferred()
 
         def answered(result: bytes | Failure) -> bytes | Failure:

@@ -180,7 +180,7 @@ class Lines:
         self._kinds = frozenset(filter(None, kinds.split(",")))
         self._single = single
         self._second = 0
-        self._waiting: list[Line] = []  # of that second
+        self._waiting: list[Line] = []  # the lines of self._second
         self._has_more = False
 
     def add(self, changes: list[Change]) -> bool:
@@ -189,7 +189,8 @@ class Lines:
             if self._kinds and kind_of(change) not in self._kinds:
                 continue
             second = 0 if self._single else change[1] // 1000
-            if not second:  # it stays by itself, with the others of its revision
+            # Such a change is grouped by its revision, not by its second.
+            if not second:
                 second = -change[0]
             if second != self._second:
                 self._fold()

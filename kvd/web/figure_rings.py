@@ -120,7 +120,7 @@ class _Ring:
         self.step_seconds = step_seconds
         self._length = length
         self._newest = 0  # in steps since 1970
-        self._seconds = 0  # of the newest that have been counted
+        self._seconds = 0  # seconds that were counted into the newest slot
         empty = [nan] * length
         self._columns = [array("f", empty) for _ in Figure]
 

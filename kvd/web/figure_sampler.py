@@ -21,7 +21,7 @@ from kvd.web.member_history import Incident, MemberHistory, Note
 NO_VOTES_SECONDS: Final = 3
 """A member that has asked for votes in vain for so long is worth a note."""
 NEAR_ENTRIES: Final = 10
-"""A follower that lacks no more has caught up: under load it always lacks a few."""
+"""Maximum lag of a follower that counts as caught up: under load it always lacks a few entries."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -96,7 +96,8 @@ class FigureSampler:
     def _observe(self, status: MemberStatus) -> None:
         configuration = status.raft.configuration
         others = configuration.voters | configuration.learners
-        if status.leader:  # else it may be one of long ago, as the log is read again
+        # Without a leader the removal may be an old one, seen as the log is read again.
+        if status.leader:
             for gone in self._members - others:
                 self._note(Incident.REMOVED, about=gone)
         self._members = others

@@ -24,7 +24,8 @@ def findings(cluster: Overview, *, cluster_id: int) -> list[Finding]:
     found = [
         each
         for each in _checked(seen)
-        # Who does not answer is in the verdict, and was not asked by a client URL.
+        # Silent members are left to the verdict; this advice is about client URLs, which the page
+        # does not use.
         if each.level is not Level.OK and each.advice != NOT_REACHED
     ]
     if cluster.has_lost_majority:
@@ -58,7 +59,7 @@ def _checked(seen: Sequence[Observation]) -> Iterator[Finding]:
     yield from check_quorum(seen)
     yield from check_members_disks(seen)
     if any(each.labelled(_CERTIFICATE, "file") for each in seen):
-        # It needs a large library, which a member without TLS does without.
+        # This check needs a large library, which a member without TLS never loads.
         from kvd.kvctl.check.certificates import check_reported  # noqa: PLC0415
 
         yield from check_reported(seen)

@@ -13,7 +13,7 @@ from kvd.web.member_history import Incident, Note
 from kvd.web.words import counted, listed, seconds, size
 
 NEAR_MS: Final = 15_000
-"""A note belongs to what the lanes show so near to it."""
+"""Maximum time between a note or a sample and the event in the lanes to which it belongs."""
 TOGETHER_MS: Final = 60_000
 """Snapshots of several members within this time are one happening."""
 SLOW_MS: Final = 500
@@ -53,7 +53,8 @@ def happenings(
     noted = [each for each in ordered if each.member_id in names]
     everybody = {**former, **names}
     found = [*_elections(everybody, led), *_snapshots(names, noted)]
-    removals = {  # which all others have noted: the first one counts
+    # All remaining members note a removal; the earliest note counts.
+    removals = {
         each.member_id: each.time
         for each in reversed(ordered)
         if each.incident is Incident.REMOVED
@@ -130,7 +131,8 @@ def _slowest_around(time: int, samples: Samples, figure: Figure) -> float:
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, took in enumerate(samples.of(figure), samples.first):
-        end = (slot + 1) * step_ms  # of what took so long, at the latest
+        # The latest time at which the measured duration may have ended.
+        end = (slot + 1) * step_ms
         if took > slowest and end - step_ms - took - NEAR_MS <= time <= end + NEAR_MS:
             slowest = took
     return slowest

@@ -10,7 +10,8 @@ PAIRS_MAX: Final = 2048
 """Maximum number of pairs in a table, of 16 bytes each; the two stores take 64 KB."""
 
 STEP_MS: Final = 60_000
-_SHARE: Final = 128  # of its age, in which an old index has one pair
+# Old pairs are thinned out until they are their age divided by this number apart.
+_SHARE: Final = 128
 
 
 class IndexTimes:

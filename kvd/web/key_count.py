@@ -17,7 +17,7 @@ from kvd.web.readable_keys import below
 KEPT_SECONDS: Final = 60.0
 SLICE_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
-"""A directory takes as long as so many names."""
+"""Work of entering a directory, as a number of names that take as long to count."""
 
 
 class KeyCount:

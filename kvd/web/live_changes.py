@@ -29,10 +29,12 @@ from kvd.web.folding import (
 )
 
 BYTES_EACH_SECOND: Final = 50_000
-_TICKS: Final = 10  # of a second
-_BURST_BYTES: Final = 100_000  # after a while in which little was changed
+_TICKS: Final = 10  # ticks in one second
+# Maximum size of what is sent at once, after a while in which little was changed.
+_BURST_BYTES: Final = 100_000
 _LINE_BYTES: Final = 250
-_CHARACTER_BYTES: Final = 6  # of JSON at most, but for those that are 12 and rare
+# Most bytes that a character takes in JSON, except for rare characters that take 12.
+_CHARACTER_BYTES: Final = 6
 
 
 class LiveChanges:
@@ -60,7 +62,7 @@ class LiveChanges:
         self._room = min(_BURST_BYTES, self._room + BYTES_EACH_SECOND // _TICKS)
         lines = self._lines(changes)
         told = self._encode(lines, changes, index=index, missed=missed)
-        self._room -= len(told)  # a debt, at times
+        self._room -= len(told)  # may become negative; later ticks make up for it
         return told
 
     def _lines(self, changes: list[Change]) -> list[Line]:

@@ -17,14 +17,14 @@ class View(Enum):
     """The view that a member has of another, or of itself, for a while."""
 
     LEADS = "leads"
-    HEARD = "heard"  # there is a connection to it
+    HEARD = "heard"  # there is a connection to the other member
     MISSED = "missed"  # there is none
 
 
 class Incident(Enum):
     """An incident of a member that no span tells; the number that belongs to it."""
 
-    SNAPSHOT = "snapshot"  # its bytes
+    SNAPSHOT = "snapshot"  # the snapshot's size in bytes
     NO_ROOM = "no-room"  # free bytes
     ROOM = "room"  # free bytes
     NO_VOTES = "no-votes"  # the term

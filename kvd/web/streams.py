@@ -287,7 +287,8 @@ class Streams:
         """Tell a page of all new changes below a path, from the first after an index on."""
         if page not in self._pages:
             return
-        self._memory.tell()  # the others, of what this one is told now
+        # First tell the other pages the pending changes, which this page gets from the past.
+        self._memory.tell()
         if after is not None:
             for _ in self._tell_past(page, scope, after):
                 pass

@@ -96,7 +96,7 @@ class V2Tree:
         try:
             return self._store.find(path)
         except RequestError as error:
-            # Of a missing path the first that is missing, or else the file on the way.
+            # The error's cause is the first missing part of the path, or a file on the way.
             missing = error.cause
             nearest = missing.rpartition("/")[0] or "/"
             raise absent(path, nearest) from error
@@ -128,7 +128,8 @@ class V2Tree:
             if sight.reads(path):
                 row["count"] = len(node)
             return row
-        if not sight.reads(path):  # only something below it, which cannot be there
+        # The viewer may read only paths below this one, and a file has none.
+        if not sight.reads(path):
             return {"name": name}
         value, _, _, expiration_ns = file_parts(node)
         return {"name": name, **self._lifetime(expiration_ns), **preview_of(value)}
@@ -159,7 +160,8 @@ class _Choice:
 
     def add(self, names: Collection[str]) -> None:
         """Choose among some more names."""
-        joined = f"/{'/'.join(names)}"  # in which one search does for all
+        # One text of all names, so that a single search covers them all.
+        joined = f"/{'/'.join(names)}"
         if self._match:
             match = self._match
             lowered = joined[1:].lower().split("/")

@@ -15,7 +15,7 @@ ELECTION_SECONDS: Final = 5.0
 START_SECONDS: Final = 5.0
 """Time after its start in which a member may not have reached the others yet."""
 CATCHING_UP_ENTRIES: Final = 1_000
-"""A member that lacks more is not just busy."""
+"""Number of missing entries above which a member is catching up, and not just busy."""
 
 
 class Health(Enum):

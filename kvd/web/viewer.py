@@ -39,7 +39,7 @@ class Sight:
 
     permissions: Permissions
 
-    # The same, for thousands of paths: whole ones, and beginnings.
+    # The patterns to read, prepared for checking thousands of paths: whole paths, and beginnings.
 
     @cached_property
     def _whole(self) -> frozenset[str]:

@@ -33,7 +33,8 @@ TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
 AGAIN_SECONDS: Final = 5.0
 """Pause after a failed start, or a failure that will not end with the present leader."""
 
-_LOOKS: Final = 8  # at whether it still leads, within the time that the guard gives it
+# Number of checks that this process still leads, within the time that the guard gives it.
+_LOOKS: Final = 8
 _GONE_SECONDS: Final = 2.0
 """Time in which the key of a candidate that gives up is removed."""
 
@@ -94,7 +95,7 @@ class WhenLeader(MultiService):
     _program: Program
     _guard: Alarm
     _problem: str = attrs.field(default="", init=False)
-    # To lead, or for the end of that.
+    # The present wait, for the leadership or for its end; stopping cancels it.
     _waiting: Deferred[Any] | None = attrs.field(default=None, init=False)
     _running: Deferred[None] | None = attrs.field(default=None, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
@@ -112,7 +113,7 @@ class WhenLeader(MultiService):
 
     def startService(self) -> None:
         super().startService()
-        # Not earlier: twistd may have become another process.
+        # The process id is read only now: twistd may have forked into another process.
         self._name = self._settings.name or f"{socket.gethostname()}:{os.getpid()}"
         self._running = Deferred.fromCoroutine(self._run())
         self._running.addErrback(lambda failure: self._log.failure("leading", failure))
@@ -155,7 +156,7 @@ class WhenLeader(MultiService):
         """Campaign until this process leads; None: it was stopped meanwhile."""
         while not self._stopping:
             try:
-                # This one, other than the campaign, fails when no member answers.
+                # Ask for the leader first: unlike the campaign, that fails when no member answers.
                 leader = await self._wait(self._election.leader())
                 self._problem = ""
                 self._log.info(

@@ -34,7 +34,7 @@ from kvd.http_client import cancellable, not_sent
 T = TypeVar("T")
 SCHEME: Final = b"service"
 FAILING: Final = frozenset({502, 503, 504})
-"""Statuses with which an instance says that it cannot."""
+"""HTTP statuses with which an instance says that it cannot serve requests."""
 
 
 class NoInstance(ClientError):

@@ -110,7 +110,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         keys_max: int = 10_000,
     ) -> None:
         super().__init__(client, path, deep=True, nodes_max=keys_max)
-        # Without one, T is str.
+        # Without ``decode``, T is str.
         self._decode = decode or cast("Callable[[str], T]", str)
         self._defaults = dict(defaults or {})
         self._validate = validate
@@ -121,7 +121,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         self._refused: dict[str, str] = {}
         self.settings = Settings(MappingProxyType(dict(self._defaults)), 0)
 
-    # As a mapping; before the first state is known, of the defaults
+    # The mapping interface; it shows the defaults until the first state is known.
 
     def __getitem__(self, name: str) -> T:
         return self.settings.values[name]

@@ -146,7 +146,8 @@ class DirectoryView:
 
     def _take_event(self, event: Event) -> None:
         if event.node.dir and event.action == "update":
-            pass  # it has another time to live, and in it what it had
+            # Only the directory's time to live has changed, not its contents.
+            pass
         elif event.removed or event.node.dir:
             self._forget(event.node.key)
         elif self._is_seen(event.node):
@@ -282,7 +283,8 @@ class LiveDirectory:
             try:
                 await self._follow(followed)
             except Closed as problem:
-                self._running = None  # that is where we are
+                # This coroutine is the running one, and must not be cancelled by itself.
+                self._running = None
                 self._settle(problem)
                 return
             except ClientError as problem:

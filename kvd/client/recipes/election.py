@@ -77,7 +77,8 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            return leading.called  # from then on, although the work may still clean up
+            # True from the cancellation on, although the work may still be cleaning up.
+            return leading.called
 
         leading = Deferred.fromCoroutine(self._lead(name, work, is_cancelled))
         return leading

@@ -94,7 +94,7 @@ class Ticket(RenewedKey):
             if not before:
                 return
             last = max(before, key=lambda each: each.created_index)
-            # Until it is removed, or at least is not what it was.
+            # Wait until the key just before ours is removed, or replaced.
             await first_change(
                 self.tree.watch(last.key, after_index=listed.etcd_index),
                 lambda change: (
@@ -111,7 +111,7 @@ class Ticket(RenewedKey):
             try:
                 node = await self._own(until)
             except ClientError:
-                # Reads are refused now, or the client is closed: it runs out.
+                # Reads are refused now, or the client is closed: the ticket expires by itself.
                 return
             if node is not None:
                 self.key = node.key

@@ -212,7 +212,7 @@ class Claiming:
         seen = Seen.of(node)
         while seen.value is not None:
             before = Entry.read(seen.value)
-            # One that is no older than the item itself is of another cluster.
+            # A token that is no older than the item's last change is from another cluster.
             if token < before.token < seen.index:
                 raise Gone("another client claimed it")
             is_attempt = (
@@ -229,7 +229,7 @@ class Claiming:
                 raise Gone(self._renewed_key.why)
             if made is not None:
                 return after, made.index, is_attempt
-            # A worker with an older, lost claim counted it, or it is done.
+            # A worker with an older, lost claim has counted an attempt, or the item is done.
             seen = await register.read()
         return None
 
@@ -382,7 +382,7 @@ class Queue(RenewedDirectory):
                 self._client, self._in(""), recursive=True, until_seconds=until
             )
         except ClientError:
-            # Whatever it is, it does not say that nothing was put.
+            # No error of this read proves that the item was not put.
             return None
         for node in listed.node.walk():
             if node.value is not None and Entry.read(node.value).mark == mark:

@@ -126,7 +126,7 @@ class Register:
             except Unknown as problem:
                 doubt = problem
             except ClientError as problem:
-                # Not made now; what was sent before may have been.
+                # This attempt changed nothing, but an earlier one may have.
                 raise (doubt or problem) from problem.__cause__
             read_seconds = self._client.clock.seconds()
             try:

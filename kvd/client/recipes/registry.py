@@ -255,7 +255,8 @@ class Registration:
                 if await self._tried(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                self._returning = None  # that is where we are
+                # This coroutine is the returning one, and must not be cancelled by itself.
+                self._returning = None
                 self._end(problem)
                 return
             except ClientError as problem:
@@ -269,7 +270,8 @@ class Registration:
         client = self._client
         made = RenewedKey(client.retries, self._times, client, self._value)
         made.lost = self._lost
-        made.key = self._key  # to be removed even if it is an earlier one
+        # Set now, so that the key is removed even if an earlier attempt wrote it.
+        made.key = self._key
         return made
 
     def _entered(self) -> None:

@@ -107,7 +107,7 @@ class RenewedKey(Renewal):
                         prev_index=self._index,
                     )
                 except CompareFailed:
-                    # Another client's, or changed by a refresh whose answer was lost.
+                    # The key is another client's, or a refresh whose answer was lost changed it.
                     found = (await self.tree.get(self.key, quorum=True)).node
                     if found.value != self._value:
                         return False

@@ -102,7 +102,8 @@ class Retention:
         retained = _files(directory)
         seen = [each for each in retained if each.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
-            return True  # otherwise it would have been removed after those
+            # The oldest messages are removed first, and none up to the position is left.
+            return True
         if self.seconds is None:
             return False
         if unseen_seconds is not None and unseen_seconds < self.seconds * SURE:
@@ -288,7 +289,7 @@ class Subscription(Stream[Heard]):
         elif not change.removed:
             node = change.node
             is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
-            # Written once, and not changed: so it is also in a list.
+            # A message is a key written once and never changed, as it is in a listing.
             is_new = node.created_index == node.modified_index
             if is_here and is_new and not node.dir:
                 self._ready.append(message_of(node))
@@ -374,7 +375,7 @@ class DurableSubscription(Subscription):
     async def _save(self, position: int) -> None:
         while position > self.saved:
             try:
-                # A second time does nothing that the first has not done.
+                # The swap is safe to repeat: a second one changes nothing more than the first.
                 await self._client.retries.until_answered(
                     lambda: self._client.compare_and_swap(
                         self._key, str(position), prev_value=str(self.saved)

@@ -167,7 +167,7 @@ class Topic:
         try:
             directory, _ = await listed(self._client, self._path)
         except ClientError:
-            # Whatever it is, it does not say that nothing was published.
+            # No error of this read proves that the message was not published.
             return None
         nodes = () if directory is None else directory.nodes
         return next((each.created_index for each in nodes if each.value == value), None)
@@ -194,5 +194,5 @@ class Topic:
     async def _trim(self, count: int) -> None:
         messages = await keys_in(self._client, self._path)
         for each in messages[:-count]:
-            # One after the other: what is there begins with the oldest that is left.
+            # Oldest first and one at a time, so that the remaining messages have no gap.
             await forget(self._client, each.key)

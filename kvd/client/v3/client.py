@@ -66,7 +66,7 @@ class Client(ClusterClient):
     .. versionadded:: 1.0
     """
 
-    _sends_password = False  # but its token
+    _sends_password = False  # requests carry a token instead
 
     _namespace: Text = attrs.field(default="", kw_only=True)
 

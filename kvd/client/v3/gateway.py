@@ -140,7 +140,8 @@ class Gateway:
             except Refused as problem:
                 if not has_begun or not is_for_token(problem):
                     raise
-                # The request is as old as the stream: the caller has to ask for what follows.
+                # The request is as old as the stream, so it is not sent again: the caller must make
+                # a new one for what follows.
                 await self._tokens.get(refused=request.authorization)
                 raise NoAnswer([Attempt(endpoint, str(problem))]) from None
             raise refusal_of(answer)

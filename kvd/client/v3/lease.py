@@ -16,7 +16,8 @@ from kvd.client.v3.gateway import Gateway
 
 _TRIES: Final = 6
 """
-Part of its time to live for which one member may be silent: two of them leave time for a third.
+Divisor of a lease's time to live that gives the time for which one member may be silent: two silent
+members leave time to ask a third.
 """
 
 

@@ -78,7 +78,8 @@ class Tree:
     async def get(
         self, key: str, *, recursive: bool = False, quorum: bool = False
     ) -> Response:
-        del recursive, quorum  # it is both
+        # Every read of this tree is recursive and linearizable.
+        del recursive, quorum
         listing = await self._client.range(_keys(key))
         node = _node_of(key, listing.kvs)
         if node is None:
@@ -142,7 +143,7 @@ class Tree:
     def watch(
         self, key: str, *, recursive: bool = False, after_index: int | None = None
     ) -> TreeWatch:
-        del recursive  # it is, below a directory
+        del recursive  # a watch of a directory is always recursive
         return TreeWatch(self._client.watch(_keys(key), after=after_index), key)
 
     async def _write(
@@ -155,7 +156,7 @@ class Tree:
     ) -> Response:
         if not ttl:
             return await self._change(condition, Put(key, value), refusal)
-        # What an earlier try has asked for may be about to end.
+        # A lease that an earlier attempt was granted may be about to expire: renew it first.
         if not (
             self._has_lease and await keep_alive(self._gateway, self._lease_id, ttl)
         ):

@@ -178,7 +178,8 @@ class Watch(Stream[Change]):
             except (NoAnswer, Unanswered) as problem:
                 await self._backoff.wait(problem)
             else:
-                if self._received is None:  # nor has another call settled it
+                # Another call may have set the revision meanwhile.
+                if self._received is None:
                     self._received = self._delivered = listing.revision
         return self._received
 
@@ -253,7 +254,7 @@ class Watch(Stream[Change]):
             responses.pause()
         known = int(found["header"]["revision"])
         if not events and not found.get("created"):
-            # Without events it says that all up to its revision were sent.
+            # A response without events says that all changes up to its revision were sent.
             self._backoff.reset()
             self._received = max(self._received or 0, known)
         self._is_level = known <= (self._received or 0)
@@ -281,7 +282,8 @@ class Watch(Stream[Change]):
         if not self._changes.pending:
             if self._is_level:
                 self.current_seconds = seconds
-            self._is_level = True  # unless more comes until the next time
+            # The watch is up to date, unless a response before the next probe says otherwise.
+            self._is_level = True
 
     async def _relist(self) -> None:
         before_seconds, begun_seconds = self.current_seconds, self._clock.seconds()

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from kvd.kvctl.tls import Files
 
 GLIMPSES: Final = 5
-GLIMPSE_PAUSE_SECONDS: Final = 0.21  # so that they fall into all parts of a second
+# This pause spreads the glimpses over all parts of a second.
+GLIMPSE_PAUSE_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 
 

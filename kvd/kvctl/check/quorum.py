@@ -23,7 +23,7 @@ def check_quorum(seen: Sequence[Observation]) -> Iterator[Finding]:
     :param seen: a look at each that the cluster's list has, the unreachable ones too.
     """
     voters = [each for each in seen if not _is_learner(each)]
-    # Those that answer and do not tell are of an etcd that has no learners.
+    # A member that answers without saying whether it is a learner is an etcd without learners.
     sure = all(each.answers or _is_learner(each) is False for each in voters)
     yield from _majority(voters, sure=sure)
     yield from _each_member(seen)

@@ -146,7 +146,7 @@ def gateway_of(context: Context, *formats: str) -> Gateway:
     if context.output not in (formats or ("simple", "json")):
         raise Failed("Error: unsupported output format", BAD_FEATURE)
     asked = settings(context)
-    # A write may take all the time of the command, but no single endpoint to be reached.
+    # A write may take all the time of the command, but connecting to one endpoint may not.
     dial_seconds = min(asked.dial_seconds, asked.request_seconds or inf)
     of_wire = asked._replace(auth=None, dial_seconds=dial_seconds)
     return Gateway(connect(context, sync=False, asked=of_wire), asked.auth)

@@ -249,7 +249,8 @@ class MemoryReactor(SimulatedProcess):
     .. versionadded:: 1.0
     """
 
-    # Little enough that a chain of a thousand calls fits into the time that was asked for.
+    # Lateness of each timed call: so little that a chain of a thousand calls fits into the time
+    # that was asked for.
     late_seconds = 1e-9
 
     def __init__(
