@@ -353,3 +353,11 @@ def test_a_cluster_made_by_force_never_follows_a_leader_of_the_old_one():
     assert old.cluster.leader() is stranger, "its higher term is not heard there"
     counted = {each.member_id: each.match for each in stranger.raft.status().progress}
     assert counted[forced] == 0
+
+
+def test_followers_take_connections_of_each_other_as_real_ones_do():
+    """Not only of their leader, as of a member that they do not know yet."""
+    world = World(3, seed="peers")
+    one, other = world.others(world.lead())
+    world.settle()
+    assert one.transport.reaches(other.member_id)

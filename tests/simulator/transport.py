@@ -42,11 +42,10 @@ class DialingTransport(SimulatedTransport):
         process.callLater(DIAL_SECONDS, self._dial)
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
-        self.peers = {
-            peer: KnownPeer(urls)
-            for peer, urls in peer_urls.items()
-            if peer != self._member_id
-        }
+        self.peers.clear()  # the listener has this very dict, as that of a real member
+        for peer, urls in peer_urls.items():
+            if peer != self._member_id:
+                self.peers[peer] = KnownPeer(urls)
 
     def _dial(self) -> None:
         """
