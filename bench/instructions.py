@@ -14,7 +14,9 @@ requests add, so that the start is left out.
 from __future__ import annotations
 
 import argparse
+import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -34,18 +36,24 @@ TURNS = 40  # of a request on each connection: 2,000 requests
 PASSES = 3
 START_SECONDS = 600.0  # valgrind is slow, more so on a busy machine
 TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
-# A member measures its event loop 20 times a second; as valgrind makes a second short,
-# that would be a tenth of a GET, and more on a busy machine. For the same reason it would
-# read ten requests in a turn where it reads hundreds, and commit as few writes together.
+# In valgrind little is done in a second, and less on a busy machine. Timers would take a tenth of a GET,
+# and the time limits of a turn would let it read, apply and answer a few requests where it does hundreds.
+# So the member's clock is a hundred times as slow, and made of builtins, to cost what the real one does;
+# and a signal puts its periodic work off.
 PROGRAM = """
+import itertools, operator, signal, time
 from functools import partial
-from kvd.ports import listeners, service
-service._WATCH_INTERVAL_SECONDS = 3600
-listeners.PollSet = partial(listeners.PollSet, read_seconds=3600)
+from kvd.process import host
+slow = map(operator.mul, iter(time.monotonic, None), itertools.repeat(0.01))
+host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=slow.__next__)
+def put_off(*_):
+    from twisted.internet import reactor
+    reactor.callFromThread(lambda: [call.delay(1e6) for call in reactor.getDelayedCalls()])
+signal.signal(signal.SIGUSR1, put_off)
 from kvd.command import main
 main()
 """
-OPTIONS = {"heartbeat-interval": 1000, "election-timeout": 10_000, "hang-timeout": 0}
+OPTIONS = {"heartbeat-interval": 10, "election-timeout": 100, "hang-timeout": 0}
 
 
 class CountedServer(Server):
@@ -63,6 +71,7 @@ class CountedServer(Server):
         return self.location.folder / "instructions"
 
     def begin(self) -> None:
+        os.kill(self.pid, signal.SIGUSR1)
         self._tell("instrumentation", "on")
         self.count()
 
