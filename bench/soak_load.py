@@ -117,6 +117,10 @@ class ControlPlane:
                 request, timeout=CALL_SECONDS, wait_for_ready=True
             )
         except grpc.aio.AioRpcError as error:
+            if path == "KV/Compact" and fields["revision"] != self._compacted:
+                return (
+                    None  # it was held up in a member, and the next one has passed it
+                )
             if error.code() not in self._unanswered:
                 raise Violation(f"{path}: {error.code()} {error.details()}") from error
             self._counts[f"unanswered{'' if self.disturbed else ' while calm'}"] += 1
