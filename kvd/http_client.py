@@ -58,10 +58,9 @@ HEAD_BYTES_MAX: Final = 1 << 20
 T = TypeVar("T")
 
 _REJECTION: Final = re.compile(
-    "certificate|unknown ca|handshake|version|unsupported protocol|http request",
-    re.IGNORECASE,
+    "certificate|unknown ca|handshake|version|unsupported protocol|http request"
 )
-"""Matches OpenSSL's errors for a connection that never carried a request."""
+"""Matches, in lower case, OpenSSL's errors for a connection that never carried a request."""
 
 
 class NotSent(KvdError):
@@ -293,7 +292,7 @@ def _words(failure: Failure) -> str:
 
 def _is_before_sending(cause: BaseException | None) -> bool:
     if isinstance(cause, OpenSslError):
-        return _REJECTION.search(_openssl(cause)) is not None
+        return _REJECTION.search(_openssl(cause).lower()) is not None
     return isinstance(
         cause,
         ConnectError
