@@ -234,9 +234,8 @@ class Mover:
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            if (
-                not await self.is_current()
-            ):  # a write after the watch: follow that first
+            # A write that came after the watch is followed first.
+            if not await self.is_current():
                 self._overtaken += 1
                 return ()
         for _ in range(_TRIES):
