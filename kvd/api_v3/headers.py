@@ -29,7 +29,7 @@ class Headers:
         """Encode the field ``header`` of a response, for the store's revision then."""
         term = self._member.term
         if self._known != (revision, term):
-            # Each write has a new revision, and protobuf takes five times as long.
+            # Each write has a new revision, and a message of protobuf for each is dear.
             header = self._ids + (b"\x18" + varint(revision) if revision else b"")
             if term:
                 header += b"\x20" + varint(term)

@@ -202,9 +202,8 @@ def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
         elif progress.stalled and message.settled < state.settled_commit:
             progress.sent_commit = 0  # no heartbeat repeats it
             if progress.state is ProgressState.PROBE:
-                progress.match = (
-                    0  # else a former voter that has all entries is sent nothing
-                )
+                # Else a former voter that has all entries is sent nothing.
+                progress.match = 0
     if not progress.stalled:
         return
     progress.stalled = False
