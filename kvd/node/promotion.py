@@ -41,6 +41,8 @@ class Promotion:
         self._pause_seconds = context.settings.election_seconds
         self._under_way = False
         self._not_before = 0.0
+        # Learners that may vote, each with the commit index at which that was first seen.
+        self._published: dict[int, int] = {}
 
     def tick(self) -> None:
         """
@@ -48,14 +50,17 @@ class Promotion:
         """
         if self._under_way or self._clock.seconds() < self._not_before:
             return
-        published = frozenset(
-            record.member_id
+        # A learner may have lost its disk before it published itself, and not later: only an
+        # acknowledgement of an entry from then on says what it has now.
+        before, commit = self._published, self._raft.commit
+        self._published = {
+            record.member_id: before.get(record.member_id, commit)
             for record in self._cluster.members()
             if record.learner
             and not record.stays_learner
             and self._cluster.can_vote(record)
-        )
-        learner = self._raft.promotable(published)
+        }
+        learner = self._raft.promotable(self._published)
         if learner == NOBODY:
             return
         _log.info("learner {learner:x} has caught up and is to vote", learner=learner)

@@ -8,8 +8,7 @@ Nothing here waits, reads a clock or touches a disk: calls change the state, and
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Mapping, Sequence
 
 from kvd.raft import (
     dispatch,
@@ -152,10 +151,11 @@ class Raft(State):
         """
         return membership.propose(self, change)
 
-    def promotable(self, among: AbstractSet[int]) -> int:
+    def promotable(self, among: Mapping[int, int]) -> int:
         """
-        Choose, at a leader, one of the learners ``among`` that is fit to vote from now on;
-        0 if none is.
+        Choose, at a leader, a learner that is fit to vote from now on; 0 if none is.
+
+        :param among: learners, each with the log index that it must have stored at least.
         """
         return membership.promotable(self, among)
 

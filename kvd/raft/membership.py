@@ -8,7 +8,7 @@ each a line here or in :class:`kvd.raft.state.State`.
 
 from __future__ import annotations
 
-from collections.abc import Set as AbstractSet
+from collections.abc import Mapping
 from typing import assert_never
 
 from kvd.raft import reads, replication, roles, transfer
@@ -148,7 +148,7 @@ def _is_caught_up(state: State, progress: Progress) -> bool:
     return progress.recently_active and progress.match * 10 >= state.commit * 9
 
 
-def promotable(state: State, among: AbstractSet[int]) -> int:
+def promotable(state: State, among: Mapping[int, int]) -> int:
     """
     Choose a learner that could vote without any delay for the others; 0: none now.
 
@@ -156,8 +156,10 @@ def promotable(state: State, among: AbstractSet[int]) -> int:
     need it.
     """
     if state.role is Role.LEADER and not state.has_unapplied_change:
-        for learner in sorted(state.configuration.learners & among):
+        for learner in sorted(state.configuration.learners.intersection(among)):
             progress = state.progress[learner]
+            if progress.match < among[learner]:
+                continue
             lag = state.commit - progress.match
             if progress.recently_active and (
                 lag <= 0

@@ -75,10 +75,15 @@ def test_a_learner_that_is_too_old_is_given_no_vote():
     }
     asked = []
     context = SimpleNamespace(
-        raft=SimpleNamespace(promotable=lambda among: asked.append(among) or NOBODY),
+        raft=SimpleNamespace(
+            commit=7, promotable=lambda among: asked.append(among) or NOBODY
+        ),
         cluster=cluster,
         clock=Clock(),
         settings=SimpleNamespace(election_seconds=1.0),
     )
-    Promotion(context, None).tick()
-    assert asked == [{2, 3}]
+    promotion = Promotion(context, None)
+    promotion.tick()
+    context.raft.commit = 9
+    promotion.tick()
+    assert asked == [{2: 7, 3: 7}] * 2, "what they must have does not run away"

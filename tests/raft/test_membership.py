@@ -728,26 +728,26 @@ def test_learner_promotion_requires_caught_up():  # M15
 def test_a_learner_is_promotable_once_it_would_delay_no_commit():  # M15
     lag = membership.LAG_MAX
     member = leading(voters=(1, 2), learners=(3,))
-    assert member.raft.promotable({3}) == 0, "nothing was heard of it"
+    assert member.raft.promotable({3: 0}) == 0, "nothing was heard of it"
     member.propose(*[b""] * (lag + 5))
     ack(member, 2)
     ack(member, 3, index=4)
-    assert member.raft.promotable({3}) == 0, "it lacks too much"
+    assert member.raft.promotable({3: 0}) == 0, "it lacks too much"
     ack(member, 3, index=member.raft.commit - lag)
-    assert member.raft.promotable({3}) == 3
-    assert member.raft.promotable({4}) == 0, "no learner"
+    assert member.raft.promotable({3: 0}) == 3
+    assert member.raft.promotable({4: 0}) == 0, "no learner"
     member.raft.report_unreachable(3)
-    assert member.raft.promotable({3}) == 0, "it may be gone"
+    assert member.raft.promotable({3: 0}) == 0, "it may be gone"
     ack(member, 3)
-    assert member.raft.promotable({3}) == 3
+    assert member.raft.promotable({3: 0}) == 3
     assert member.change(ChangeKind.UPDATE, 2) is None
-    assert member.raft.promotable({3}) == 0, "another change is on its way"
+    assert member.raft.promotable({3: 0}) == 0, "another change is on its way"
     ack(member, 2, 3)
     assert member.change(ChangeKind.ADD_VOTER, 3) is None
     ack(member, 2, 3)
-    assert member.raft.promotable({3}) == 0
+    assert member.raft.promotable({3: 0}) == 0
     follow(member, term=member.raft.term + 1)
-    assert member.raft.promotable({3}) == 0
+    assert member.raft.promotable({3: 0}) == 0
 
 
 def test_a_member_that_may_lag_may_be_led_by_an_unknown_one():
@@ -807,11 +807,11 @@ def test_a_learner_that_comes_back_without_its_log_gets_it_again(compacted):
     network[4].disk = Disk()
     for _ in range(2):  # for each message that is lost
         leader.raft.report_unreachable(4)
-    assert leader.raft.promotable({4}) == 0, "it may have nothing"
+    assert leader.raft.promotable({4: 0}) == 0, "it may have nothing"
     network[4].start()
     network.tick(count=5)
     assert network[4].applied == leader.applied
-    assert leader.raft.promotable({4}) == 4
+    assert leader.raft.promotable({4: 0}) == 4
 
 
 @pytest.mark.parametrize("compacted", [False, True])
@@ -836,6 +836,17 @@ def test_a_learner_without_its_log_is_not_told_a_commit_index_by_an_old_answer(
     network[4].start()
     network.tick(count=5)
     assert network[4].applied == leader.applied
+
+
+def test_a_learner_is_not_promoted_for_what_it_had_before_it_lost_its_disk():
+    member = leading(voters=(1, 2), learners=(3,))
+    ack(member, 2, 3)
+    member.propose(b"the learner, with an empty disk now, publishes itself")
+    ack(member, 2)
+    published = {3: member.raft.commit}
+    assert member.raft.promotable(published) == 0
+    ack(member, 3)
+    assert member.raft.promotable(published) == 3
 
 
 def test_a_learner_whose_commit_index_was_lost_is_told_it_again():
