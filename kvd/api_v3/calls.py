@@ -49,7 +49,7 @@ _UNIT_SECONDS: Final = {
 
 def read_timeout(value: bytes) -> float | None:
     """Seconds that a client waits, by its field ``grpc-timeout``; None if it is none."""
-    match = _TIMEOUT.fullmatch(value)
+    match = _TIMEOUT.fullmatch(value) if value else None
     return None if match is None else int(match[1]) * _UNIT_SECONDS[match[2]]
 
 

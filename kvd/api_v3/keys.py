@@ -430,11 +430,12 @@ class _Proposal:
         except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
             self._fail(error)
             return
-        if isinstance(response, Deferred):
+        # Bytes are tested first: most responses are, and the test for a Deferred is slow.
+        if isinstance(response, bytes) or not isinstance(response, Deferred):
+            self.response.callback(response)
+        else:
             self._rendering = response
             response.addCallbacks(self.response.callback, self.response.errback)
-        else:
-            self.response.callback(response)
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""

@@ -64,6 +64,11 @@ class ClusterMachine(BookkeepingMachine):
     def member(self, member_id: int) -> MemberRecord | None:
         return self._members.get(member_id)
 
+    def stays_learner(self, member_id: int) -> bool:
+        """True if there is such a member, and it is to stay a learner."""
+        record = self._members.get(member_id)
+        return record is not None and record.stays_learner
+
     @property
     def feature_level_due(self) -> int:
         """

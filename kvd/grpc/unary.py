@@ -79,7 +79,8 @@ class UnaryMethod(StreamReceiver):
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             self.fail(stream, Failure())
             return
-        if isinstance(response, Deferred):
+        # Bytes are tested first: the test of anything else for a Deferred is slow.
+        if not isinstance(response, bytes) and isinstance(response, Deferred):
             pending = _PendingCall(self, stream, response)
             stream.receiver = pending
             response.addCallbacks(pending.answered, pending.failed)

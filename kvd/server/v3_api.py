@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, partial
 
 import attrs
 
@@ -94,7 +94,8 @@ class V3Api:
 
     @cached_property
     def _availability(self) -> Availability:
-        return Availability(self.context, self._stays_learner)
+        own_id = self.context.member.member_id
+        return Availability(self.context, partial(self.cluster.stays_learner, own_id))
 
     @cached_property
     def _compaction(self) -> AutoCompaction:
@@ -129,10 +130,6 @@ class V3Api:
             authorize=self.authorization.check,
             v2=self.users if config.enable_v2 else None,
         )
-
-    def _stays_learner(self) -> bool:
-        own = self.cluster.member(self.context.member.member_id)
-        return own is not None and own.stays_learner
 
     @cached_property
     def rpcs(self) -> Rpcs:

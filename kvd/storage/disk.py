@@ -173,12 +173,15 @@ class _RealFile:
 
     def append(self, data: bytes) -> None:
         # A signal does not interrupt os.write (PEP 475); a short write is continued.
-        with self._naming:
+        try:
             written = os.write(self._descriptor, data)
             if written != len(data):
                 rest = memoryview(data)[written:]
                 while rest:
                     rest = rest[os.write(self._descriptor, rest) :]
+        except OSError:
+            with self._naming:  # only here: each write to the log would pay for it
+                raise
 
     def allocate(self, size: int) -> bool:
         with self._naming:
@@ -203,8 +206,11 @@ class _RealFile:
             os.fsync(self._descriptor)
 
     def sync(self) -> None:
-        with self._naming:
+        try:
             os.fdatasync(self._descriptor)
+        except OSError:
+            with self._naming:
+                raise
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size

@@ -71,6 +71,16 @@ class ChangeMap:
         for part in self._parts:
             yield from part.items()
 
+    def first(self, most: int) -> list[tuple[bytes, bytes]]:
+        """List the first ``most`` keys with their changes."""
+        found: list[tuple[bytes, bytes]] = []
+        for part in self._parts:
+            for key, change in part.items():
+                if len(found) == most:
+                    return found
+                found.append((key, change))
+        return found
+
     def values(self) -> Iterator[bytes]:
         """Iterate over the changes; nothing may be added meanwhile."""
         for part in self._parts:

@@ -34,6 +34,4 @@ class Holds:
 
     def oldest(self) -> int | None:
         """The oldest revision that is held; None: there is none."""
-        if not self._holds:  # as nearly always when a write asks
-            return None
         return min((hold.revision for hold in self._holds), default=None)

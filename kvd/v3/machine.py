@@ -228,7 +228,7 @@ class V3:
         if refusal is not None:
             return refusal
         before = transaction.put(put)
-        at_once(transaction.commit())
+        transaction.make_changes()
         return Done(self._store.revision, Put(before if put.prev_kv else None))
 
     def _put_all(self, puts: list[PlainPut], *, is_txn: bool) -> Done | Refusal:
@@ -240,7 +240,7 @@ class V3:
         live = self._store.live
         for key, value, lease in puts:
             transaction.put_record(key, value, lease, live.get(key))
-        at_once(transaction.commit())
+        transaction.make_changes()
         done = Put(None)
         results: list[OperationResult] = [done] * len(puts)
         return Done(
@@ -763,12 +763,12 @@ class V3:
         ) or self._store.has_garbage(self._unheard())
 
     def _unheard(self) -> Unheard:
-        late = [each.round.untold for each in self._backlogs if each.round is not None]
-        return Unheard(
-            min([self._live.untold, *late]),
-            min(self._untaken, self._untaken_before),
-            self._untaken_bytes_max,
-        )
+        untold = self._live.untold
+        for backlog in self._backlogs:
+            if backlog.round is not None:
+                untold = min(untold, backlog.round.untold)
+        untaken = min(self._untaken, self._untaken_before)
+        return Unheard(untold, untaken, self._untaken_bytes_max)
 
     def release_untaken(self) -> None:
         """

@@ -246,8 +246,10 @@ class Store:
 
     def _forgotten_end(self) -> int:
         """The first revision that has to stay in the log: a reader needs what was after its own."""
-        held = self._holds.oldest()
         compacted = self.compacted_revision
+        if compacted <= self.log.first:  # as nearly always when a write asks
+            return compacted
+        held = self._holds.oldest()
         return compacted if held is None else min(compacted, held + 1)
 
     def _is_heard(self, unheard: Unheard) -> bool:

@@ -15,7 +15,6 @@ not keep others waiting in the meantime.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from itertools import islice
 from typing import Final, cast
 
 from kvd.v3 import refusals
@@ -278,7 +277,17 @@ class Transaction:
     # -- commit -------------------------------------------------------------------------
 
     def commit(self) -> Generator[None, None, None]:
-        """Make all changes in the first step; later steps tidy up what leases know."""
+        """Make all changes in the first step; later steps take deleted keys from their leases."""
+        self.make_changes()
+        for at, (lease, key) in enumerate(self._detached, start=1):
+            holder = self._leases.get(lease)
+            if holder is not None:
+                holder.keys.discard(key)
+            if not at % STEP_KEYS:
+                yield
+
+    def make_changes(self) -> None:
+        """Take the first step of :meth:`commit`, the only one of a request that only puts."""
         store, changes = self._store, self._changes
         if not changes:
             return
@@ -295,12 +304,6 @@ class Transaction:
             if leases:
                 self._attach(key, record, before)
         store.complete(changes.shortest(), turnover=self._turnover)
-        for at, (lease, key) in enumerate(self._detached, start=1):
-            holder = leases.get(lease)
-            if holder is not None:
-                holder.keys.discard(key)
-            if not at % STEP_KEYS:
-                yield
 
     def _past(self) -> PastRevision:
         """The revision as it is noted, before it is made."""
@@ -308,7 +311,7 @@ class Transaction:
         noted = tuple(
             [
                 (key, change, puts[key] if key in puts else live.get(key))
-                for key, change in islice(changes.items(), NOTED_MAX)
+                for key, change in changes.first(NOTED_MAX)
             ]
         )
         return PastRevision(self._revision, self._store.time_ns, len(changes), noted)

@@ -187,6 +187,7 @@ def staying(n: int) -> MemberRecord:
 def test_one_member_may_stay_a_learner_until_it_is_promoted(cluster):
     learner = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
     assert (learner.learner, learner.stays_learner) == (True, True)
+    assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]
     second = add(cluster, staying(5), ChangeKind.ADD_LEARNER)
     assert refused(second) is RefusalReason.TOO_MANY_LEARNERS
     again = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
