@@ -433,16 +433,14 @@ class Driver:
     # -- snapshots ------------------------------------------------------------------
 
     def _maybe_snapshot(self) -> None:
-        raft = self.raft
-        applied = raft.applied_index
         if (
             self._restoring is None
             and self._unfinished is None
-            and self._snapshots.due(applied, raft.applied_bytes)
+            and self._snapshots.due()
         ):
-            meta = SnapshotMeta(applied, self.applied_term, raft.status().configuration)
-            chunks = self._applier.snapshot()
-            self._snapshots.begin(meta, chunks, raft.applied_bytes)
+            members = self.raft.status().configuration
+            meta = SnapshotMeta(self.raft.applied_index, self.applied_term, members)
+            self._snapshots.begin(meta, self._applier.snapshot())
 
     def snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
         """

@@ -61,6 +61,7 @@ class Snapshots:
         made: Callable[[SnapshotMeta, SnapshotMeta | None], None],
         failed: Callable[[Failure], None],
     ) -> None:
+        self._raft = context.raft
         self._settings = context.settings
         self._persistence = context.persistence
         self._clock = context.clock
@@ -84,17 +85,13 @@ class Snapshots:
         """Size of the log entries before the newest snapshot that stay in memory."""
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 
-    def due(self, applied_index: int, applied_bytes: Callable[[int], int]) -> bool:
-        """
-        True if enough was applied since the newest snapshot, and none is being written.
-
-        :param applied_bytes: returns the size of the applied entries after an index.
-        """
+    def due(self) -> bool:
+        """True if enough was applied since the newest snapshot, and none is being written."""
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
-        if applied_index - since <= self._settings.snapshot_count:
-            size = applied_bytes(since)
+        if self._raft.applied_index - since <= self._settings.snapshot_count:
+            size = self._raft.applied_bytes(since)
             most = max(self._settings.snapshot_log_bytes, self.newest_bytes // 2)
             if size <= most // 4 or (size <= most and not self._is_calm(since, size)):
                 return False
@@ -126,19 +123,10 @@ class Snapshots:
                 size=self.newest_bytes,
             )
 
-    def begin(
-        self,
-        meta: SnapshotMeta,
-        chunks: Iterator[bytes],
-        applied_bytes: Callable[[int], int],
-    ) -> None:
-        """
-        Write a captured snapshot; ``chunks`` stays true to the moment of capture.
-
-        :param applied_bytes: see :meth:`due`.
-        """
+    def begin(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+        """Write a captured snapshot; ``chunks`` stays true to the moment of capture."""
         self._aborted = False
-        self._running = Deferred.fromCoroutine(self._write(meta, chunks, applied_bytes))
+        self._running = Deferred.fromCoroutine(self._write(meta, chunks))
         self._running.addErrback(self._failed)
 
     def installed(self, meta: SnapshotMeta) -> None:
@@ -193,16 +181,11 @@ class Snapshots:
                 break
         return b"".join(piece)
 
-    async def _write(
-        self,
-        meta: SnapshotMeta,
-        chunks: Iterator[bytes],
-        applied_bytes: Callable[[int], int],
-    ) -> None:
+    async def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         _log.info("snapshot at index {index} begins", index=meta.index)
         began = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
-        size = 0
+        size, applied_bytes = 0, self._raft.applied_bytes
         try:
             # Entries applied meanwhile stay in memory until the snapshot is done. So it is
             # written as fast as they come: large writes make long turns, and one small

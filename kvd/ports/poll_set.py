@@ -137,9 +137,10 @@ class PollSet:
 
     def _read_some(self) -> None:
         self.turn += 1
+        if not self._readable:
+            self._readable = self._poller.poll(0, _EVENTS_MAX)
+            self._readable.reverse()
         readable = self._readable
-        if not readable:
-            readable += reversed(self._poller.poll(0, _EVENTS_MAX))
         until = self._reactor.seconds() + self._read_seconds
         self._is_reading = True
         while readable:

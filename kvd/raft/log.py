@@ -15,7 +15,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import accumulate, pairwise, repeat
+from itertools import pairwise, repeat
 from typing import Final, cast
 
 from kvd.errors import invariant
@@ -123,6 +123,8 @@ class Log:
         """
         The last index, at most ``last``, so that the slice fits; at least one entry.
         """
+        if first == last:
+            return last
         start = first - self.offset - 1
         limit = self._bytes_to(first - 1) + bytes_max
         position = bisect_right(self._ends, limit, start, last - self.offset)
@@ -162,13 +164,14 @@ class Log:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries that follow the last one."""
         invariants.entries_follow(self, entries[0])
-        self.entries.extend(entries)
-        sizes = [len(entry[3]) + ENTRY_OVERHEAD_BYTES for entry in entries]
-        sizes[0] += self._ends[-1] if self._ends else self._base
-        self._ends.extend(accumulate(sizes))
+        end, change = self._bytes_to(self.last), EntryKind.CHANGE
+        for entry in entries:
+            self.entries.append(entry)
+            end += len(entry[3]) + ENTRY_OVERHEAD_BYTES
+            self._ends.append(end)
+            if entry[2] is change:
+                self.changes.append(entry[0])
         self.last += len(entries)
-        change = EntryKind.CHANGE
-        self.changes.extend([entry[0] for entry in entries if entry[2] is change])
 
     def truncate(self, index: int) -> None:
         """Drop ``index`` and everything after it."""

@@ -48,7 +48,7 @@ def append_own(state: State, kind: EntryKind, datas: Sequence[bytes]) -> None:
 
 def propose(state: State, proposals: Sequence[bytes]) -> bool:
     """Append as many entries as there are proposals, all or none."""
-    size = sum(map(len, proposals)) + len(proposals) * ENTRY_OVERHEAD_BYTES
+    size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
     if state.transferring_to != NOBODY or state.leaving_at:
         return False
     if not has_room(state, size):

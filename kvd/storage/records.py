@@ -18,6 +18,7 @@ import attrs
 
 from kvd.errors import InvariantViolated, KvdError, invariant
 from kvd.raft.messages import Entry, EntryKind, HardState
+from kvd.value_class import ValueClass
 
 FORMAT_VERSION: Final = 1  # of all files but segments
 SEGMENT_VERSION: Final = 2
@@ -48,6 +49,7 @@ _HAS_HARD_STATE: Final = 1
 _HAS_MARK: Final = 2
 _RESETS: Final = 4
 _FLAGS: Final = _HAS_HARD_STATE | _HAS_MARK | _RESETS
+_FLAG_BYTES: Final = [bytes((flags,)) for flags in range(_FLAGS + 1)]
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
@@ -74,12 +76,17 @@ class Mark(NamedTuple):
     resets: bool
 
 
-class Save(NamedTuple):
+class Save(ValueClass):
     """The content of one call of ``save``: a mark, then entries, then a hard state."""
 
-    hard_state: HardState | None
-    entries: Sequence[Entry]
-    mark: Mark | None
+    __slots__ = ("hard_state", "entries", "mark")
+
+    def __init__(
+        self, hard_state: HardState | None, entries: Sequence[Entry], mark: Mark | None
+    ) -> None:
+        self.hard_state: Final = hard_state
+        self.entries: Final = entries
+        self.mark: Final = mark
 
 
 EMPTY_SAVE: Final = Save(None, (), None)
@@ -223,7 +230,7 @@ def salt_bytes(salt: int) -> bytes:
 
 def encode_save(save: Save) -> bytes:
     """Encode the body of a save record."""
-    hard_state, entries, mark = save
+    hard_state, entries, mark = save.hard_state, save.entries, save.mark
     flags = 0
     parts = [b""]
     if hard_state is not None:
@@ -234,7 +241,7 @@ def encode_save(save: Save) -> bytes:
     if mark is not None:
         flags |= _HAS_MARK | (_RESETS if mark.resets else 0)
         parts.append(_MARK.pack(mark.index, mark.term))
-    parts[0] = bytes((flags,))
+    parts[0] = _FLAG_BYTES[flags]
     first = entries[0].index if entries else 0
     parts.append(_ENTRIES.pack(first, len(entries)))
     pack = _ENTRY.pack

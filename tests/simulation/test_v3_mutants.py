@@ -77,15 +77,15 @@ def test_a_progress_answer_ahead_of_events(monkeypatch):
 
 
 def test_a_transaction_that_is_applied_by_half(monkeypatch):
-    commit = transaction.Transaction.commit
+    make_changes = transaction.Transaction.make_changes
 
     def half(self):
         if len(self._puts) > 2:
             self._puts.popitem()
             self._changes.free(1)
-        return commit(self)
+        make_changes(self)
 
-    monkeypatch.setattr(transaction.Transaction, "commit", half)
+    monkeypatch.setattr(transaction.Transaction, "make_changes", half)
     expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
 
 

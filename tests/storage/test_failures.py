@@ -475,9 +475,8 @@ def test_hard_state_and_entries_ordering():
 
 def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
     def two_records(self, save):
-        hard_state, new, mark = save
-        self._write(RecordType.SAVE, encode_save(Save(None, new, mark)))
-        self._write(RecordType.SAVE, encode_save(Save(hard_state, (), None)))
+        self._write(RecordType.SAVE, encode_save(save._replace(hard_state=None)))
+        self._write(RecordType.SAVE, encode_save(Save(save.hard_state, (), None)))
 
     monkeypatch.setattr(Wal, "save", two_records)
     with pytest.raises((AssertionError, StorageError)):
