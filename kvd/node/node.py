@@ -109,6 +109,7 @@ class Node:
         self._on_fatal = on_fatal
         self._on_removed = on_removed
         self._leader_callbacks: list[Callable[[int], None]] = []
+        self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
         self._disowned_since: float | None = None
         self._ticks: Timers | None = None
@@ -141,7 +142,7 @@ class Node:
             context,
             newest=snapshot,
             has_room=self.room.fits,
-            made=lambda *metas: self.driver.snapshot_made(*metas),  # noqa: PLW0108 -- it is made below
+            made=self._snapshot_made,
             failed=self._failed,
         )
         self.driver = Driver(
@@ -494,6 +495,15 @@ class Node:
     def on_leader_changed(self, callback: Callable[[int], None]) -> None:
         """Register a callback for the new leader's id (0: none) at each change."""
         self._leader_callbacks.append(callback)
+
+    def on_log_compacted(self, callback: Callable[[], None]) -> None:
+        """Register a callback for each time that a snapshot has freed entries of the log."""
+        self._compaction_callbacks.append(callback)
+
+    def _snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
+        self.driver.snapshot_made(meta, before)
+        for callback in self._compaction_callbacks:
+            callback()
 
     # -- TransportEvents ------------------------------------------------------------
 

@@ -1,8 +1,11 @@
-"""Limits the free memory that the C library keeps after large values."""
+"""Limits the free memory that the C library keeps after large values and log entries."""
 
 from __future__ import annotations
 
 import ctypes
+import mmap
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 LARGE_BYTES: Final = 1 << 20
@@ -10,6 +13,9 @@ LARGE_BYTES: Final = 1 << 20
 
 KEPT_BYTES: Final = 8 << 20
 """Maximum size of the free memory that is kept at the end of the heap."""
+
+TRIMMED_BYTES_MAX: Final = 256 << 20
+"""Resident size of the process above which gaps in its heap are kept: the search takes too long."""
 
 # Constants of <malloc.h>.
 _TRIM_THRESHOLD = -1
@@ -29,3 +35,17 @@ def give_large_pieces_back() -> None:
     if mallopt is not None:
         mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def give_gaps_back(resident_bytes_max: int = TRIMMED_BYTES_MAX) -> None:
+    """
+    Return free pages amid the heap to the system, where the C library is glibc.
+
+    Log entries lie between the keys that they have made, and leave such gaps when they go. A
+    process above ``resident_bytes_max`` keeps them for its next entries.
+    """
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    with suppress(OSError):  # no /proc, or no descriptor to read it with
+        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        if trim is not None and pages * mmap.PAGESIZE <= resident_bytes_max:
+            trim(ctypes.c_size_t(0))

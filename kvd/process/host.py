@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from kvd.errors import ConfigError
 from kvd.histogram import Histogram, Peak, doubling
 from kvd.process import main_loop
-from kvd.process.allocator import give_large_pieces_back
+from kvd.process.allocator import give_gaps_back, give_large_pieces_back
 from kvd.process.clock import use_monotonic_clock
 from kvd.process.descriptors import (
     OWN_DESCRIPTORS,
@@ -70,6 +70,9 @@ class Process(Protocol):
 
     def recovered(self) -> None:
         """Note that the recovered data is in memory and will mostly stay there."""
+
+    def freed(self) -> None:
+        """Note that much memory was just freed."""
 
     def waiting(self, what: str) -> None:
         """Note what the member waits for until clients are answered, in words."""
@@ -136,6 +139,9 @@ class Embedded:
 
     def recovered(self) -> None:
         """Do nothing: the garbage collector is the program's."""
+
+    def freed(self) -> None:
+        """Do nothing: the heap is the program's."""
 
     def waiting(self, what: str) -> None:
         """Do nothing: the log says it, too."""
@@ -213,6 +219,10 @@ class OwnProcess:
     def recovered(self) -> None:
         """Exclude the data in memory from garbage collection."""
         gc.freeze()
+
+    def freed(self) -> None:
+        """Return free memory to the system."""
+        give_gaps_back()
 
     def waiting(self, what: str) -> None:
         self._tell_supervisor(f"STATUS=waiting for {what}")

@@ -183,6 +183,7 @@ class KvdService(PortService):
         parts.v3_api.start()
         if parts.page is not None:
             parts.page.start()
+        parts.node.on_log_compacted(self._process.freed)
         await parts.node.start()
         self._process.waiting("a majority of the members")
         ready = parts.node.when_ready().addCallback(lambda _: self._serve(parts))

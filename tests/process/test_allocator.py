@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import sys
 
 import pytest
 
-PROGRAM = """
+BEGINNING = """
 import os, sys
-from kvd.process.allocator import give_large_pieces_back
+from kvd.process.allocator import give_gaps_back, give_large_pieces_back
 
 def resident():
     with open("/proc/self/statm") as statm:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
-
+"""
+LARGE = """
 if sys.argv[1] == "set":
     give_large_pieces_back()
 bytearray(20 << 20)  # made and freed: a sign for glibc that more such come
@@ -24,12 +26,22 @@ small = bytearray(100_000)
 del large
 print(resident() - before)
 """
+GAPS = """
+before = resident()
+pieces = [b"x" * size for _ in range(400) for size in (50_000, 600)]
+del pieces[::2]
+give_gaps_back(int(sys.argv[1]) << 20)
+print(resident() - before)
+"""
 
 
-def left(how: str) -> int:
+def left(how: str, program: str = LARGE) -> int:
     """MiB that a process keeps of 20 that it freed, with something small behind them."""
     done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, how], capture_output=True, text=True, check=True
+        [sys.executable, "-c", BEGINNING + program, how],
+        capture_output=True,
+        text=True,
+        check=True,
     )
     return int(done.stdout)
 
@@ -44,3 +56,9 @@ def test_without_the_limits_freed_memory_is_kept():
     if left("as it is") < 2:
         pytest.skip("this C library gives it back by itself")
     assert left("as it is") >= 20
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
+def test_gaps_are_given_back_unless_the_process_is_large():
+    assert left("256", GAPS) < 6
+    assert left("20", GAPS) > 16

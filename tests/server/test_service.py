@@ -173,6 +173,9 @@ class Process:
     def recovered(self):
         self.said.append("recovered")
 
+    def freed(self):
+        self.said.append("freed")
+
     def waiting(self, what):
         """The log has it, too."""
 
