@@ -287,6 +287,15 @@ PUT = (
 GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
+def test_the_process_hears_when_a_snapshot_has_freed_the_log(house):
+    house.start(attrs.evolve(CONFIG, snapshot_count=20))
+    house.run()
+    assert "freed" not in house.process.said
+    for _ in range(20):
+        house.ask(PUT)
+    assert house.process.said.count("freed") == 1
+
+
 def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monkeypatch):
     house.start()
     house.run()
