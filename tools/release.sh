@@ -13,6 +13,9 @@ name=txkvd-$version
 made=$PWD/dist/$version
 work=$PWD/build/release
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+mkdir -p "$work"
+# Before the folder is removed in which they may lie.
+[ -z "$versions" ] || cp "$versions" "$work/versions.txt"
 rm -rf "$made" "$work/source"
 mkdir -p "$made" "$work/source"
 
@@ -37,7 +40,7 @@ build() {
 	rm -rf "$root/source"
 	mkdir "$root/source"
 	tar -x -C "$root/source" --strip-components=1 -f "$made/$name.tar.gz"
-	[ -z "$versions" ] || cp "$versions" "$root/source/versions.txt"
+	[ -z "$versions" ] || cp "$work/versions.txt" "$root/source/"
 	unshare --mount --pid --fork --kill-child bash -c '
 		mount -t proc proc "$0/proc"
 		mount --rbind /dev "$0/dev"
