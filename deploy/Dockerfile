@@ -1,7 +1,7 @@
 # One member of kvd. From the project's folder:
 #
 #     docker build -t kvd -f deploy/Dockerfile .
-#     docker run -p 2379:2379 -v kvd:/var/lib/kvd kvd
+#     docker run -p 127.0.0.1:2379:2379 -v kvd:/var/lib/kvd kvd
 #
 # Every option can be set as a variable (KVD_NAME, KVD_INITIAL_CLUSTER, ...) or given behind
 # the image's name; deploy/compose.yml has three members.

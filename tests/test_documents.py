@@ -217,7 +217,7 @@ def test_the_readme_claims_the_speed_that_was_measured():
     text = (ROOT / "docs" / "benchmark-table.txt").read_text(encoding="utf-8")
     ratios: dict[str, list[float]] = {"reads": [], "writes": []}
     for name, ratio in re.findall(r"^(\S.*?)  +(\d+\.\d\d)  ", text, re.MULTILINE):
-        if found := re.match(r"(?:TLS |quorum |v3 )?(GET|Range|PUT|Put)\b", name):
+        if found := re.match(r"(?:TLS |quorum |v3 )?(GET|Range|PUT|Put|Txn)\b", name):
             kind = "reads" if found[1] in {"GET", "Range"} else "writes"
             ratios[kind].append(float(ratio))
     claims = {
