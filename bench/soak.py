@@ -127,12 +127,19 @@ class Soak:
             for load in self.loads.values():
                 await load.begin(tasks)
             for number in range(self._rounds):
-                for make, load in self.loads.items():
-                    seconds = PARTS[make] * self._round_seconds
-                    await load.run(self._disturb(make, number, seconds))
-                    say(f"round {number + 1} of {self._rounds}: {make.value}: {load}")
+                await self._round(number)
             for task in asyncio.all_tasks() - {asyncio.current_task()}:
                 task.cancel()
+
+    async def _round(self, number: int) -> None:
+        """Load both in turn; kvd alone once etcd has broken a promise."""
+        loads = {make: load for make, load in self.loads.items() if not load.broken}
+        for make, load in loads.items():
+            seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
+            await load.run(self._disturb(make, number, seconds))
+            say(f"round {number + 1} of {self._rounds}: {make.value}: {load}")
+            if load.broken:
+                say(f"{make.value} takes part no more: {load.broken}")
 
     async def _disturb(self, make: Make, number: int, seconds: float) -> None:
         """Leave the members alone for most of the time; then stop one, or its disk."""

@@ -102,6 +102,7 @@ class ControlPlane:
         self._under_way: set[asyncio.Task[object]] = set()
         self._newest = self._compacted = 1
         self._needed: dict[object, int] = {}  # revisions that may not be compacted yet
+        self.broken = ""  # the first promise that etcd has broken
         self._streams: list[Any] = []  # of watchers; some may be broken
 
     def __str__(self) -> str:
@@ -300,9 +301,9 @@ class ControlPlane:
         always = {self._renew: RENEWALS, self._ask_progress: PROGRESS_REQUESTS}
         for kind in self._kinds:
             for heard in kind.watchers:
-                tasks.create_task(self._watch(kind, heard))
+                self._spawn(self._watch(kind, heard))
         for do, rate in always.items():
-            tasks.create_task(self._pace(rate, do))
+            self._spawn(self._pace(rate, do))
         for kind in self._kinds:
             names, kind.idle = kind.idle, []
             for first in range(0, KEYS_EACH, 50):
@@ -319,7 +320,19 @@ class ControlPlane:
             self._compact: COMPACTIONS,
         }
         for do, rate in busy.items():
-            tasks.create_task(self._pace(rate, do, self._busy))
+            self._spawn(self._pace(rate, do, self._busy))
+
+    def _spawn(self, work: Awaitable[object]) -> asyncio.Task[None]:
+        return self._tasks.create_task(self._judged(work))
+
+    async def _judged(self, work: Awaitable[object]) -> None:
+        """:raises Violation: of kvd; etcd runs for its times alone, and is :attr:`broken` then."""
+        try:
+            await work
+        except Violation as violation:
+            if self._are_promises:
+                raise
+            self.broken = self.broken or str(violation)
 
     async def _pace(
         self,
@@ -332,7 +345,7 @@ class ControlPlane:
             await asyncio.sleep(self._chance.expovariate(rate))
             if wanted is not None:
                 await wanted.wait()
-            task = self._tasks.create_task(do(self._chance.choice(self._kinds)))
+            task = self._spawn(do(self._chance.choice(self._kinds)))
             if wanted is not None:
                 self._under_way.add(task)
                 task.add_done_callback(self._under_way.discard)
@@ -342,6 +355,9 @@ class ControlPlane:
         self._busy.set()
         await during
         self._busy.clear()
+        await self._judged(self._judge_all())
+
+    async def _judge_all(self) -> None:
         await asyncio.gather(*self._under_way)
         for kind in self._kinds:
             await self._settle(kind)
