@@ -155,21 +155,31 @@ class Membership:
         the other member was started with ``force-new-cluster`` while the cluster goes
         on without it: one report must not stop a member of a majority. So this member
         stops only when the voters that have not reported its removal, itself included,
-        are no majority. As long as our log names no voter, the voters are
-        those that this member was told of when it joined.
+        are no majority.
         """
         reporters = self._reporters
         reporters[member_id] += 1
         for other in self._transport.connected():
             del reporters[other]
-        voters = self._raft.configuration.voters or frozenset(
-            record.member_id for record in self._remotes if not record.learner
-        )
+        voters = self._newest_voters()
         others = voters.difference(reporters)
         if self.is_leaving or not voters or len(others) < majority(len(voters)):
             self._leave(reason)
         elif reporters[member_id] == REPORTS_BEFORE_LOG:
             self._log_doubtful_removal(member_id, len(others), len(voters))
+
+    def _newest_voters(self) -> frozenset[int]:
+        """
+        The voters, as far as this member knows them; none if it knows no member.
+
+        A log that does not name this member yet has those of an earlier time. What it was told
+        when it joined is newer; after a restart it only knows that it may be one more.
+        """
+        logged = self._raft.configuration.voters
+        if self._was_member:
+            return logged
+        told = frozenset(each.member_id for each in self._remotes if not each.learner)
+        return told or (logged and logged | {self._member_id})
 
     def _log_doubtful_removal(self, member_id: int, others: int, voters: int) -> None:
         if self._raft.leader:

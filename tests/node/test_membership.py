@@ -1,5 +1,7 @@
 """Removed members: when they stop, and whose reports count."""
 
+import attrs
+import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import Unavailable
@@ -87,6 +89,25 @@ def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
     newcomer.remotes = world.leader.cluster.members()
     newcomer.start()
     cut_off(world, newcomer)
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+    told(newcomer, world[2])
+    assert newcomer.removed == ["it is gone"]
+
+
+@pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
+def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
+    # Of two voters one is no majority; with the newcomer they are three.
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    members = world.leader.cluster.members()
+    if was_told:
+        newcomer.remotes = (*members, attrs.evolve(members[0], member_id=3))
+    newcomer.start()
+    cut_off(world, newcomer)
+    newcomer.node.driver.raft.configuration = (
+        world.leader.node.driver.raft.configuration
+    )
     told(newcomer, world[1], times=3)
     assert newcomer.removed == []
     told(newcomer, world[2])
