@@ -10,7 +10,7 @@ import random
 import time
 from array import array
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -241,8 +241,10 @@ class ControlPlane:
                 await stream.write(pb.WatchRequest(create_request=create))
                 await self._hear(stream, heard)
             except grpc.aio.AioRpcError as error:
-                if error.code() not in self._unanswered:
-                    raise
+                # grpcio's own words when a request for progress meets a broken connection.
+                is_unsent = error.details() == "Internal error from Core"
+                if not is_unsent and error.code() not in self._unanswered:
+                    raise Violation(f"{heard.name} was ended: {error}") from error
                 await asyncio.sleep(0.1)
             stream.cancel()
             self._counts["streams continued"] += 1
@@ -322,8 +324,10 @@ class ControlPlane:
         for do, rate in busy.items():
             self._spawn(self._pace(rate, do, self._busy))
 
-    def _spawn(self, work: Awaitable[object]) -> asyncio.Task[None]:
-        return self._tasks.create_task(self._judged(work))
+    def _spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
+        task = self._tasks.create_task(self._judged(work))
+        task.add_done_callback(lambda _: work.close())  # it may be cancelled unbegun
+        return task
 
     async def _judged(self, work: Awaitable[object]) -> None:
         """:raises Violation: of kvd; etcd runs for its times alone, and is :attr:`broken` then."""
@@ -337,7 +341,7 @@ class ControlPlane:
     async def _pace(
         self,
         rate: float,
-        do: Callable[[Kind], Awaitable[object]],
+        do: Callable[[Kind], Coroutine[Any, Any, object]],
         wanted: asyncio.Event | None = None,
     ) -> None:
         """Begin something so often in each second, however long it takes."""
