@@ -80,6 +80,11 @@ class LastingFaults:
 
     def judge(self) -> None:
         """:raises Violated: something that must go on does not."""
+        serving, floor = self._cluster.serving, self._cluster.sizes.disk_floor_bytes
+        self._wait(
+            "members to see that their disks have room again",
+            lambda: all(run.node.room.fits(floor) for run in serving()),
+        )
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < _LEVEL:
             return  # a member that was added and never started holds it up
