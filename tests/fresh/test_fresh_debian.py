@@ -313,7 +313,9 @@ def test_a_live_etcd_is_moved_to_kvd_and_back(newcomer, root):
     """The page, with etcd 3.5 and 100,000 keys."""
     if "trixie" not in str(root):
         pytest.skip("Debian 13 has etcd 3.5")
-    newcomer("root").type([Line("apt-get install -y etcd-server", "...\n")])
+    # The steps of the image have removed the lists of packages.
+    install = "apt-get update && apt-get install -y etcd-server"
+    newcomer("root").type([Line(install, "...\n")])
     reader = newcomer("reader")
     reader.type([Line("make .venv/server.stamp", "...\n")])
     linked = "ln -sf /home/reader/kvd/.venv/bin/{kvd,kvctl} /usr/bin"
