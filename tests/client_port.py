@@ -195,6 +195,10 @@ class FakeCluster:
         found = [each for each in self.records if each.member_id == member_id]
         return found[0] if found else None
 
+    def stays_learner(self, member_id: int) -> bool:
+        record = self.member(member_id)
+        return record is not None and record.stays_learner
+
 
 class FakeDiagnosis:
     """Says what it is told to, and remembers what it was asked for."""
