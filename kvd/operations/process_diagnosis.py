@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import resource
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -11,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 import attrs
 
 from kvd.histogram import Histogram
+from kvd.process.allocator import resident_bytes
 from kvd.storage.worker import WorkerLoad
 
 _SECOND_NS = 1_000_000_000
@@ -62,12 +62,3 @@ class ProcessDiagnosis:
             paused = sum(histogram.total for histogram in self.pauses)
             figures["PauseTotalNs"] = round(paused * _SECOND_NS)
         return figures
-
-
-def resident_bytes() -> int:
-    """Measure the resident memory of this process."""
-    try:
-        with open("/proc/self/statm", encoding="ascii") as statm:
-            return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:  # not Linux: the most that it ever was
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import ctypes
-import mmap
-from contextlib import suppress
-from pathlib import Path
+import os
+import resource
 from typing import Final
 
 LARGE_BYTES: Final = 1 << 20
@@ -45,7 +44,14 @@ def give_gaps_back(resident_bytes_max: int = TRIMMED_BYTES_MAX) -> None:
     process above ``resident_bytes_max`` keeps them for its next entries.
     """
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    with suppress(OSError):  # no /proc, or no descriptor to read it with
-        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
-        if trim is not None and pages * mmap.PAGESIZE <= resident_bytes_max:
-            trim(ctypes.c_size_t(0))
+    if trim is not None and resident_bytes() <= resident_bytes_max:
+        trim(ctypes.c_size_t(0))
+
+
+def resident_bytes() -> int:
+    """Measure the resident memory of this process."""
+    try:
+        with open("/proc/self/statm", encoding="ascii") as statm:
+            return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:  # not Linux: the most that it ever was
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

@@ -8,10 +8,10 @@ from typing import Final
 
 import attrs
 
-from kvd.operations.process_diagnosis import resident_bytes
 from kvd.operations.served_member import ServedMember
 from kvd.operations.status import ALARMS
 from kvd.operations.versions import SERVER_VERSION
+from kvd.process.allocator import resident_bytes
 from kvd.process.logs import release
 from kvd.web.figure_rings import Figure, Window
 from kvd.web.figure_sampler import FigureSampler

@@ -5,7 +5,8 @@ import resource
 import sys
 
 from kvd.histogram import Histogram
-from kvd.operations.process_diagnosis import ProcessDiagnosis, resident_bytes
+from kvd.operations.process_diagnosis import ProcessDiagnosis
+from kvd.process.allocator import resident_bytes
 from kvd.storage.worker import WorkerLoad
 
 
