@@ -123,8 +123,6 @@ class Log:
         """
         The last index, at most ``last``, so that the slice fits; at least one entry.
         """
-        if first == last:
-            return last
         start = first - self.offset - 1
         limit = self._bytes_to(first - 1) + bytes_max
         position = bisect_right(self._ends, limit, start, last - self.offset)

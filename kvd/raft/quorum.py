@@ -25,10 +25,9 @@ def reached_by_majority(values: Iterable[int]) -> int:
 
     Raft paper 5.3: with match indexes this is what is stored on a majority.
     """
-    ordered = list(values)
-    if len(ordered) < 2:
-        return ordered[0] if ordered else 0
-    ordered.sort()
+    ordered = sorted(values)
+    if not ordered:
+        return 0
     return ordered[len(ordered) - majority(len(ordered))]
 
 

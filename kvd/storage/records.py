@@ -49,7 +49,6 @@ _HAS_HARD_STATE: Final = 1
 _HAS_MARK: Final = 2
 _RESETS: Final = 4
 _FLAGS: Final = _HAS_HARD_STATE | _HAS_MARK | _RESETS
-_FLAG_BYTES: Final = [bytes((flags,)) for flags in range(_FLAGS + 1)]
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
@@ -241,7 +240,7 @@ def encode_save(save: Save) -> bytes:
     if mark is not None:
         flags |= _HAS_MARK | (_RESETS if mark.resets else 0)
         parts.append(_MARK.pack(mark.index, mark.term))
-    parts[0] = _FLAG_BYTES[flags]
+    parts[0] = bytes((flags,))
     first = entries[0].index if entries else 0
     parts.append(_ENTRIES.pack(first, len(entries)))
     pack = _ENTRY.pack
