@@ -50,8 +50,8 @@ class Promotion:
         """
         if self._under_way or self._clock.seconds() < self._not_before:
             return
-        # A learner may have lost its disk before it published itself, and not later: only an
-        # acknowledgement of an entry from then on says what it has now.
+        # A learner may have lost its disk before it published itself: only an acknowledgement
+        # of an entry from then on says what it has since.
         before, commit = self._published, self._raft.commit
         self._published = {
             record.member_id: before.get(record.member_id, commit)
