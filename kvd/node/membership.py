@@ -173,12 +173,13 @@ class Membership:
         The voters, as far as this member knows them; none if it knows no member.
 
         A log that does not name this member yet has those of an earlier time. What it was told
-        when it joined is newer; after a restart it only knows that it may be one more.
+        when it joined is newer, and the learners of that list may vote by now; after a restart
+        it only knows that it may be one more.
         """
         logged = self._raft.configuration.voters
         if self._was_member:
             return logged
-        told = frozenset(each.member_id for each in self._remotes if not each.learner)
+        told = frozenset(each.member_id for each in self._remotes)
         return told or (logged and logged | {self._member_id})
 
     def _log_doubtful_removal(self, member_id: int, others: int, voters: int) -> None:

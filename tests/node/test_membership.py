@@ -114,6 +114,21 @@ def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
     assert newcomer.removed == ["it is gone"]
 
 
+def test_a_newcomer_counts_the_learners_that_it_was_told_of():
+    # They may have their votes by now; of the two voters alone one is no majority.
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    members = world.leader.cluster.members()
+    learners = [attrs.evolve(members[0], member_id=n, learner=True) for n in (3, 4)]
+    newcomer.remotes = (*members, *learners)
+    newcomer.start()
+    cut_off(world, newcomer)
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+    told(newcomer, world[2])
+    assert newcomer.removed == ["it is gone"]
+
+
 LOST = "member 2 has already been bootstrapped"
 
 
