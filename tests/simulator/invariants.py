@@ -239,6 +239,12 @@ class Invariants:
         log = self.logs[member_id]
         if log.pending is not None:
             raise Violated(f"{member_id} saves twice at one time")
+        if not self._lost and not any(
+            each.last or each.pending for each in self.logs.values()
+        ):
+            # A founder sends nothing before its first entries are saved. Those of a save
+            # that reached no disk are gone, and the founders may agree on others.
+            self._entries.clear()
         log.pending = (hard_state, entries, snapshot)
         if not entries:
             return

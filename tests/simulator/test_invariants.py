@@ -54,6 +54,23 @@ def test_another_entry_at_the_same_place_of_the_same_term_is_found(invariants):
         save(invariants, 3, [entry(1, 1), entry(2, 1, b"y")])
 
 
+@pytest.mark.parametrize("found", [None, [entry(1, 1)]], ids=["not read", "read"])
+def test_first_entries_that_may_be_on_a_disk_bind_the_other_founders(invariants, found):
+    invariants.saving(1, None, [entry(1, 1)], None)
+    if found:
+        invariants.logs[1].recovered(HardState(), None, found)
+    with pytest.raises(Violated, match="log matching"):
+        save(invariants, 2, [entry(1, 1, b"y")])
+
+
+def test_first_entries_that_reached_no_disk_bind_nobody(invariants):
+    invariants.saving(1, None, [entry(1, 1)], None)
+    invariants.logs[1].recovered(HardState(), None, [])
+    save(invariants, 2, [entry(1, 1, b"y")])
+    with pytest.raises(Violated, match="log matching"):
+        save(invariants, 1, [entry(1, 1)])
+
+
 def test_the_same_entry_after_another_one_is_found(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 3)])
     with pytest.raises(Violated, match="log matching"):
