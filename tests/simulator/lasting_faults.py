@@ -29,6 +29,7 @@ PATIENCE_SECONDS: Final = 10.0
 _LEASE: Final = 1 << 40
 _TTL: Final = 60
 _LEVEL: Final = 4  # of the cluster, from which on there are users of v3
+_LEADER_CHANGES: Final = {ChangeRefusal.TRANSFERRING, ChangeRefusal.NO_LEADER}
 
 
 Ask: TypeAlias = Callable[[JudgedRun], Deferred[Any]]
@@ -54,11 +55,11 @@ def _marked_lease() -> list[pb.Request]:
 
 
 def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
-    """Change the membership; who is refused while leadership is handed over asks again."""
+    """Change the membership; who is refused while the leader changes asks again."""
 
     def ask_again(failure: Failure) -> Failure | Deferred[Any]:
         failure.trap(ReconfigurationRefused)
-        if str(failure.value) != ChangeRefusal.TRANSFERRING.value:
+        if ChangeRefusal(str(failure.value)) not in _LEADER_CHANGES:
             return failure
         return deferLater(run.process, 0.1, _reconfigure, run, change)
 
