@@ -45,6 +45,7 @@ class JudgedCluster(SimulatedCluster):
     :ivar is_lost: a majority has gone for good.
     :ivar branched: told of a cluster that was made of this one by force; None: there can
         be none.
+    :ivar leaving: told of each run that ends because it holds itself removed.
     :param beside: another one on the same timeline and network.
     :ivar trace: filled when it is a list.
     """
@@ -75,6 +76,7 @@ class JudgedCluster(SimulatedCluster):
         self.trace = trace
         self.is_lost = False
         self.branched: Callable[[JudgedCluster], object] | None = None
+        self.leaving: Callable[[JudgedRun], object] = lambda _: None
         self.invariants = Invariants()
         self.chronicle = Chronicle()
         self.histories = Histories()
@@ -307,6 +309,7 @@ class JudgedCluster(SimulatedCluster):
         self.note(f"left {run.member_id}: {reason}")
         self.counts["left"] += 1
         run.machine.removed = True
+        self.leaving(run)
         run.process.after(0, self._leave, run)
 
     def _leave(self, run: JudgedRun) -> None:

@@ -176,8 +176,17 @@ class Operator:
             return False
         machine = self._random.choice(found).machine
         self._cluster.force(machine)
+        self._cluster.leaving = self._replace_misled
         self._bury(machine)
         return True
+
+    def _replace_misled(self, run: JudgedRun) -> None:
+        """
+        Replace a member without data that took the forced member for its cluster
+        (``docs/recovery.rst``, Two clusters of one id).
+        """
+        if run.heard_only_strangers:
+            self._bury(run.machine)
 
     def force_backup(self) -> bool:
         """Start a new cluster of a backup, while this one goes on."""
