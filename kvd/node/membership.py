@@ -33,7 +33,7 @@ class Membership:
     Applies the cluster's list of members to the transport and to this member.
 
     :param remotes: the other members, for a member that joins: used until its own log names
-        members.
+        it.
     :param departing: returns members whose removal is committed and not applied here yet.
         They are not connected meanwhile: their messages may be of another history, see
         ``force-new-cluster``.
@@ -75,7 +75,11 @@ class Membership:
         """
         members = self._cluster.members()
         me = self._member_id
-        others = members or self._remotes
+        ids = frozenset(record.member_id for record in members)
+        self._was_member |= me in ids
+        removed = self._cluster.removed
+        told = [each for each in self._remotes if each.member_id not in removed]
+        others = members if self._was_member else (*told, *members)
         excluded = {me, *self._departing()}
         before, self._peers = (
             self._peers,
@@ -87,11 +91,8 @@ class Membership:
             if member_id not in self._peers and member_id not in excluded
         }
         self._transport.set_peers(self._removed_peers | self._peers)
-        ids = frozenset(record.member_id for record in members)
         self._traffic.keep_only(ids)
-        if me in ids:
-            self._was_member = True
-        elif self._was_member or me in self._cluster.removed:
+        if me not in ids and (self._was_member or me in removed):
             self._begin_leaving()
 
     def tick(self) -> None:
@@ -170,17 +171,16 @@ class Membership:
 
     def _newest_voters(self) -> frozenset[int]:
         """
-        The voters, as far as this member knows them; none if it knows no member.
+        The members that may vote, as far as this one knows; none if it knows no member.
 
-        A log that does not name this member yet has those of an earlier time. What it was told
-        when it joined is newer, and the learners of that list may vote by now; after a restart
-        it only knows that it may be one more.
+        It counts itself, since it may have been promoted without having heard of it. A log that
+        does not name it yet has the voters of an earlier time: what it was told when it joined
+        is newer, and the learners of that list may vote by now.
         """
-        logged = self._raft.configuration.voters
-        if self._was_member:
-            return logged
-        told = frozenset(each.member_id for each in self._remotes)
-        return told or (logged and logged | {self._member_id})
+        known = self._raft.configuration.voters
+        if self._remotes and not self._was_member:
+            known = frozenset(each.member_id for each in self._remotes)
+        return known and known | {self._member_id}
 
     def _log_doubtful_removal(self, member_id: int, others: int, voters: int) -> None:
         if self._raft.leader:

@@ -4,10 +4,11 @@ import attrs
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
+from kvd.cluster.codec import encode_record
 from kvd.errors import Unavailable
 from kvd.node.interfaces import Applied
 from kvd.node.membership import LEADERLESS_TICKS, REPEAT_TICKS, REPORTS_BEFORE_LOG
-from kvd.raft.messages import ChangeKind, ConfigChange, RequestVote
+from kvd.raft.messages import ChangeKind, ConfigChange, HardState, RequestVote
 
 from .fakes import One, World
 from .test_node import put
@@ -127,6 +128,52 @@ def test_a_newcomer_counts_the_learners_that_it_was_told_of():
     assert newcomer.removed == []
     told(newcomer, world[2])
     assert newcomer.removed == ["it is gone"]
+
+
+def test_a_newcomer_counts_itself_although_its_list_is_older_than_it():
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    newcomer.remotes = world.leader.cluster.members()
+    cut_off(world, newcomer.start())
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+
+
+def test_a_learner_counts_itself_since_it_may_have_been_promoted():
+    world = World(2).start()
+    record = attrs.evolve(
+        world.leader.cluster.members()[0],
+        member_id=3,
+        peer_urls=("http://peer-3:2380",),
+        learner=True,
+        stays_learner=True,
+    )
+    change = ConfigChange(ChangeKind.ADD_LEARNER, 3, encode_record(record))
+    world.result(world.leader.node.reconfigure(change))
+    learner = world.network.members[3] = One(world, 3)
+    learner.remotes = world.leader.cluster.members()
+    learner.start()
+    world.run(1.0)
+    assert learner.cluster.member(3).learner
+    cut_off(world, learner)
+    told(learner, world[1], times=3)
+    assert learner.removed == []
+    told(learner, world[2])
+    assert learner.removed == ["it is gone"]
+
+
+def test_a_newcomer_dials_all_whose_report_it_counts_on():
+    # Its log ends at a time at which the cluster had one member.
+    world = World(3).start()
+    newcomer = world.network.members[4] = One(world, 4)
+    newcomer.remotes = world.leader.cluster.members()
+    newcomer.disk.entries = {1: world[1].disk.entries[1]}
+    newcomer.disk.hard_state = HardState(term=1, commit=1)
+    cut_off(world, newcomer.start())
+    newcomer.node.driver.raft.established = 1  # former members are dialled no more
+    world.run(1.0)
+    assert [each.member_id for each in newcomer.cluster.members()] == [1]
+    assert set(newcomer.link.peers) == {1, 2, 3}
 
 
 LOST = "member 2 has already been bootstrapped"
