@@ -183,7 +183,7 @@ class JudgedRun(Run):
         self.invariants.started(self.member_id)
         self.restored_index = 0
         self.has_joined = False  # in a run before this one
-        self.heard_only_strangers = False  # it joined again, by a list without itself
+        self.told_of: set[int] = set()  # the members, when it joined
         self._compared = 0
         self._port = PeerPort(
             self._network,
@@ -219,8 +219,7 @@ class JudgedRun(Run):
             feature_level_max=self.machine.feature_level_max,
         )
         begun = await self._beginning.begin(opened, read_seconds=0.0)
-        listed = {record.member_id for record in begun[1].remotes}
-        self.heard_only_strangers = bool(listed) and self.member_id not in listed
+        self.told_of = {record.member_id for record in begun[1].remotes}
         self._folder = await self._read_folder()
         self.folder_id = self._folder.folder_id
         return begun

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import attrs
@@ -176,16 +177,17 @@ class Operator:
             return False
         machine = self._random.choice(found).machine
         self._cluster.force(machine)
-        self._cluster.leaving = self._replace_misled
+        self._cluster.leaving = partial(self._replace_misled, machine.member_id)
         self._bury(machine)
         return True
 
-    def _replace_misled(self, run: JudgedRun) -> None:
+    def _replace_misled(self, forced: int, run: JudgedRun) -> None:
         """
         Replace a member without data that took the forced member for its cluster
         (``docs/recovery.rst``, Two clusters of one id).
         """
-        if run.heard_only_strangers:
+        heard_of = run.told_of & self._cluster.machines.keys()
+        if heard_of == {forced} and not _has_data(run):
             self._bury(run.machine)
 
     def force_backup(self) -> bool:
