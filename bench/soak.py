@@ -26,6 +26,7 @@ import statistics
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -76,11 +77,12 @@ def stop_disk(pid: int, seconds: float) -> None:
         while time.monotonic() < end:
             for thread in {*map(int, os.listdir(f"/proc/{pid}/task"))} - stopped:
                 file = Path(f"/proc/{pid}/task/{thread}/syscall")
-                if file.read_text(encoding="ascii").split()[0] in syncs:
-                    trace(_SEIZE, thread, 0, 0)
-                    trace(_INTERRUPT, thread, 0, 0)
-                    os.waitpid(thread, _ANY_THREAD)
-                    stopped.add(thread)
+                with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+                    if file.read_text(encoding="ascii").split()[0] in syncs:
+                        trace(_SEIZE, thread, 0, 0)
+                        trace(_INTERRUPT, thread, 0, 0)
+                        os.waitpid(thread, _ANY_THREAD)
+                        stopped.add(thread)
             time.sleep(0.002)
     finally:
         for thread in stopped - {pid}:
@@ -137,7 +139,8 @@ class Soak:
         for make, load in loads.items():
             seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
             await load.run(self._disturb(make, number, seconds))
-            say(f"round {number + 1} of {self._rounds}: {make.value}: {load}")
+            memory = f"{self.servers[make][0].resident_bytes() / 2**20:.0f} MiB"
+            say(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")
             if load.broken:
                 say(f"{make.value} takes part no more: {load.broken}")
 
@@ -254,12 +257,17 @@ def main() -> int:
             say(f"BROKEN: {each}")
     except* KeyboardInterrupt:
         status = 130
+    except* Exception:  # noqa: BLE001 -- of the load itself: the table is printed all the same
+        status = 1
+        traceback.print_exc()
     finally:
         for servers in soak.servers.values():
             kill_all(servers)
     others = ProcessorTime.now().others_share(before)
     print(f"machine {Machine(os.cpu_count() or 1, load, others)}\n\n{soak.table()}\n")
     print(f"longest turn of an event loop: {soak.longest_turn * 1e3:.0f} ms at most")
+    if Make.ETCD in soak.loads and soak.loads[Make.ETCD].broken:
+        print(f"etcd's times end where it broke: {soak.loads[Make.ETCD].broken}")
     if status == 1:
         print(f"logs and data: {folder}")
     else:

@@ -17,6 +17,7 @@ from typing import Any, Final
 import grpc
 from soak_judge import GuardedKey, HeardEvents, Violation, judge_list, record_of
 
+from kvd.testing import ServerFailed
 from kvd.v3 import messages as pb
 from tests.servers import HOST, Make, Server
 
@@ -86,11 +87,10 @@ class ControlPlane:
         self._chance = random.Random(seed)
         self._kinds = [Kind(name, servers) for name in KINDS]
         self._members = [channel_to([server]) for server in servers]
-        # etcd 3.4.23 answers a request for progress before events that it has yet to tell,
-        # and says UNKNOWN when it has waited in vain for a leader or a disk.
-        self._are_promises = servers[0].make is Make.KVD
+        self._is_kvd = servers[0].make is Make.KVD
+        # etcd 3.4.23 says UNKNOWN when it has waited in vain for a leader or a disk.
         self._unanswered = _UNANSWERED | (
-            set() if self._are_promises else {grpc.StatusCode.UNKNOWN}
+            set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}
         )
         self.disturbed = False
         self.seconds: dict[tuple[str, bool], array[float]] = defaultdict(
@@ -118,10 +118,10 @@ class ControlPlane:
                 request, timeout=CALL_SECONDS, wait_for_ready=True
             )
         except grpc.aio.AioRpcError as error:
-            if path == "KV/Compact" and fields["revision"] != self._compacted:
-                return (
-                    None  # it was held up in a member, and the next one has passed it
-                )
+            # A compaction was held up in a member, and the next one has passed it.
+            is_passed = path == "KV/Compact" and fields["revision"] != self._compacted
+            if is_passed and error.code() is grpc.StatusCode.OUT_OF_RANGE:
+                return None
             if error.code() not in self._unanswered:
                 raise Violation(f"{path}: {error.code()} {error.details()}") from error
             self._counts[f"unanswered{'' if self.disturbed else ' while calm'}"] += 1
@@ -131,9 +131,11 @@ class ControlPlane:
         return response
 
     async def _insist(self, client: grpc.aio.Channel, path: str, **fields: Any) -> Any:
-        """Ask until there is an answer."""
+        """:raises Violation: there is no answer, however often it is asked for."""
+        end = time.monotonic() + SETTLE_SECONDS
         while (response := await self._ask(client, path, **fields)) is None:
-            pass
+            if time.monotonic() > end:
+                raise Violation(f"{path}: no answer in {SETTLE_SECONDS} s")
         return response
 
     async def _time(self, name: str, kind: Kind, path: str, **fields: object) -> Any:
@@ -266,7 +268,8 @@ class ControlPlane:
                 heard.compacted(compacted)
                 self._counts["streams begun behind a compaction"] += 1
                 return
-            elif response.events or self._are_promises:
+            # etcd 3.4.23 answers a request for progress before events that it has yet to tell.
+            elif response.events or self._is_kvd:
                 is_up_to_date = True
                 self._needed.pop(heard, None)
                 self._hear_events(response.events, heard)
@@ -333,8 +336,8 @@ class ControlPlane:
         """:raises Violation: of kvd; etcd runs for its times alone, and is :attr:`broken` then."""
         try:
             await work
-        except Violation as violation:
-            if self._are_promises:
+        except (Violation, ServerFailed) as violation:
+            if self._is_kvd:
                 raise
             self.broken = self.broken or str(violation)
 
@@ -357,7 +360,7 @@ class ControlPlane:
     async def run(self, during: Awaitable[object]) -> None:
         """Load the members as long as something else is done; then judge everything."""
         self._busy.set()
-        await during
+        await self._judged(during)
         self._busy.clear()
         await self._judged(self._judge_all())
 
@@ -376,10 +379,10 @@ class ControlPlane:
 
     async def _settle(self, kind: Kind) -> None:
         """Wait until each watcher has heard of a last write, and judge all of them."""
-        last = 0
-        while not last:
-            last = await self._write(kind)
         end = time.monotonic() + SETTLE_SECONDS
+        while not (last := await self._write(kind)):
+            if time.monotonic() > end:
+                raise Violation(f"no write in {SETTLE_SECONDS} s")
         while late := [
             each.name for each in kind.watchers if each.next_revision <= last
         ]:
@@ -392,6 +395,8 @@ class ControlPlane:
 
     async def hand_over(self, to: int) -> None:
         """Let this member lead, if it does not yet."""
+        for each in self._members:
+            await self._insist(each, "KV/Range", key=b"0")  # it knows a leader then
         found = [
             await self._insist(each, "Maintenance/Status") for each in self._members
         ]
