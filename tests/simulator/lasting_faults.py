@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from kvd.api_v3.leader_numbers import LeaderNumbers
 from kvd.api_v3.lease_clock import LeaseClock
 from kvd.cluster.codec import encode_record
-from kvd.errors import ReconfigurationRefused
+from kvd.errors import ReconfigurationRefused, Unavailable
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
 from kvd.v2.commands import Command, Op, encode_command
 from kvd.v3 import messages as pb
@@ -202,6 +202,18 @@ class LastingFaults:
     # -- asking ---------------------------------------------------------------
 
     def _ask(self, what: str, run: JudgedRun, ask: Ask) -> object:
+        term = run.raft.term
+        answer = self._answer(what, run, ask)
+        if isinstance(answer, Unavailable) and run.raft.term != term:
+            # Leadership goes to a member that has room for a moment, and what was forwarded
+            # to the leader before it is lost.
+            answer = self._answer(what, run, ask)
+        if isinstance(answer, BaseException):
+            raise Violated(f"{self._fault}: {what} by {run.member_id}: {answer}")
+        return answer
+
+    def _answer(self, what: str, run: JudgedRun, ask: Ask) -> object:
+        """Ask once; an error is returned as any other answer."""
         answers: list[object] = []
 
         def begin() -> None:
@@ -211,8 +223,6 @@ class LastingFaults:
 
         run.process.after(0, begin)
         self._wait(f"{what} by {run.member_id}", lambda: bool(answers))
-        if isinstance(answers[0], BaseException):
-            raise Violated(f"{self._fault}: {what} by {run.member_id}: {answers[0]}")
         return answers[0]
 
     def _wait(self, for_what: str, condition: Callable[[], bool]) -> None:
