@@ -177,18 +177,26 @@ class Operator:
             return False
         machine = self._random.choice(found).machine
         self._cluster.force(machine)
-        self._cluster.leaving = partial(self._replace_misled, machine.member_id)
+        self._cluster.leaving = partial(self._start_misled, machine)
         self._bury(machine)
         return True
 
-    def _replace_misled(self, forced: int, run: JudgedRun) -> None:
+    def _start_misled(self, forced: OperatedMachine, run: JudgedRun) -> None:
         """
-        Replace a member without data that took the forced member for its cluster
-        (``docs/recovery.rst``, Two clusters of one id).
+        Start a member without data again that took the forced member for its cluster, and
+        name that one no more (``docs/recovery.rst``, Two clusters of one id).
         """
         heard_of = run.told_of & self._cluster.machines.keys()
-        if heard_of == {forced} and not _has_data(run):
-            self._bury(run.machine)
+        if heard_of != {forced.member_id} or _has_data(run):
+            return
+        others = tuple(
+            (name, urls)
+            for name, urls in run.config.initial_cluster
+            if forced.addresses.isdisjoint(urls)
+        )
+        run.machine.options = attrs.evolve(run.config, initial_cluster=others)
+        run.machine.removed = False
+        self._cluster.start_after(AGAIN_SECONDS, run.machine)
 
     def force_backup(self) -> bool:
         """Start a new cluster of a backup, while this one goes on."""
