@@ -89,10 +89,10 @@ class LastingFaults:
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < _LEVEL:
             return  # a member that was added and never started holds it up
-        for run in self._cluster.serving():
+        for member_id, machine in self._cluster.machines.items():
             # It waits for a majority of the members that it knew, which may be gone.
-            if run.member_id in leader.cluster.removed:
-                self._cluster.destroy(run.machine)
+            if member_id in leader.cluster.removed:
+                self._cluster.destroy(machine)
         for request in _marked_lease():
             self._ask("a write", leader, _propose("v3", member_request(request)))
         self._judge_clocks(leader)
