@@ -29,7 +29,11 @@ PATIENCE_SECONDS: Final = 10.0
 _LEASE: Final = 1 << 40
 _TTL: Final = 60
 _LEVEL: Final = 4  # of the cluster, from which on there are users of v3
-_LEADER_CHANGES: Final = {ChangeRefusal.TRANSFERRING, ChangeRefusal.NO_LEADER}
+_LEADER_CHANGES: Final = {
+    ChangeRefusal.TRANSFERRING,
+    ChangeRefusal.NO_LEADER,
+    ChangeRefusal.NOT_READY,
+}
 
 
 Ask: TypeAlias = Callable[[JudgedRun], Deferred[Any]]
