@@ -36,10 +36,10 @@ from kvd.options.schemes import open_peer_urls
 from kvd.ports.listeners import Ports
 from kvd.ports.service import PortService
 from kvd.process.host import Process
+from kvd.process.late_imports import LateImports
 from kvd.process.logs import EMBEDDING
 from kvd.process.systemd import NOT_AGAIN
 from kvd.reactor import Reactor
-from kvd.server.late_imports import LateImports
 from kvd.server.parts import Environment, Parts
 from kvd.storage.data_dir import Identity
 from kvd.storage.disk import Disk, RealDisk

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from kvd.config import Config
 from kvd.operations.password_checks import LowPriorityThreads
 from kvd.process.host import Embedded, StallWatchdog
-from kvd.server.late_imports import LateImports
+from kvd.process.late_imports import LateImports
 from kvd.server.parts import Environment, Parts
 from kvd.server.service import KvdService
 from kvd.testing.clock import MachineClock

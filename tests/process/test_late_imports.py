@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from kvd.server.late_imports import LATE_MODULES, LateImports
+from kvd.process.late_imports import LATE_MODULES, LateImports
 
 # Together they took a quarter of a start.
 HEAVY = [
