@@ -25,6 +25,7 @@ from kvd.node.interfaces import Applied, MemberStatus
 from kvd.node.raft_traffic import RaftTraffic
 from kvd.operations.password_checks import PasswordChecks
 from kvd.operations.served_member import ServedMember
+from kvd.process.late_imports import LateImports
 from kvd.raft.messages import ConfigChange, Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.turn import AfterReading
@@ -227,6 +228,20 @@ class FakeDiagnosis:
         return {"Sys": 5, "EnableGC": True}
 
 
+class FakeImports:
+    """Late imports whose thread is the test."""
+
+    def __init__(self, modules: tuple[str, ...] = ("klein",)) -> None:
+        self.jobs: list[Callable[[], None]] = []
+        self.late_imports = LateImports(
+            lambda do: do(), modules, lambda _: None, self.jobs.append
+        )
+
+    def finish(self) -> None:
+        (job,) = self.jobs
+        job()
+
+
 class Wire:
     """A TCP transport whose client reads as much as ``room`` allows."""
 
@@ -344,6 +359,7 @@ class Port:
         rpcs: Rpcs | None = None,
         clock: IReactorTime | None = None,
         audit: Audit | None = None,
+        imports: FakeImports | None = None,
         **options: object,
     ) -> None:
         self.clock = clock or Clock()
@@ -366,6 +382,7 @@ class Port:
                 auth=self.auth,
                 cluster=self.cluster,
                 diagnosis=self.diagnosis,
+                late_imports=(imports or FakeImports(())).late_imports,
                 clock=self.clock,
                 wall_time_ns=self.wall_time_ns,
             ),

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from kvd.api_v2.path_patterns import PathPatterns
 
 _PATH_BYTES_MAX = 64 << 10  # the longest have the name of a user or a role
+_METRICS = "/metrics"
 _GET = ("GET",)
 _READS = ("GET", "HEAD")
 _BELOW = ("", "/", "/<path:_rest>")
@@ -106,7 +107,7 @@ class Routes:
         return {
             "/version": _Route(lambda _: status.version(), _GET),
             "/health": _Route(status.health, _GET),
-            "/metrics": _Route(self._metrics),
+            _METRICS: _Route(self._metrics),
             "/livez": livez,
             "/livez/<_rest>": livez,
             "/readyz": readyz,
@@ -136,15 +137,17 @@ class Routes:
         """Handle any request beside ``/v2/keys``."""
         if len(request.path) > _PATH_BYTES_MAX:
             return succeed(common_responses.NOT_FOUND)
-        found = self._routes.get(request.path) or self._patterns
-        size = len(request.body)
-        due = (
-            succeed(None)
-            if self._slices.has_time(size)
-            else self._slices.turn_for(size)
-        )
-        answering: Deferred[Answer] = due.addCallback(lambda _: found.answer(request))
+        answering = Deferred.fromCoroutine(self._answer(request))
         return answering.addErrback(self._failed, request)
+
+    async def _answer(self, request: Request) -> Answer:
+        route = self._routes.get(request.path)
+        if route is None or request.path == _METRICS:
+            await self._member.late_imports.wait()
+        if not self._slices.has_time(len(request.body)):
+            await self._slices.turn_for(len(request.body))
+        answer = (route or self._patterns).answer(request)
+        return await answer if isinstance(answer, Deferred) else answer
 
     @cached_property
     def _patterns(self) -> PathPatterns:

@@ -11,6 +11,7 @@ from kvd.cluster.machine import ClusterMachine
 from kvd.config import Config
 from kvd.node.node import Node
 from kvd.operations.process_diagnosis import ProcessDiagnosis
+from kvd.process.late_imports import LateImports
 from kvd.v2.auth import Auth
 from kvd.v2.machine import V2
 from kvd.v3.machine import V3
@@ -22,6 +23,7 @@ class ServedMember:
     The member that a client port serves: its node, its state machines, its clocks.
 
     :ivar diagnosis: figures of the process.
+    :ivar late_imports: the modules of metrics, web page and paths with a variable part.
     :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
     """
 
@@ -32,6 +34,7 @@ class ServedMember:
     auth: Auth
     cluster: ClusterMachine
     diagnosis: ProcessDiagnosis
+    late_imports: LateImports
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
 

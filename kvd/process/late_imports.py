@@ -8,6 +8,7 @@ from threading import Thread
 from typing import Final
 
 import attrs
+from twisted.internet.defer import Deferred, succeed
 
 LATE_MODULES: Final = (
     "twisted.web.http",
@@ -29,29 +30,59 @@ def _in_thread(do: Callable[[], None]) -> None:
 @attrs.define(eq=False)
 class LateImports:
     """
-    Imports modules in a thread of its own.
+    Imports modules in a thread of its own; a request that needs one of them waits for all.
 
-    Without it the first request that needs such a module would wait for all of them. In the
-    reactor's thread the longest would hold all clients up for 50 ms; from another thread the
-    reactor gets the interpreter back in less than one.
+    In the reactor's thread they would hold up clients and heartbeats for a fifth of a second, and
+    on a busy machine for an election timeout. From another thread the reactor gets the
+    interpreter back in less than a millisecond.
+
+    :param call_from_thread: the reactor's ``callFromThread``.
     """
 
+    _call_from_thread: Callable[[Callable[[], None]], object]
     _modules: Sequence[str] = LATE_MODULES
     _load: Callable[[str], object] = import_module
     _run: Callable[[Callable[[], None]], None] = _in_thread
+    _is_started: bool = attrs.field(default=False, init=False)
     _is_stopped: bool = attrs.field(default=False, init=False)
+    # A dict for its order; a client that goes away cancels its Deferred.
+    _waiting: dict[Deferred[None], None] = attrs.field(factory=dict, init=False)
+
+    @property
+    def is_done(self) -> bool:
+        """True if no request has to wait."""
+        return not self._modules
 
     def start(self) -> None:
-        """Begin to import."""
-        if self._modules:
+        """Begin to import, unless that has begun."""
+        if not (self._is_started or self.is_done):
+            self._is_started = True
             self._run(self._load_all)
+
+    def wait(self) -> Deferred[None]:
+        """Fires when the imports have ended, at once if they have; begins them if need be."""
+        if self.is_done:
+            return succeed(None)
+        done: Deferred[None] = Deferred(self._waiting.pop)
+        self._waiting[done] = None
+        self.start()
+        return done
 
     def stop(self) -> None:
         """Import no more than the module that is on its way."""
         self._is_stopped = True
 
     def _load_all(self) -> None:
-        for module in self._modules:
-            if self._is_stopped:
-                return
-            self._load(module)
+        try:
+            for module in self._modules:
+                if not self._is_stopped:
+                    self._load(module)
+        finally:  # who needs a module that is missing meets the error of its import
+            self._call_from_thread(self._ended)
+
+    def _ended(self) -> None:
+        self._modules = ()
+        for done in list(self._waiting):
+            if done in self._waiting:  # else one before it has cancelled it
+                del self._waiting[done]
+                done.callback(None)

@@ -33,6 +33,7 @@ from kvd.peer.connector import Connect
 from kvd.peer.settings import PeerIdentity, PeerSettings
 from kvd.peer.transport import AmpTransport
 from kvd.process.host import Process, StallWatchdog
+from kvd.process.late_imports import LateImports
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.reactor import Reactor
@@ -154,6 +155,7 @@ class Parts:
     storage: Storage
     process: Process
     watchdog: StallWatchdog
+    late_imports: LateImports
     world: Environment
     fatal: Callable[[BaseException], None]
     removed: Callable[[str], None]
@@ -352,6 +354,7 @@ class Parts:
                 stuck_seconds=self.settings.request_timeout_seconds,
                 pauses=self.process.gc_pauses,
             ),
+            late_imports=self.late_imports,
             clock=self.world.reactor,
             wall_time_ns=self.world.wall_time_ns,
         )

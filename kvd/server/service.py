@@ -132,7 +132,7 @@ class KvdService(PortService):
             peer_ports=self._peer_ports,
             waiting=process.waiting,
         )
-        self._late_imports = LateImports()
+        self._late_imports = LateImports(reactor.callFromThread)
         self._failed = False
 
     # -- start ----------------------------------------------------------------------
@@ -217,6 +217,7 @@ class KvdService(PortService):
             storage=storage,
             process=self._process,
             watchdog=self._watchdog,
+            late_imports=self._late_imports,
             world=self._environment(),
             fatal=self._fatal,
             removed=self._removed,

@@ -11,8 +11,9 @@ from twisted.internet.defer import Deferred
 
 from kvd.api_v2.client_port import ClientPort
 from kvd.histogram import Peak
-from kvd.http.exchange import Handler
+from kvd.http.exchange import Answer, Handler, Request
 from kvd.http.headers import HeaderBlock
+from kvd.http.port import not_found
 from kvd.http.request_line import RequestLine
 from kvd.operations.served_member import ServedMember
 from kvd.web.change_memory import ChangeMemory
@@ -103,7 +104,15 @@ class WebPage:
         """See ``Page.route`` of the client port."""
         if line.path != "/" and not line.path.startswith("/ui"):
             return None
-        return self.site.route(line, fields)
+        if self.member.late_imports.is_done:
+            return self.site.route(line, fields)
+
+        def answer_later(request: Request) -> Deferred[Answer]:
+            return self.member.late_imports.wait().addCallback(
+                lambda _: (self.site.route(line, fields) or not_found)(request)
+            )
+
+        return answer_later
 
     def start(self) -> None:
         """Begin to note changes and figures, and to answer other members."""

@@ -83,9 +83,7 @@ class ClusterSurvey:
 
     def start(self) -> None:
         """Begin to answer other members."""
-        self._member.node.answer_members(
-            REPORT, lambda _: succeed(encode_report(self._own()))
-        )
+        self._member.node.answer_members(REPORT, self._answer_report)
         self._member.node.answer_members(SAMPLES, self._answer_samples)
 
     async def look(self, window: Window) -> Mapping[int, SurveyAnswer]:
@@ -166,6 +164,10 @@ class ClusterSurvey:
         return answer.addTimeout(ANSWER_SECONDS, self._member.clock)
 
     # -- answers ---------------------------------------------------------------------
+
+    def _answer_report(self, _question: bytes) -> Deferred[bytes]:
+        imported = self._member.late_imports.wait()  # a report has metrics
+        return imported.addCallback(lambda _: encode_report(self._own()))
 
     def _answer_samples(self, body: bytes) -> Deferred[bytes]:
         """

@@ -6,8 +6,11 @@ import subprocess
 import sys
 
 import pytest
+from twisted.internet.defer import CancelledError
 
 from kvd.process.late_imports import LATE_MODULES, LateImports
+from tests.client_port import FakeImports
+from tests.web.page import Page
 
 # Together they took a quarter of a start.
 HEAVY = [
@@ -57,9 +60,15 @@ assert set(sys.modules) == before
     ]
 
 
-def test_modules_are_imported_one_after_the_other():
+def at_once(do):
+    do()
+
+
+def test_modules_are_imported_one_after_the_other_and_once():
     loaded, jobs = [], []
-    LateImports(["a", "b"], loaded.append, jobs.append).start()
+    imports = LateImports(at_once, ["a", "b"], loaded.append, jobs.append)
+    imports.start()
+    imports.start()
     assert loaded == []
     (job,) = jobs
     job()
@@ -73,10 +82,60 @@ def test_a_stop_ends_the_imports_with_the_present_one():
         loaded.append(module)
         imports.stop()
 
-    imports = LateImports(["a", "b"], load, lambda job: job())
-    imports.start()
+    imports = LateImports(at_once, ["a", "b"], load, at_once)
+    assert imports.wait().called
     assert loaded == ["a"]
 
 
 def test_without_modules_there_is_no_thread():
-    LateImports((), run=pytest.fail).start()
+    imports = LateImports(at_once, (), run=pytest.fail)
+    imports.start()
+    assert imports.wait().called
+
+
+def test_waiters_go_on_in_the_reactors_thread_also_if_a_module_is_missing():
+    jobs, calls = [], []
+    imports = LateImports(calls.append, ["no such module"], run=jobs.append)
+    waiting = imports.wait()
+    with pytest.raises(ImportError):
+        jobs.pop()()
+    assert not waiting.called
+    calls.pop()()
+    assert waiting.called
+
+
+def test_a_waiter_may_go_away_also_while_others_go_on():
+    imports = FakeImports()
+    gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
+    told = []
+    first.addCallback(lambda _: second.cancel())
+    for each in (gone, second, last):
+        each.addCallbacks(told.append, lambda failure: told.append(failure.type))
+    gone.cancel()
+    imports.finish()
+    assert told == [CancelledError, CancelledError, None]
+
+
+@pytest.mark.parametrize(
+    ("target", "status"),
+    [
+        ("/metrics", 200),
+        ("/v2/members/leader", 200),
+        ("/nowhere", 404),
+        ("/ui/", 200),
+        ("/ui/api/me", 200),
+        ("/", 404),
+    ],
+)
+def test_a_request_waits_for_the_modules_that_it_needs_and_others_do_not(
+    target, status
+):
+    imports = FakeImports()
+    port = Page(imports=imports)
+    client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")
+    for other in ("/health", "/v2/members", "/v2/keys"):
+        assert port.get(other).status == 200
+    assert client.said == b""
+    imports.finish()
+    port.settle()
+    assert client.said.startswith(b"HTTP/1.1 %d " % status)

@@ -52,6 +52,7 @@ from kvd.storage.folder import (
 )
 from kvd.testing.disk import SimulatedDisk
 from kvd.v2.commands import Command, Op, encode_command
+from tests.client_port import FakeImports
 
 CONFIG = Config(
     data_dir="/data",
@@ -96,6 +97,9 @@ class Reactor(MemoryReactorClock):
         super().__init__()
         self.taken = set()
         self.ports = {}
+
+    def callFromThread(self, do):
+        raise AssertionError("no test here has a second thread")
 
     def listenTCP(self, port, factory, backlog=50, interface=""):
         if port in self.taken:
@@ -207,6 +211,7 @@ class House:
             worker=self.worker,
             **others,
         )
+        self.service._late_imports = FakeImports(()).late_imports
         self.service.startService()
         return self.service
 

@@ -11,6 +11,7 @@ from kvd.server.web_page import WebPage
 from kvd.v2.commands import Command, Op, encode_command
 from kvd.v3.machine import V3
 from kvd.web.endpoints import Query
+from tests.client_port import FakeImports
 from tests.node.fakes import World
 
 START_SECONDS = 1_700_000_000
@@ -47,6 +48,7 @@ class Pages:
             auth=None,
             cluster=one.cluster,
             diagnosis=None,
+            late_imports=FakeImports(()).late_imports,
             clock=self.world.clock,
             wall_time_ns=lambda: self.now_ns(member_id),
         )

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, succeed
 from kvd.errors import PeerError
 from kvd.web.cluster_survey import REPORT, SAMPLES, ClusterSurvey, Window
 from kvd.web.figure_rings import PIECE_SAMPLES_MAX, Figure, FigureRings
+from tests.client_port import FakeImports
 from tests.node.fakes import World
 from tests.web.reports import NOW, report
 
@@ -16,7 +17,7 @@ from tests.web.reports import NOW, report
 class Surveys:
     """Three members that answer each other; each has written its id once a second."""
 
-    def __init__(self):
+    def __init__(self, imports=None):
         self.world = World(3).start()
         self.surveys = {}
         for one in self.world.all():
@@ -28,6 +29,7 @@ class Surveys:
                 cluster=one.cluster,
                 clock=self.world.clock,
                 now_ms=NOW,
+                late_imports=(imports or FakeImports(())).late_imports,
             )
             survey = ClusterSurvey(member, report, rings)
             survey.start()
@@ -43,6 +45,16 @@ def test_long_windows_come_in_pieces():
     for member_id in (1, 2, 3):
         syncs = told[member_id].samples.of(Figure.SYNC_MS)
         assert list(syncs) == [member_id] * (PIECE_SAMPLES_MAX + 50)
+
+
+def test_a_member_reports_once_the_modules_of_its_metrics_are_imported():
+    imports = FakeImports()
+    surveys = Surveys(imports)
+    looking = Deferred.fromCoroutine(surveys.surveys[1].look(Window()))
+    surveys.world.run(1)
+    assert not looking.called
+    imports.finish()
+    assert all(each.report for each in surveys.world.result(looking).values())
 
 
 def test_pages_that_look_at_the_same_time_share_one_survey():

@@ -373,7 +373,7 @@ def test_rights_end_with_the_password_that_proved_them(guarded):
     def answer(query):
         seen.append(query.viewer)
 
-    guarded.site.page._endpoints = {"try": answer}
+    guarded.site.page.site._endpoints = {"try": answer}
     guarded.api("try", **as_user("ann"))
     (viewer,) = seen
     assert viewer.sight.reads("/one")

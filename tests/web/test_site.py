@@ -20,7 +20,7 @@ POLICY = (
 
 
 def with_endpoint(page, answer):
-    page.site.page._endpoints = {"try": answer}
+    page.site.page.site._endpoints = {"try": answer}
     return page
 
 

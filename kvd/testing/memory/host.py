@@ -55,7 +55,7 @@ class MemoryService(KvdService):
             disk=host.disk,
             worker=SimulatedWorker(reactor, host.disk, host.random),
         )
-        self._late_imports = LateImports(())
+        self._late_imports = LateImports(reactor.callFromThread, ())
         # Nothing computes in virtual time, so that there are no stalls to look for.
         self._watchdog = StallWatchdog(
             clock=reactor, interval_seconds=_HOUR, limit_seconds=_HOUR
