@@ -31,6 +31,8 @@ from .v3_sides import V3Pair
 SUBJECT = Make(os.environ.get("KVD_CONFORMANCE_SUBJECT", "kvd"))
 ALIKE = {"cors": "*"}
 """Options whose defaults differ on purpose; ``test_origins`` has the difference."""
+STEADY = {"election-timeout": 5000}
+"""Options of a cluster that keeps its first leader, also on a machine that is busy."""
 
 
 @pytest.fixture(scope="session")
@@ -133,7 +135,7 @@ def follower_pair(oracle, tmp_path_factory) -> Iterator[Pair]:
     """A follower of each cluster of three."""
     with started_clusters(tmp_path_factory) as make:
         followers = []
-        for servers in make():
+        for servers in make(**STEADY):
             leader = servers[0].leader_name()
             follower = next(each for each in servers if each.name != leader)
             followers.append(Side(follower.port, {follower.cluster_id(): "<cluster>"}))

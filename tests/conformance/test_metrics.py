@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from kvd.diagnostics.table import ETCD, PROCESS
-from tests.conformance.conftest import SUBJECT
+from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import Pair, Side
 from tests.conformance.test_beside import COUNTED
@@ -277,7 +277,7 @@ def test_the_port_of_listen_metrics_urls_answers_as_etcds(oracle, tmp_path) -> N
 
 def test_metrics_of_peers(make_clusters) -> None:
     pages = []
-    for servers in make_clusters():
+    for servers in make_clusters(**STEADY):
         leader_name = servers[0].leader_name()
         leader = next(each for each in servers if each.name == leader_name)
         gone = next(each for each in servers if each.name != leader_name)

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from tests.conformance.conftest import SUBJECT
+from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import Json, Step
 from tests.conformance.side_by_side import Side
 from tests.patience import until
@@ -56,6 +56,12 @@ CHANGES = (
 
 @pytest.fixture(scope="module")
 def clusters(make_clusters) -> list[list[Server]]:
+    return make_clusters(**STEADY)
+
+
+@pytest.fixture(scope="module")
+def failing(make_clusters) -> list[list[Server]]:
+    """Clusters that lose members, and notice it soon."""
     options = {"heartbeat-interval": 100, "election-timeout": ELECTION_MS}
     return make_clusters(**options)
 
@@ -218,21 +224,21 @@ def _shape(told: dict) -> object:
     )
 
 
-def test_the_last_of_three_answers_as_etcd_does(clusters) -> None:
+def test_the_last_of_three_answers_as_etcd_does(failing) -> None:
     last = []
-    for servers in clusters:
+    for servers in failing:
         leader = servers[0].leader_name()
         assert servers[0].ask("/v2/keys/a", "PUT", "value=1")[0] == 201
         last.append(next(at for at, each in enumerate(servers) if each.name == leader))
-    names = [_names(servers) for servers in clusters]
-    for servers, survivor in zip(clusters, last, strict=True):
+    names = [_names(servers) for servers in failing]
+    for servers, survivor in zip(failing, last, strict=True):
         for at, server in enumerate(servers):
             if at != survivor:
                 server.kill()
     time.sleep(3 * ELECTION_MS / 1000)  # until check-quorum has made it step down
 
     def side(which: int) -> Side:
-        return Side(clusters[which][last[which]].port, names[which])
+        return Side(failing[which][last[which]].port, names[which])
 
     # Every blocked request waits by itself, so all wait at the same time.
     with concurrent.futures.ThreadPoolExecutor(20) as pool:
@@ -245,7 +251,7 @@ def test_the_last_of_three_answers_as_etcd_does(clusters) -> None:
             for step in CHANGES
         ]
         for which in (0, 1):
-            _check_statistics_without_a_leader(clusters[which][last[which]])
+            _check_statistics_without_a_leader(failing[which][last[which]])
         for step in ANSWERED:
             oracle, subject = (_timed(side(which), step) for which in (0, 1))
             assert _anonymous(oracle[0]) == _anonymous(subject[0]), step
@@ -300,10 +306,10 @@ def _anonymous(text: str) -> str:
     return head + str(sorted(listed["members"], key=lambda each: each["name"]))
 
 
-def test_the_cluster_comes_back_with_its_second_member(clusters) -> None:
+def test_the_cluster_comes_back_with_its_second_member(failing) -> None:
     # Runs after the one above: brings one of the two killed members back.
     answers = []
-    for servers in clusters:
+    for servers in failing:
         down = next(each for each in servers if not each.running)
         down.start()
         down.wait_ready(index=1)
