@@ -51,27 +51,28 @@ from kvd.raft.messages import (
     EntryKind,
     Message,
     SnapshotMeta,
+    new_entry,
 )
 
 Data: TypeAlias = bytes | memoryview
 
-_VERSION = 1
-_NUMBER_MAX = (1 << 63) - 1
+_VERSION: Final = 1
 
-_CHANGE = struct.Struct(">BBQ")
-_META = struct.Struct(">BQQ")
-_CONFIGURATION = struct.Struct(">BHH")
+_CHANGE: Final = struct.Struct(">BBQ")
+_META: Final = struct.Struct(">BQQ")
+_CONFIGURATION: Final = struct.Struct(">BHH")
 
-_HEAD = struct.Struct(">BBQQQ")
-_REFUSAL = struct.Struct(">B")
-_APPEND = struct.Struct(">QQQI")
-_COUNT = struct.Struct(">I")
+_HEAD: Final = struct.Struct(">BBQQQ")
+_REFUSAL: Final = struct.Struct(">B")
+_APPEND: Final = struct.Struct(">QQQI")
+_COLUMNS_OF_ONE: Final = struct.Struct(">QIB")
+_COUNT: Final = struct.Struct(">I")
 
 _KINDS: Final = tuple(EntryKind)
 _CHANGES: Final = tuple(ChangeKind)
 _REFUSALS: Final = tuple(m.ChangeRefusal)
-_entry = cast("partial[Entry]", partial(tuple.__new__, Entry))
-_kind = _KINDS.__getitem__
+_append: Final = cast("partial[Message]", partial(tuple.__new__, m.AppendEntries))
+_kind: Final = _KINDS.__getitem__
 
 
 # -- values ------------------------------------------------------------------------------
@@ -94,7 +95,7 @@ def _check(condition: object, problem: str) -> None:
 
 def _number_of(value: int) -> int:
     """Check an index or a term, 0..2^63-1."""
-    if value > _NUMBER_MAX:
+    if value >> 63:
         raise PeerError(f"number out of range: {value}")
     return value
 
@@ -179,10 +180,13 @@ def decode_message(data: Data) -> Message:
     :raises PeerError: not a message.
     """
     version, number, to, sender, term = _unpack(_HEAD, data, 0)
-    _check(version == _VERSION, f"unknown version of a message: {version}")
-    _check(0 < number <= len(_DECODERS), f"unknown type of message: {number}")
+    if version != _VERSION:
+        raise PeerError(f"unknown version of a message: {version}")
+    if not 0 < number <= len(_DECODERS):
+        raise PeerError(f"unknown type of message: {number}")
     message, end = _DECODERS[number - 1](to, sender, _number_of(term), data, _HEAD.size)
-    _check(end == len(data), f"{len(data) - end} bytes after the message")
+    if end != len(data):
+        raise PeerError(f"{len(data) - end} bytes after the message")
     return message
 
 
@@ -192,6 +196,9 @@ def _encode_append(message: m.AppendEntries) -> bytes:
     head = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
         return head
+    if count == 1:  # a write that is alone; columns take four times as long
+        _, term, kind, body = entries[0]
+        return b"".join((head, _COLUMNS_OF_ONE.pack(term, len(body), kind), body))
     _, terms, kinds, datas = zip(*entries, strict=True)
     columns = struct.pack(f">{count}Q{count}I", *terms, *map(len, datas))
     return b"".join((head, columns, bytes(kinds), *datas))
@@ -206,7 +213,16 @@ def _decode_append(
     _number_of(commit)
     _check(prev_term <= term, "an entry of a later term than the leader's")
     entries: tuple[Entry, ...] = ()
-    if count:
+    if count == 1:  # as in the encoder
+        entry_term, length, kind = _unpack(_COLUMNS_OF_ONE, data, at)
+        _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
+        _check(kind < len(_KINDS), "unknown kind of entry")
+        start = at + _COLUMNS_OF_ONE.size
+        at = start + length
+        _check(at <= len(data), "cut short: more data than bytes")
+        body = bytes(data[start:at])
+        entries = (new_entry((prev_index + 1, entry_term, _KINDS[kind], body)),)
+    elif count:
         _check(count * 13 <= len(data) - at, "more entries than bytes")
         _check(count <= ENTRIES_MAX, f"{count} entries in one message")
         columns = struct.unpack_from(f">{count}Q{count}I", data, at)
@@ -219,9 +235,8 @@ def _decode_append(
         )
         kinds, datas, at = _decode_datas(data, at + 12 * count, columns[count:])
         indexes = range(prev_index + 1, prev_index + count + 1)
-        entries = tuple(map(_entry, zip(indexes, terms, kinds, datas, strict=True)))
-    append = m.AppendEntries(to, sender, term, prev_index, prev_term, entries, commit)
-    return append, at
+        entries = tuple(map(new_entry, zip(indexes, terms, kinds, datas, strict=True)))
+    return _append((to, sender, term, prev_index, prev_term, entries, commit)), at
 
 
 def _decode_datas(
@@ -317,7 +332,8 @@ def _numbers(
     ) -> tuple[Message, int]:
         numbers = _unpack(form, data, at)
         if limited:
-            _number_of(max(numbers, default=0))
+            for number in numbers:
+                _number_of(number)
         values: list[object] = [to, sender, term, *numbers[:count]]
         if places:
             bits = numbers[count]

@@ -14,20 +14,16 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
-from functools import partial
 from itertools import pairwise, repeat
-from typing import Final, cast
+from typing import Final
 
 from kvd.errors import invariant
 from kvd.raft import invariants
-from kvd.raft.messages import Entry, EntryKind
+from kvd.raft.messages import Entry, EntryKind, new_entry
 
 UNKNOWN_TERM: Final = -1  # equal to no entry's term
 ENTRY_OVERHEAD_BYTES: Final = 24
 """Added to the length of each entry's data to get its size."""
-
-# Entry.__new__ is a Python function; this costs a third as much.
-_entry: Final = cast("partial[Entry]", partial(tuple.__new__, Entry))
 
 
 def make_entries(
@@ -35,9 +31,9 @@ def make_entries(
 ) -> list[Entry]:
     """Make entries of one kind from ``first`` on."""
     if len(datas) == 1:  # a sixth of the instructions
-        return [_entry((first, term, kind, datas[0]))]
+        return [new_entry((first, term, kind, datas[0]))]
     indexes = range(first, first + len(datas))
-    return list(map(_entry, zip(indexes, repeat(term), repeat(kind), datas)))
+    return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), datas)))
 
 
 def _term(entry: Entry) -> int:

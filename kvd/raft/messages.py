@@ -9,7 +9,8 @@ or message, a ``ValueClass`` where once for each commit; frozen attrs classes el
 from __future__ import annotations
 
 from enum import Enum, IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias, cast
 
 import attrs
 
@@ -35,6 +36,10 @@ class Entry(NamedTuple):
     term: int
     kind: EntryKind
     data: bytes
+
+
+new_entry: Final = cast("partial[Entry]", partial(tuple.__new__, Entry))
+"""Makes an entry of a tuple of its fields, at a third of the cost of ``Entry(...)``."""
 
 
 class HardState(ValueClass):

@@ -17,7 +17,7 @@ from zlib import crc32
 import attrs
 
 from kvd.errors import InvariantViolated, KvdError, invariant
-from kvd.raft.messages import Entry, EntryKind, HardState
+from kvd.raft.messages import Entry, EntryKind, HardState, new_entry
 from kvd.value_class import ValueClass
 
 FORMAT_VERSION: Final = 1  # of all files but segments
@@ -288,7 +288,9 @@ def _decode_save(body: bytes) -> Save:
         _ENTRY.iter_unpack(memoryview(body)[at:data_at])
     ):
         end = data_at + length
-        entries.append(Entry(first + offset, term, _KINDS[kind], body[data_at:end]))
+        entries.append(
+            new_entry((first + offset, term, _KINDS[kind], body[data_at:end]))
+        )
         data_at = end
     if data_at != len(body):
         raise BadBytes("a save record's body is not as long as its entries")

@@ -216,6 +216,23 @@ def test_impossible_terms_are_the_senders_fault():
             codec.decode_message(wrong)
 
 
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("view", [bytes, memoryview])
+def test_an_entry_that_is_alone_has_the_layout_and_the_checks_of_several(count, view):
+    entries = tuple(Entry(1 + n, 2, EntryKind.CHANGE, b"abc") for n in range(count))
+    head = struct.pack(">BBQQQQQQI", 1, 3, 1, 2, 3, 0, 1, 0, count)
+    head += struct.pack(">Q", 2) * count + struct.pack(">I", 3) * count
+    whole = head + b"\1" * count + b"abc" * count
+    assert encoded_append(entries) == whole
+    decoded = codec.decode_message(view(whole)).entries
+    assert decoded == entries
+    assert type(decoded[0].data) is bytes
+    with pytest.raises(PeerError, match="unknown kind"):
+        codec.decode_message(view(head + b"\3" * count + b"abc" * count))
+    with pytest.raises(PeerError, match="more data than bytes"):
+        codec.decode_message(view(whole[:-1]))
+
+
 def test_a_count_beyond_the_bytes_costs_nothing():
     head = struct.pack(">BBQQQ", 1, 3, 1, 2, 3) + struct.pack(
         ">QQQI", 0, 0, 0, 0xFFFFFFFF
