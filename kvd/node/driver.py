@@ -269,6 +269,10 @@ class Driver:
         if ready.messages:
             self._send(ready.messages)
         if ready.persist is not None:
+            if ready.messages:
+                # Followers have the longer way to their disks. And once the worker is woken,
+                # it takes the interpreter at each write to a socket.
+                self._transport.flush()
             self._save(ready.persist)
         if ready.restore is not None:
             self._begin_restore(ready.restore)

@@ -137,6 +137,9 @@ class Transport(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
         """Queue for the members named in ``to``; what does not fit is dropped."""
 
+    def flush(self) -> None:
+        """Write what is queued now, and not only at the end of this turn."""
+
     def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
         Ask another member something; fires with its answer. Both have at most 60,000 bytes.

@@ -15,6 +15,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping
 from enum import Enum
+from typing import Final
 
 from twisted.protocols import amp
 
@@ -28,7 +29,7 @@ from kvd.raft.messages import (
 
 _NUMBER = struct.Struct(">Q")
 
-PIECE_BYTES_MAX = 60_000
+PIECE_BYTES_MAX: Final = 60_000
 """Maximum size of a piece of a batch in one box; an AMP value ends at 65,535 bytes."""
 
 FACTS_BYTES_MAX = 1 << 20

@@ -201,16 +201,18 @@ class MessageConnection(BoxConnection):
 
     # -- sending -------------------------------------------------------------------
 
-    def send_piece(self, piece: bytes | memoryview) -> None:
+    def send_piece(self, piece: Data) -> None:
         """Send one piece of the stream of messages, at most ``PIECE_BYTES_MAX``."""
         data = batch_box(piece)
         transport = self.transport
         if isinstance(transport, Client) and _is_idle(transport):
             # The kernel nearly always takes the data at once. Twisted would write it only in
             # the reactor's next iteration.
-            sent = transport.writeSomeData(data)
-            if isinstance(sent, int):  # else the reactor finds out what is wrong
-                data = data[sent:]
+            try:
+                sent = transport.socket.send(data)
+            except OSError:
+                sent = 0  # full, or lost: the reactor will find out
+            data = data[sent:]
         if data:
             transport.write(data)
 

@@ -11,13 +11,13 @@ itself.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from typing import Final
 
 from kvd.errors import PeerError
 from kvd.raft.codec import Data
 
-_LENGTH = struct.Struct(">I")
-FRAME_BYTES = _LENGTH.size
+_LENGTH: Final = struct.Struct(">I")
+FRAME_BYTES: Final = _LENGTH.size
 
 
 def frame(message: bytes) -> bytes:
@@ -37,17 +37,18 @@ class Reassembly:
         self._held = bytearray()
         self._wanted = FRAME_BYTES
 
-    def add(self, piece: bytes) -> Iterator[Data]:
+    def add(self, piece: bytes) -> list[Data]:
         """
-        Yield each message that is complete now.
+        Take a piece; :returns: the messages that are complete now.
 
         :raises PeerError: a length beyond the bound, or of nothing.
         """
         whole: Data = piece
+        messages: list[Data] = []
         if self._held:
             self._held += piece
             if len(self._held) < self._wanted:
-                return
+                return messages
             # A view, so that a long message is not copied as a whole, only its parts are.
             whole, self._held = memoryview(self._held), bytearray()
         position, end = 0, len(whole)
@@ -63,13 +64,15 @@ class Reassembly:
                 self._wanted = FRAME_BYTES + length
                 break
             position = start + length
-            yield whole[start:position]
-        self._held += whole[position:]
+            messages.append(whole[start:position])
+        if position < end:
+            self._held += whole[position:]
+        return messages
 
 
-_PIECE_HEAD = b"\0\x08_command\0\x05Batch\0\x05piece"
-_PIECE_LENGTH = struct.Struct(">H")
-_PIECE_START = len(_PIECE_HEAD) + _PIECE_LENGTH.size
+_PIECE_HEAD: Final = b"\0\x08_command\0\x05Batch\0\x05piece"
+_PIECE_LENGTH: Final = struct.Struct(">H")
+_PIECE_START: Final = len(_PIECE_HEAD) + _PIECE_LENGTH.size
 
 
 def whole_batches(data: bytes) -> tuple[list[bytes], bytes]:
@@ -81,19 +84,17 @@ def whole_batches(data: bytes) -> tuple[list[bytes], bytes]:
     """
     pieces: list[bytes] = []
     at = 0
-    while data.startswith(_PIECE_HEAD, at):
+    while at + _PIECE_START <= len(data) and data.startswith(_PIECE_HEAD, at):
         start = at + _PIECE_START
-        if start > len(data):
-            break
-        end = start + _PIECE_LENGTH.unpack_from(data, start - _PIECE_LENGTH.size)[0]
-        if data[end : end + 2] != b"\0\0":
+        end = start + (data[start - 2] << 8 | data[start - 1])
+        if end + 2 > len(data) or data[end] or data[end + 1]:
             break
         pieces.append(data[start:end])
         at = end + 2
     return pieces, data[at:]
 
 
-def batch_box(piece: bytes | memoryview) -> bytes:
+def batch_box(piece: Data) -> bytes:
     """
     Serialise a ``Batch`` box directly.
 

@@ -11,12 +11,12 @@ from kvd.peer.commands import PIECE_BYTES_MAX, Urgent
 from kvd.peer.message_stream import frame
 from kvd.peer.peer_counts import PeerCounts
 from kvd.peer.settings import PeerSettings
+from kvd.raft.codec import Data
 
 if TYPE_CHECKING:
     from kvd.peer.message_connection import MessageConnection
 
 _log: Final = Logger(__name__)
-_NOTHING: Final = memoryview(b"")
 
 OVERTAKING_MAX: Final = 100
 """Maximum number of urgent messages written to a full buffer before it is empty again."""
@@ -46,7 +46,7 @@ class SendQueue:
         self._settings = settings
         self.counts = counts
         self._queue: deque[bytes] = deque()
-        self._rest = _NOTHING
+        self._rest: Data = b""
         self._queued_bytes = 0
         self._overtaking = 0
 
@@ -92,13 +92,14 @@ class SendQueue:
     def flush(self) -> None:
         """Write what waits, as far as the transport takes it without buffering."""
         connection = self._connection
-        while not connection.closed and not connection.full:
-            if not self._rest:
-                if not self._queue:
-                    return
-                self._rest = self._next_messages()
-            piece = self._rest[:PIECE_BYTES_MAX]
-            self._rest = self._rest[PIECE_BYTES_MAX:]
+        while (self._rest or self._queue) and not (
+            connection.closed or connection.full
+        ):
+            piece = self._rest or self._next_messages()
+            self._rest = b""
+            if len(piece) > PIECE_BYTES_MAX:
+                whole = memoryview(piece)
+                piece, self._rest = whole[:PIECE_BYTES_MAX], whole[PIECE_BYTES_MAX:]
             self.counts.sent_bytes += len(piece)
             connection.send_piece(piece)
 
@@ -107,7 +108,7 @@ class SendQueue:
         self._overtaking = 0
         self.flush()
 
-    def _next_messages(self) -> memoryview:
+    def _next_messages(self) -> bytes:
         """Take messages off the queue: one, or several that fit into one piece."""
         frames: list[bytes] = []
         size = 0
@@ -120,4 +121,4 @@ class SendQueue:
             framed = frame(message)
             frames.append(framed)
             size += len(framed)
-        return memoryview(frames[0] if len(frames) == 1 else b"".join(frames))
+        return frames[0] if len(frames) == 1 else b"".join(frames)

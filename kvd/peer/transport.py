@@ -125,7 +125,7 @@ class AmpTransport:
 
     def stop(self) -> Deferred[None]:
         """Send what waits, end all connections, and report no more events."""
-        self._flush_all()
+        self.flush()
         self._running = False
         for sender in tuple(self._senders.values()):
             sender.cancel()
@@ -156,6 +156,11 @@ class AmpTransport:
                 peer.counts.dropped += 1
                 self._unreachable.add(message.to)
         self._schedule_turn_end()
+
+    def flush(self) -> None:
+        """Write what is queued now, and not only at the end of this turn."""
+        while self._unflushed:
+            self._unflushed.pop().flush()
 
     def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Ask on our connection to the member, or on the one that it made."""
@@ -234,16 +239,13 @@ class AmpTransport:
 
     def _turn_ended(self) -> None:
         self._is_flush_called = False
-        self._flush_all()
+        self.flush()
+        if not self._unreachable:
+            return
         unreachable, self._unreachable = self._unreachable, set()
         for member_id in sorted(unreachable):
             if self._running and self._events is not None:
                 self._events.unreachable(member_id)
-
-    def _flush_all(self) -> None:
-        unflushed, self._unflushed = self._unflushed, set()
-        for send_queue in unflushed:
-            send_queue.flush()
 
     def _report_unreachable(self, member_id: int) -> None:
         self._unreachable.add(member_id)

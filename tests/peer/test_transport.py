@@ -91,6 +91,18 @@ def test_messages_of_one_turn_travel_in_one_box():
     assert boxes.count(b"\0\x05Batch") == 1
 
 
+def test_a_flush_does_not_wait_for_the_end_of_the_turn():
+    world = World().start()
+    one, two = world.members
+    (client, _server) = world.streams(one, two)[0]
+    one.transport.send([append(b"early")])
+    assert b"early" not in client.written
+    one.transport.flush()
+    assert b"early" in client.written
+    world.run(0.01)
+    assert two.messages == [append(b"early")]
+
+
 def test_the_box_made_directly_is_the_box_that_amp_makes():
     piece = bytes(range(256)) * 3
     box = Batch.makeArguments({"piece": piece}, None)

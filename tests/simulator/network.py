@@ -173,6 +173,9 @@ class SimulatedTransport:
         self.peers: Collection[int] = ()
         self._told: set[int] = set()
 
+    def flush(self) -> None:
+        """Nothing: a message is on its way as soon as it is sent."""
+
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
         self.peers = [peer for peer in peer_urls if peer != self._member_id]
 
