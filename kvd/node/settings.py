@@ -27,6 +27,8 @@ class NodeSettings:
     :ivar snapshot_count: number of applied entries between two snapshots.
     :ivar snapshot_log_bytes: size of the applied entries between two snapshots, unless the
         data are much larger.
+    :ivar snapshot_piece_bytes: size of a snapshot's chunks that are written in one turn, if they
+        are made quickly; 0: one chunk.
     :ivar catchup_entries: number of entries before a snapshot that stay in memory for slow
         followers; ``catchup_bytes``: their size, unless the data are much larger.
     :ivar proposals_pending_max: maximum number of requests that wait for their answer.
@@ -47,6 +49,7 @@ class NodeSettings:
     request_timeout_seconds: float = 7.0
     snapshot_count: int = 100_000
     snapshot_log_bytes: int = 32 << 20
+    snapshot_piece_bytes: int = 256 << 10
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20
     proposals_pending_max: int = 20_000

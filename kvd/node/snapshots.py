@@ -21,6 +21,8 @@ _log: Final = Logger(__name__)
 SAVE_SECONDS = doubling(0.001, 14)  # etcd's bounds
 ROOM_WAIT_SECONDS = 60.0
 PIECE_SECONDS = 0.01
+SHORT_PIECE_SECONDS: Final = 0.001
+"""Maximum time for a piece of a snapshot while the log does not grow faster than it."""
 CALM_SECONDS: Final = 10.0
 CALM_BYTES: Final = 1 << 20
 """Maximum growth of the log in ``CALM_SECONDS`` at which a member has time for a snapshot."""
@@ -32,11 +34,11 @@ FINISH_SECONDS = 5.0
 
 class Snapshots:
     """
-    Makes one snapshot at a time: captured in one step, then a chunk a turn to the disk.
+    Makes one snapshot at a time: captured in one step, then a piece a turn to the disk.
 
     The machines promise that a chunk costs about a millisecond and shows the state of
     the moment of capture; the writer fires in a later turn, so that requests are
-    served between two chunks.
+    served between two pieces.
 
     A snapshot is due after ``snapshot_count`` entries, or after entries of
     ``snapshot_log_bytes``, or of half a snapshot if that is more; while hardly anything is
@@ -168,16 +170,26 @@ class Snapshots:
         self._aborted = True
 
     def _piece(self, chunks: Iterator[bytes], least: int) -> bytes:
-        """Join chunks: one or more, up to ``least`` bytes if the time of a turn allows it."""
+        """
+        Join chunks: one or more, up to ``least`` bytes if the time of a turn allows it.
+
+        To hand a piece to the worker takes longer than to make a chunk of v3's records, so that
+        quick chunks are joined beyond that, too.
+        """
         piece = []
         size = 0
-        until = self._clock.seconds() + PIECE_SECONDS
+        began = self._clock.seconds()
+        usual = self._settings.snapshot_piece_bytes
         for chunk in chunks:
             piece.append(chunk)
             size += len(chunk)
-            if self._clock.seconds() >= until:
+            seconds = self._clock.seconds() - began
+            if seconds >= PIECE_SECONDS:
                 break
-            if size >= least and self._deadline is None:  # no client waits at the end
+            is_enough = size >= least and (
+                size >= usual or seconds >= SHORT_PIECE_SECONDS
+            )
+            if is_enough and self._deadline is None:  # no client waits at the end
                 break
         return b"".join(piece)
 

@@ -216,6 +216,9 @@ class Link:
         for message in messages:
             self.network.deliver(message)
 
+    def flush(self):
+        pass
+
     def ask(self, member_id, kind, body):
         return self.network.ask(self.member_id, member_id, kind, body)
 
@@ -267,7 +270,7 @@ class One:
                 name=f"m{self.member_id}",
                 client_urls=(f"http://client-{self.member_id}:2379",),
                 cluster_version="3.4.0",
-                **self.settings,
+                **{"snapshot_piece_bytes": 0, **self.settings},
             ),
             raft=raft,
             applier=self.applier,

@@ -29,7 +29,7 @@ from kvd.machine import Applying
 from kvd.node.driver import READS_SECONDS
 from kvd.node.interfaces import Applied
 from kvd.node.promotion import Promotion
-from kvd.node.snapshots import CALM_SECONDS, FINISH_SECONDS
+from kvd.node.snapshots import CALM_SECONDS, FINISH_SECONDS, SHORT_PIECE_SECONDS
 from kvd.raft.codec import encode_change
 from kvd.raft.messages import (
     AppendEntries,
@@ -768,6 +768,34 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
     while one.disk.snapshot[0] == first:
         world.result(put(one, "/k", "x" * 300_000))
     assert memory_of(one) - before < len(one.disk.snapshot[1]) + 600_000
+
+
+@pytest.mark.parametrize(
+    ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_PIECE_SECONDS, 2)]
+)
+def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
+    chunk_seconds, chunks_in_piece
+):
+    world = World(1, snapshot_piece_bytes=8_000).start()
+    snapshots = world[1].node.snapshots
+
+    def chunks():
+        while True:
+            world.clock.rightNow += chunk_seconds
+            yield bytes(1_000)
+
+    assert len(snapshots._piece(chunks(), 0)) == chunks_in_piece * 1_000
+
+
+def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():
+    world = World(3).start()
+    world.run(1.0)
+    leader, order = world.leader, []
+    save_for = leader.disk.save_for
+    leader.link.flush = lambda: order.append("sent")
+    leader.disk.save_for = lambda *what: (order.append("saved"), save_for(*what))
+    world.result(put(leader, "/k", "v"))
+    assert order == ["sent", "saved"]
 
 
 def test_a_follower_far_behind_gets_a_snapshot():

@@ -272,6 +272,7 @@ class Run:
         self.transport.owner = self
         context = NodeContext(
             settings=NodeSettings(
+                snapshot_piece_bytes=0,  # so that entries are applied between any two chunks
                 member_id=self.member_id,
                 cluster_id=identity.cluster_id,
                 folder_id=self.folder_id,
