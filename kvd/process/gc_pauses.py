@@ -18,6 +18,10 @@ YOUNG_MAX: Final = 5_000
 """Upper bound of the collector's first threshold, the number of new containers that starts it."""
 
 _YOUNG_MIN: Final = 300
+_FEW: Final = 100  # containers that take no time, whatever is in them
+
+WORK_SECONDS: Final = 1.0
+"""Processor time after which new containers are looked at, although they are few."""
 
 
 class GcPauses:
@@ -27,12 +31,22 @@ class GcPauses:
     It looks at new containers whenever there are so many more of them. With small ones that takes
     a millisecond. But while a million keys are loaded, most are lists with hundreds of keys, and it
     looks at each key: 30 ms and more. So it has to come sooner as long as it takes long.
+    And a restore or a compaction makes only 2,000 such lists in some seconds, at which it would look
+    in one go, for 100 ms: see :meth:`catch_up`.
 
+    :param work_seconds: returns the processor time of the event loop's thread.
     :ivar seconds: durations of the collections of each generation.
     """
 
-    def __init__(self, seconds: Callable[[], float] = time.perf_counter) -> None:
+    def __init__(
+        self,
+        seconds: Callable[[], float] = time.perf_counter,
+        work_seconds: Callable[[], float] = time.thread_time,
+    ) -> None:
         self._clock = seconds
+        self._work_seconds = work_seconds
+        # Processor time at which a collection was last noticed; None: there was one since.
+        self._collected_at: float | None = None
         self._began = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
 
@@ -45,12 +59,28 @@ class GcPauses:
         if self._observe in gc.callbacks:
             gc.callbacks.remove(self._observe)
 
+    def catch_up(self) -> None:
+        """
+        Collect, if much was computed without a collection; to be called a few times a second.
+
+        To look at a container takes a small part of the time that it took to fill it, so that this
+        bounds a pause. Under a load of small requests the collector comes as often by itself.
+        """
+        now = self._work_seconds()
+        if self._collected_at is None:
+            self._collected_at = now
+        elif now - self._collected_at >= WORK_SECONDS and gc.get_count()[0] >= _FEW:
+            gc.collect(1)
+            self._collected_at = now
+
     def _observe(self, phase: str, info: Mapping[str, Any]) -> None:  # Any: gc's own
         if phase == "start":
             self._began = self._clock()
         else:
             seconds = self._clock() - self._began
             self.seconds[info["generation"]].observe(seconds)
+            if info["generation"]:  # else the survivors are looked at once more
+                self._collected_at = None
             young, *older = gc.get_threshold()
             if seconds > LONG_SECONDS:
                 gc.set_threshold(max(young // 2, _YOUNG_MIN), *older)

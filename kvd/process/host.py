@@ -46,6 +46,7 @@ _SWITCH_SECONDS: Final = 0.0005
 # The collector's second threshold: every other collection also takes the middle generation.
 _GC_MIDDLE: Final = 1
 _GC_OLD: Final = 5_000
+_GC_LOOK_SECONDS: Final = 0.25
 _LAG_SECONDS: Final = doubling(0.001, 12)
 
 
@@ -207,7 +208,10 @@ class OwnProcess:
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         give_large_pieces_back()
         self._pauses.begin()
+        timers = Timers(self._reactor, partial(self._log.failure, "while collecting"))
+        timers.every(_GC_LOOK_SECONDS, self._pauses.catch_up)
         main_loop.dispatch_directly(self._reactor)
+        main_loop.skip_idle_timers(self._reactor)
         self.turns = main_loop.measure_turns(self._reactor)
         if problems:
             raise ConfigError(problems)

@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from kvd.process.gc_pauses import LONG_SECONDS, YOUNG_MAX, GcPauses
+from kvd.process.gc_pauses import LONG_SECONDS, WORK_SECONDS, YOUNG_MAX, GcPauses
 
 
 @pytest.fixture(autouse=True)
@@ -54,3 +54,29 @@ def test_the_collector_comes_sooner_while_it_takes_long():
     assert 0 < young[8] == young[9] < YOUNG_MAX // 10
     assert young[10] == 2 * young[9]
     assert young[-1] == YOUNG_MAX
+
+
+def test_few_containers_are_looked_at_after_much_work():
+    worked, kept = [0.0], []
+    pauses = GcPauses(work_seconds=lambda: worked[0])
+
+    def collections_after(seconds, containers):
+        before = sum(pauses.seconds[1].counts)
+        kept.extend([n] for n in range(containers))
+        worked[0] += seconds
+        pauses.catch_up()
+        return sum(pauses.seconds[1].counts) - before
+
+    gc.set_threshold(YOUNG_MAX)
+    gc.collect(1)
+    pauses.begin()
+    try:
+        assert collections_after(0, 0) == 0
+        assert collections_after(WORK_SECONDS / 2, 250) == 0
+        assert collections_after(WORK_SECONDS / 2, 0) == 1
+        assert collections_after(WORK_SECONDS, 250) == 1
+        assert collections_after(10 * WORK_SECONDS, 0) == 0, "there is nothing new"
+        gc.collect(1)
+        assert collections_after(0, 250) == 0, "the collector came by itself"
+    finally:
+        pauses.end()

@@ -71,10 +71,11 @@ def test_a_supervisor_that_is_gone_is_no_reason_to_stop():
     assert line["log_level"] is LogLevel.warn
 
 
-class FakeReactor:
+class FakeReactor(Clock):
     """The part of a reactor that OwnProcess needs."""
 
     def __init__(self, *, running=True):
+        super().__init__()
         self.running = running
         self.stops = 0
         self.when_running = []
@@ -86,11 +87,7 @@ class FakeReactor:
             self.when_running.append(call)
 
     callFromThread = callWhenRunning
-    seconds = staticmethod(lambda: 0.0)
     doIteration = staticmethod(lambda delay: None)
-
-    def getDelayedCalls(self):
-        return []
 
     def stop(self):
         self.stops += 1
@@ -136,6 +133,7 @@ def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
     reactor.doIteration(0)
     reactor.doIteration(0)
     assert sum(process.turns.counts) == 1
+    assert [call.func.f for call in reactor.calls] == [process._pauses.catch_up]
 
 
 @pytest.mark.usefixtures("restored")
