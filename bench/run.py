@@ -236,13 +236,17 @@ class Bench:
             return
         snapshot_count = round(self._size.keys * SNAPSHOT_PART / keys_in_entry)
         with self._servers(1, **{"snapshot-count": snapshot_count}) as servers:
+            resident = {}
             for server in servers.values():
                 load(server, self._size.keys)
+                # Each has the same time to finish its snapshot, whichever is loaded first.
+                time.sleep(large.SETTLE_SECONDS)
+                resident[server] = server.resident_bytes()
             self._rounds(
                 memory,
                 "bytes",
                 servers,
-                lambda server: Load(server.resident_bytes()),
+                lambda server: Load(resident[server]),
                 less_is_better=True,
                 rounds=1,
             )
