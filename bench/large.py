@@ -69,6 +69,12 @@ def _rest(server: Server, scale: Scale) -> Iterator[float | None]:
     yield server.processor_seconds() - began
 
 
+def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
+    """etcd writes its database during a load; kvd writes its snapshot afterwards."""
+    yield None
+    yield server.processor_seconds()
+
+
 def _list(server: Server, scale: Scale) -> Iterator[None]:
     """Pages from places all over the store, as of the revision of the first."""
     with V3Client(server.port) as client:
@@ -140,6 +146,7 @@ def _memory(server: Server, _scale: Scale) -> Iterator[float | None]:
 PHASES: dict[str, tuple[str, Phase]] = {
     "load": ("s", _load),
     "processor time of the minute after it": ("s", _rest),
+    "processor time of both": ("s", _work_so_far),
     "memory": ("bytes", _memory),
     "lists in pages at one revision": ("s", _list),
     "compaction": ("s", _compact),

@@ -20,7 +20,7 @@ YOUNG_MAX: Final = 5_000
 _YOUNG_MIN: Final = 300
 _FEW: Final = 100  # containers that take no time, whatever is in them
 
-WORK_SECONDS: Final = 1.0
+WORK_SECONDS: Final = 0.5
 """Processor time after which new containers are looked at, although they are few."""
 
 

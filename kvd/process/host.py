@@ -45,7 +45,7 @@ from kvd.timers import Timers
 _SWITCH_SECONDS: Final = 0.0005
 # The collector's second threshold: every other collection also takes the middle generation.
 _GC_MIDDLE: Final = 1
-_GC_OLD: Final = 5_000
+_GC_OLD: Final = 10_000
 _GC_LOOK_SECONDS: Final = 0.25
 _LAG_SECONDS: Final = doubling(0.001, 12)
 
