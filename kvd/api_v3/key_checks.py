@@ -70,8 +70,9 @@ def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
     """
     left = max(3 * operations_max, ALL_OPERATIONS_MAX)
     _check_txn(request, operations_max, left, DEPTH_MAX)
-    for branch in (request.success, request.failure):
-        if branch:
+    for branch in (request.success[:], request.failure[:]):
+        # Most branches have one operation, which cannot be in conflict with itself.
+        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _changes_of(branch)
 
 
@@ -85,19 +86,26 @@ def _check_txn(
         returns what is left of them.
     :param depth: number of transactions that may be one in the other, this one included.
     """
-    longest = max(len(request.compare), len(request.success), len(request.failure))
-    left -= len(request.compare) + len(request.success) + len(request.failure)
+    compares, success, failure = request.compare, request.success, request.failure
+    longest = max(len(compares), len(success), len(failure))
+    left -= len(compares) + len(success) + len(failure)
     if longest > operations_max or left < 0 or not depth:
         raise Refused(refusals.TOO_MANY_OPS)
-    for compare in request.compare:
+    for compare in compares[:]:
         _check_compare(compare)
-    for branch in (request.success, request.failure):
-        for operation in branch:
-            if operation.WhichOneof("request") == "request_txn":
-                inner = operation.request_txn
-                left = _check_txn(inner, operations_max - longest, left, depth - 1)
-            else:
-                _check_operation(operation)
+    for operation in success[:] + failure[:]:
+        kind = operation.WhichOneof("request")
+        if kind == "request_range":
+            check_range(operation.request_range)
+        elif kind == "request_put":
+            check_put(operation.request_put)
+        elif kind == "request_delete_range":
+            check_delete(operation.request_delete_range)
+        elif kind == "request_txn":
+            inner = operation.request_txn
+            left = _check_txn(inner, operations_max - longest, left, depth - 1)
+        else:
+            raise Refused(refusals.KEY_NOT_FOUND)
     return left
 
 
@@ -109,18 +117,6 @@ def _check_compare(compare: pb.Compare) -> None:
         and 0 <= compare.target < _COMPARE_TARGETS
     ):
         raise Refused(_UNKNOWN_COMPARE)
-
-
-def _check_operation(operation: pb.RequestOp) -> None:
-    kind = operation.WhichOneof("request")
-    if kind == "request_range":
-        check_range(operation.request_range)
-    elif kind == "request_put":
-        check_put(operation.request_put)
-    elif kind == "request_delete_range":
-        check_delete(operation.request_delete_range)
-    else:
-        raise Refused(refusals.KEY_NOT_FOUND)
 
 
 class _ChangedKeys:

@@ -33,7 +33,7 @@ from kvd.http.slices import run_in_slices
 from kvd.node.interfaces import Applied
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
-from kvd.v3.machine import puts_in
+from kvd.v3.machine import operations_of, puts_in
 from kvd.v3.plain_puts import plain_puts
 from kvd.v3.ranges import Found
 from kvd.v3.records import varint
@@ -486,7 +486,7 @@ def _selections(txn: TxnResult) -> list[Selected]:
 def _ranges_of(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
     """The operations of a transaction if all of them are ranges, else None."""
     ranges = []
-    for operation in (*txn.success, *txn.failure):
+    for operation in operations_of(txn):
         if operation.WhichOneof("request") != "request_range":
             return None
         ranges.append(operation.request_range)

@@ -122,7 +122,7 @@ def txn_cost(request: TxnRequest, store: V3) -> int:
     costs = []
     for branch in (request.success, request.failure):
         cost = 0
-        for operation in branch:
+        for operation in branch[:]:
             kind = operation.WhichOneof("request")
             if kind == "request_put":
                 cost += put_cost(operation.request_put, store)

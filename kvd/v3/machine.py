@@ -36,6 +36,7 @@ from kvd.v3.messages import (
     PutRequest,
     RangeRequest,
     Request,
+    RequestOp,
     TxnRequest,
 )
 from kvd.v3.plain_puts import PlainPut, puts_of_entry
@@ -789,9 +790,14 @@ class V3:
         self._store.forget(most, self._unheard())
 
 
+def operations_of(txn: TxnRequest) -> list[RequestOp]:
+    """The operations in both branches of a transaction, but not those of inner ones."""
+    return txn.success[:] + txn.failure[:]
+
+
 def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
     """The puts in all branches of a transaction."""
-    for operation in [*txn.success, *txn.failure]:
+    for operation in operations_of(txn):
         kind = operation.WhichOneof("request")
         if kind == "request_put":
             yield operation.request_put
@@ -810,11 +816,12 @@ def _is_short(keys: int, size: int) -> bool:
 
 def _weight(store: Store, txn: TxnRequest) -> int:
     """Count the operations of a transaction, and the keys that they look at."""
-    weight = len(txn.compare)
-    for compare in txn.compare:
+    weight = 0
+    for compare in txn.compare[:]:
+        weight += 1
         if compare.range_end:
             weight += _keys_in(store, compare.key, compare.range_end)
-    for operation in [*txn.success, *txn.failure]:
+    for operation in operations_of(txn):
         weight += 1
         kind = operation.WhichOneof("request")
         if kind == "request_txn":

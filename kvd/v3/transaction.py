@@ -103,11 +103,11 @@ class Transaction:
     def choose(self, txn: TxnRequest) -> Generator[None, None, Branch]:
         """Find out which operations run; inner transactions see the same state."""
         succeeded = True
-        for compare in txn.compare:
+        for compare in txn.compare[:]:
             if not (yield from self._is_true(compare)):
                 succeeded = False
                 break
-        operations = list(txn.success if succeeded else txn.failure)
+        operations = (txn.success if succeeded else txn.failure)[:]
         inner: list[Branch] = []
         for operation in operations:
             if operation.WhichOneof("request") == "request_txn":
