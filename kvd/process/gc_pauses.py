@@ -18,7 +18,6 @@ YOUNG_MAX: Final = 5_000
 """Upper bound of the collector's first threshold, the number of new containers that starts it."""
 
 _YOUNG_MIN: Final = 300
-_FEW: Final = 100  # containers that take no time, whatever is in them
 
 WORK_SECONDS: Final = 0.5
 """Processor time after which new containers are looked at, although they are few."""
@@ -69,8 +68,10 @@ class GcPauses:
         now = self._work_seconds()
         if self._collected_at is None:
             self._collected_at = now
-        elif now - self._collected_at >= WORK_SECONDS and gc.get_count()[0] >= _FEW:
-            gc.collect(1)
+        elif now - self._collected_at >= WORK_SECONDS:
+            # The collector may never come by itself now, and only then does it ask this.
+            is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
+            gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now
 
     def _observe(self, phase: str, info: Mapping[str, Any]) -> None:  # Any: gc's own

@@ -21,6 +21,8 @@ LATE_MODULES: Final = (
     "kvd.web.cluster_page",
     "kvd.web.site",
 )
+RELEASED_MAX: Final = 32
+"""Maximum number of waiting requests that go on in one turn; each connection may have one."""
 
 
 def _in_thread(do: Callable[[], None]) -> None:
@@ -57,7 +59,12 @@ class LateImports:
         """Begin to import, unless that has begun."""
         if not (self._is_started or self.is_done):
             self._is_started = True
-            self._run(self._load_all)
+            try:
+                self._run(self._load_all)
+            except (
+                RuntimeError
+            ):  # no thread is to be had: each request imports what it needs
+                self._ended()
 
     def wait(self) -> Deferred[None]:
         """Fires when the imports have ended, at once if they have; begins them if need be."""
@@ -69,20 +76,23 @@ class LateImports:
         return done
 
     def stop(self) -> None:
-        """Import no more than the module that is on its way."""
+        """Import no more than the module that is on its way, unless a request waits."""
         self._is_stopped = True
 
     def _load_all(self) -> None:
         try:
             for module in self._modules:
-                if not self._is_stopped:
+                if self._waiting or not self._is_stopped:
                     self._load(module)
         finally:  # who needs a module that is missing meets the error of its import
             self._call_from_thread(self._ended)
 
     def _ended(self) -> None:
         self._modules = ()
-        for done in list(self._waiting):
-            if done in self._waiting:  # else one before it has cancelled it
-                del self._waiting[done]
-                done.callback(None)
+        for _ in range(RELEASED_MAX):
+            if not self._waiting:
+                return
+            done = next(iter(self._waiting))
+            del self._waiting[done]
+            done.callback(None)
+        self._call_from_thread(self._ended)  # in the next turn

@@ -56,27 +56,27 @@ def test_the_collector_comes_sooner_while_it_takes_long():
     assert young[-1] == YOUNG_MAX
 
 
-def test_few_containers_are_looked_at_after_much_work():
-    worked, kept = [0.0], []
+def test_after_much_work_without_a_collection_there_is_one(monkeypatch):
+    worked, collected, counts = [0.0], [], [0, 0, 7]
+    monkeypatch.setattr(gc, "collect", collected.append)
+    monkeypatch.setattr(gc, "get_count", lambda: counts)
+    gc.set_threshold(YOUNG_MAX, 1, 7)
     pauses = GcPauses(work_seconds=lambda: worked[0])
 
-    def collections_after(seconds, containers):
-        before = sum(pauses.seconds[1].counts)
-        kept.extend([n] for n in range(containers))
+    def collected_after(seconds, *, by_itself=None):
+        collected.clear()
+        if by_itself is not None:
+            pauses._observe("start", {"generation": by_itself})
+            pauses._observe("stop", {"generation": by_itself})
         worked[0] += seconds
         pauses.catch_up()
-        return sum(pauses.seconds[1].counts) - before
+        return collected
 
-    gc.set_threshold(YOUNG_MAX)
-    gc.collect(1)
-    pauses.begin()
-    try:
-        assert collections_after(0, 0) == 0
-        assert collections_after(WORK_SECONDS / 2, 250) == 0
-        assert collections_after(WORK_SECONDS / 2, 0) == 1
-        assert collections_after(WORK_SECONDS, 250) == 1
-        assert collections_after(10 * WORK_SECONDS, 0) == 0, "there is nothing new"
-        gc.collect(1)
-        assert collections_after(0, 250) == 0, "the collector came by itself"
-    finally:
-        pauses.end()
+    assert collected_after(0) == []
+    assert collected_after(WORK_SECONDS / 2) == []
+    assert collected_after(WORK_SECONDS / 2) == [1]
+    assert collected_after(WORK_SECONDS / 2) == []
+    assert collected_after(WORK_SECONDS, by_itself=1) == []
+    assert collected_after(WORK_SECONDS, by_itself=0) == [1]
+    counts[2] += 1
+    assert collected_after(WORK_SECONDS) == [2], "else cycles that live long would stay"

@@ -8,7 +8,7 @@ import sys
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.process.late_imports import LATE_MODULES, LateImports
+from kvd.process.late_imports import LATE_MODULES, RELEASED_MAX, LateImports
 from tests.client_port import FakeImports
 from tests.web.page import Page
 
@@ -75,7 +75,12 @@ def test_modules_are_imported_one_after_the_other_and_once():
     assert loaded == ["a", "b"]
 
 
-def test_a_stop_ends_the_imports_with_the_present_one():
+@pytest.mark.parametrize(
+    ("begin", "expected"), [("start", ["a"]), ("wait", ["a", "b"])]
+)
+def test_a_stop_ends_the_imports_with_the_present_one_unless_a_request_waits(
+    begin, expected
+):
     loaded = []
 
     def load(module):
@@ -83,8 +88,27 @@ def test_a_stop_ends_the_imports_with_the_present_one():
         imports.stop()
 
     imports = LateImports(at_once, ["a", "b"], load, at_once)
-    assert imports.wait().called
-    assert loaded == ["a"]
+    getattr(imports, begin)()
+    assert loaded == expected
+
+
+def test_no_request_waits_for_a_thread_that_cannot_be_started():
+    def refuse(_job):
+        raise RuntimeError("can't start new thread")
+
+    assert LateImports(at_once, run=refuse).wait().called
+
+
+def test_a_crowd_of_waiters_goes_on_in_several_turns():
+    jobs, turns = [], []
+    imports = LateImports(turns.append, ["sys"], run=jobs.append)
+    waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
+    jobs.pop()()
+    turns.pop()()
+    assert [each.called for each in waiting] == [True] * RELEASED_MAX + [False]
+    turns.pop()()
+    assert waiting[-1].called
+    assert turns == []
 
 
 def test_without_modules_there_is_no_thread():
