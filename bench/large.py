@@ -70,7 +70,7 @@ def _rest(server: Server, scale: Scale) -> Iterator[float | None]:
 
 
 def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
-    """etcd writes its database during a load; kvd writes its snapshot afterwards."""
+    """All processor time since the start: etcd writes its database amid a load, kvd after it."""
     yield None
     yield server.processor_seconds()
 

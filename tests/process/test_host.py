@@ -193,7 +193,7 @@ def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
     atexit.unregister(process._set_exit_status)
-    assert gc.get_threshold() == (5_000, 1, 5_000)
+    assert gc.get_threshold() == (5_000, 1, 10_000)
 
 
 @pytest.mark.usefixtures("restored")
