@@ -8,7 +8,8 @@ Drives the Raft core: saves, sends and applies what it asks for, in the right or
         reads  -> core        (one round)
         core.ready():
             messages  -> transport          at once, whatever the disk does
-            persist   -> persistence.save_for, then: persist.after -> transport, persisted
+            persist   -> transport.flush, persistence.save_for;
+                         then: persist.after -> transport, persisted
             restore   -> machines           from the snapshot that was just made durable
             committed -> applier            then: applied -> answers -> watchers;
                                             the core hands out again what takes too long
@@ -270,8 +271,8 @@ class Driver:
             self._send(ready.messages)
         if ready.persist is not None:
             if ready.messages:
-                # Followers have the longer way to their disks. And once the worker is woken,
-                # it takes the interpreter at each write to a socket.
+                # Followers have the longer way to their disks. And each write to a socket releases
+                # the interpreter's lock, which a worker that was woken before would take.
                 self._transport.flush()
             self._save(ready.persist)
         if ready.restore is not None:

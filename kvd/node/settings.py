@@ -27,8 +27,8 @@ class NodeSettings:
     :ivar snapshot_count: number of applied entries between two snapshots.
     :ivar snapshot_log_bytes: size of the applied entries between two snapshots, unless the
         data are much larger.
-    :ivar snapshot_piece_bytes: size of a snapshot's chunks that are written in one turn, if they
-        are made quickly; 0: one chunk.
+    :ivar snapshot_piece_bytes: size up to which chunks of a snapshot are joined for one write, if
+        they are made quickly; 0: they are joined only to keep up with the log.
     :ivar catchup_entries: number of entries before a snapshot that stay in memory for slow
         followers; ``catchup_bytes``: their size, unless the data are much larger.
     :ivar proposals_pending_max: maximum number of requests that wait for their answer.

@@ -22,7 +22,7 @@ SAVE_SECONDS = doubling(0.001, 14)  # etcd's bounds
 ROOM_WAIT_SECONDS = 60.0
 PIECE_SECONDS = 0.01
 SHORT_PIECE_SECONDS: Final = 0.001
-"""Maximum time for a piece of a snapshot while the log does not grow faster than it."""
+"""Time after which a piece of a snapshot takes no further chunk, unless the log is ahead of it."""
 CALM_SECONDS: Final = 10.0
 CALM_BYTES: Final = 1 << 20
 """Maximum growth of the log in ``CALM_SECONDS`` at which a member has time for a snapshot."""
@@ -174,7 +174,7 @@ class Snapshots:
         Join chunks: one or more, up to ``least`` bytes if the time of a turn allows it.
 
         To hand a piece to the worker takes longer than to make a chunk of v3's records, so that
-        quick chunks are joined beyond that, too.
+        chunks are also joined up to ``snapshot_piece_bytes``, within ``SHORT_PIECE_SECONDS``.
         """
         piece = []
         size = 0

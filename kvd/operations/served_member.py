@@ -23,7 +23,8 @@ class ServedMember:
     The member that a client port serves: its node, its state machines, its clocks.
 
     :ivar diagnosis: figures of the process.
-    :ivar late_imports: the modules of metrics, web page and paths with a variable part.
+    :ivar late_imports: requests for metrics, the web page or a path with a variable part wait
+        for these.
     :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
     """
 

@@ -92,7 +92,7 @@ class AmpTransport:
         self._senders: dict[int, SnapshotSender] = {}
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
-        self._is_flush_called = False  # true if a flush follows the present reading
+        self._is_turn_end_called = False  # _turn_ended follows the present reading
         self._listener = PeerListener(
             clock=clock,
             settings=self._settings,
@@ -233,12 +233,12 @@ class AmpTransport:
     # -- what happens at the end of a turn -----------------------------------------
 
     def _schedule_turn_end(self) -> None:
-        if not self._is_flush_called and (self._unflushed or self._unreachable):
-            self._is_flush_called = True
+        if not self._is_turn_end_called and (self._unflushed or self._unreachable):
+            self._is_turn_end_called = True
             self._after_reading.call(self._turn_ended)
 
     def _turn_ended(self) -> None:
-        self._is_flush_called = False
+        self._is_turn_end_called = False
         self.flush()
         if not self._unreachable:
             return

@@ -25,13 +25,14 @@ WORK_SECONDS: Final = 0.5
 
 class GcPauses:
     """
-    Measures each collection by the two calls that the collector makes around it.
+    Measures each collection by the two calls that the collector makes around it, and brings the
+    next one forward where it would take long.
 
-    It looks at new containers whenever there are so many more of them. With small ones that takes
+    The collector looks at new containers whenever there are so many more of them. With small ones that takes
     a millisecond. But while a million keys are loaded, most are lists with hundreds of keys, and it
     looks at each key: 30 ms and more. So it has to come sooner as long as it takes long.
-    And a restore or a compaction makes only 2,000 such lists in some seconds, at which it would look
-    in one go, for 100 ms: see :meth:`catch_up`.
+    A restore or a compaction makes only 2,000 such lists, too few to start a collection; the next
+    one would take 100 ms. :meth:`catch_up` prevents that.
 
     :param work_seconds: returns the processor time of the event loop's thread.
     :ivar seconds: durations of the collections of each generation.
@@ -44,7 +45,7 @@ class GcPauses:
     ) -> None:
         self._clock = seconds
         self._work_seconds = work_seconds
-        # Processor time at which a collection was last noticed; None: there was one since.
+        # Processor time from which catch_up counts; None after a collection: from its next call.
         self._collected_at: float | None = None
         self._began = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
@@ -69,7 +70,7 @@ class GcPauses:
         if self._collected_at is None:
             self._collected_at = now
         elif now - self._collected_at >= WORK_SECONDS:
-            # The collector may never come by itself now, and only then does it ask this.
+            # Python asks this only in a collection of its own, of which there may be none now.
             is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
             gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now

@@ -84,7 +84,7 @@ class LateImports:
             for module in self._modules:
                 if self._waiting or not self._is_stopped:
                     self._load(module)
-        finally:  # who needs a module that is missing meets the error of its import
+        finally:  # a request that needs a missing module fails at its own import
             self._call_from_thread(self._ended)
 
     def _ended(self) -> None:

@@ -48,8 +48,11 @@ def skip_idle_timers(reactor: Reactor) -> None:
     """
     Go from one poll to the next without Twisted's work for timers, while none is new or due.
 
-    A write that is alone takes ten turns of three members, and in none of them a timer is due. Call
-    it before the reactor runs; other reactors stay as they are, as in :func:`dispatch_directly`.
+    A write that is alone takes three or four turns at each of three members, and hardly ever is a
+    timer due. Call it before the reactor runs; other reactors stay as they are, as in
+    :func:`dispatch_directly`.
+
+    .. versionadded:: 1.0
     """
     names = ("_started", "_justStopped", "_newTimedCalls", "_pendingTimedCalls")
     if type(reactor) is not EPollReactor or not all(hasattr(reactor, n) for n in names):

@@ -792,6 +792,7 @@ class V3:
 
 def operations_of(txn: TxnRequest) -> list[RequestOp]:
     """The operations in both branches of a transaction, but not those of inner ones."""
+    # Slices: a loop over protobuf's own list ends with an IndexError, which is slow.
     return txn.success[:] + txn.failure[:]
 
 

@@ -270,6 +270,7 @@ class One:
                 name=f"m{self.member_id}",
                 client_urls=(f"http://client-{self.member_id}:2379",),
                 cluster_version="3.4.0",
+                # Small snapshots take several turns, too, so that a test can come between.
                 **{"snapshot_piece_bytes": 0, **self.settings},
             ),
             raft=raft,

@@ -791,11 +791,12 @@ def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():
     world = World(3).start()
     world.run(1.0)
     leader, order = world.leader, []
-    save_for = leader.disk.save_for
+    send, save_for = leader.link.send, leader.disk.save_for
+    leader.link.send = lambda messages: (order.append("queued"), send(messages))
     leader.link.flush = lambda: order.append("sent")
     leader.disk.save_for = lambda *what: (order.append("saved"), save_for(*what))
     world.result(put(leader, "/k", "v"))
-    assert order == ["sent", "saved"]
+    assert order[order.index("sent") - 1 :][:3] == ["queued", "sent", "saved"]
 
 
 def test_a_follower_far_behind_gets_a_snapshot():

@@ -375,11 +375,11 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
 
 def test_reassembly_refuses_a_length_before_its_bytes_come():
     reassembly = Reassembly(1000)
-    assert list(reassembly.add(struct.pack(">I", 1000))) == []
+    assert reassembly.add(struct.pack(">I", 1000)) == []
     with pytest.raises(PeerError):
-        list(Reassembly(1000).add(struct.pack(">I", 1001)))
+        Reassembly(1000).add(struct.pack(">I", 1001))
     with pytest.raises(PeerError):
-        list(Reassembly(1000).add(struct.pack(">I", 0)))
+        Reassembly(1000).add(struct.pack(">I", 0))
 
 
 def test_reassembly_takes_random_bytes_within_its_bound():
@@ -388,7 +388,7 @@ def test_reassembly_takes_random_bytes_within_its_bound():
         reassembly = Reassembly(500)
         try:
             for _ in range(50):
-                list(reassembly.add(chance.randbytes(chance.randint(0, 40))))
+                reassembly.add(chance.randbytes(chance.randint(0, 40)))
                 assert len(reassembly._held) <= 504
         except PeerError:
             pass

@@ -210,6 +210,8 @@ def test_impossible_terms_are_the_senders_fault():
         encoded_append((Entry(1, 3, normal, b""), Entry(2, 2, normal, b""))),
         encoded_append((Entry(1, 0, normal, b""),)),
         encoded_append((Entry(1, 4, normal, b""),)),
+        encoded_append((Entry(1, 0, normal, b""), Entry(2, 1, normal, b""))),
+        encoded_append((Entry(1, 3, normal, b""), Entry(2, 4, normal, b""))),
         encoded_append((), prev_term=4),
     ):
         with pytest.raises(PeerError):
