@@ -28,11 +28,11 @@ class GcPauses:
     Measures each collection by the two calls that the collector makes around it, and brings the
     next one forward where it would take long.
 
-    The collector looks at new containers whenever there are so many more of them. With small ones that takes
-    a millisecond. But while a million keys are loaded, most are lists with hundreds of keys, and it
-    looks at each key: 30 ms and more. So it has to come sooner as long as it takes long.
-    A restore or a compaction makes only 2,000 such lists, too few to start a collection; the next
-    one would take 100 ms. :meth:`catch_up` prevents that.
+    The collector looks at new containers whenever there are so many more of them. With small ones
+    that takes a millisecond. But while a million keys are loaded, most are lists with hundreds of
+    keys, and it looks at each key: 30 ms and more. So it has to come sooner as long as it takes
+    long. A restore or a compaction makes only 2,000 such lists, too few to start a collection; the
+    next one would take 100 ms. :meth:`catch_up` prevents that.
 
     :param work_seconds: returns the processor time of the event loop's thread.
     :ivar seconds: durations of the collections of each generation.

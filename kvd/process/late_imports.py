@@ -61,9 +61,8 @@ class LateImports:
             self._is_started = True
             try:
                 self._run(self._load_all)
-            except (
-                RuntimeError
-            ):  # no thread is to be had: each request imports what it needs
+            except RuntimeError:
+                # No thread is to be had: each request imports what it needs.
                 self._ended()
 
     def wait(self) -> Deferred[None]:

@@ -196,7 +196,7 @@ def _encode_append(message: m.AppendEntries) -> bytes:
     head = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
         return head
-    if count == 1:  # a write that is alone; columns take four times as long
+    if count == 1:  # a write that is alone; columns take several times as long
         _, term, kind, body = entries[0]
         return b"".join((head, _COLUMNS_OF_ONE.pack(term, len(body), kind), body))
     _, terms, kinds, datas = zip(*entries, strict=True)
