@@ -125,19 +125,20 @@ class Keys:
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
         """Carry out a transaction; one that only reads needs no entry in the log."""
-        # A transaction with a comparison, as most writes of Kubernetes, is not one of plain puts.
-        puts = [] if request.compare else plain_puts(request.SerializeToString())
+        encoded = request.SerializeToString()
+        plain = plain_puts(encoded)
+        puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
-            put_all = partial(self._put_all, plain_puts_cost(puts))
+            put_all = partial(self._put_all, encoded, plain_puts_cost(puts))
             return self._authorization.answer(caller, request, put_all)
         check_txn(request, operations_max=self._operations_max)
         return self._authorization.answer(caller, request, self._txn)
 
     def _put_all(
-        self, cost: int, caller: Caller, request: pb.TxnRequest
+        self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
     ) -> Deferred[Encoded]:
         done = partial(self._txn_done, caller)
-        return self._propose(_TXN, caller, request, done, cost)
+        return self._propose(_TXN, caller, encoded, done, cost)
 
     def _txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
         ranges = _ranges_of(request)
@@ -184,15 +185,18 @@ class Keys:
         self,
         tag: bytes,
         caller: Caller,
-        request: pb.Message,
+        request: pb.Message | bytes,
         done: Callable[[Done], Response],
         cost: int = 0,
         permit: Permit | None = None,
         notes: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        # Fields that this release does not know could mean something to another member.
-        request.DiscardUnknownFields()
-        body = field(tag, request.SerializeToString()) + caller.entry_field()
+        """:param request: bytes if it is encoded already, and has no unknown fields."""
+        if not isinstance(request, bytes):
+            # Fields that this release does not know could mean something to another member.
+            request.DiscardUnknownFields()
+            request = request.SerializeToString()
+        body = field(tag, request) + caller.entry_field()
         self._quota.take(cost)
         proposal = _Proposal(self._quota, cost, done, permit, notes)
         if len(body) > self._request_bytes_max:
@@ -255,7 +259,7 @@ class Keys:
     def _txn_done(self, caller: Caller, result: Done) -> Response:
         txn = cast(TxnResult, result.value)
         caller.note_change(result.revision if txn.unchanged < len(txn.results) else 0)
-        if txn.succeeded and all(map(_is_plain_put, txn.results)):
+        if txn.succeeded and all(_is_plain_put(each) for each in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
         # All ranges hold their revisions from now on, however long the first range takes.

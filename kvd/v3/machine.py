@@ -47,7 +47,7 @@ from kvd.v3.results import Deleted, Done, OperationResult, Put, TxnResult, View
 from kvd.v3.snapshot import State
 from kvd.v3.store import FIRST_REVISION, FORGOTTEN_MAX, Store, Unheard
 from kvd.v3.stored import Item, stored_items
-from kvd.v3.transaction import STEP_KEYS, Transaction
+from kvd.v3.transaction import STEP_KEYS, Transaction, guard_holds
 from kvd.v3.watchers import (
     FAILED,
     MATCHES_MAX,
@@ -88,7 +88,7 @@ _COMPARED_AT_ONCE: Final = 8 << 20  # bytes
 _USERS_LEVEL: Final = 4  # the feature level from which on there are users and roles
 # The first byte of an alarm request, field 8; the fields of requests about users are higher.
 _LAST_BEFORE_USERS: Final = b"\x42"
-_TXN: Final = b"\x1a"  # the first byte of a transaction, field 3
+_TXN: Final = 0x1A  # the first byte of a transaction, field 3
 
 # Requests that an alarm for damaged data refuses.
 _ALARMED: Final = frozenset(
@@ -162,9 +162,9 @@ class V3:
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         self._store.time_ns = time_ns  # for note_changes; leases have their own clock
         if not (self.accounts.enabled or self._alarms):
-            puts = puts_of_entry(body)
-            if puts:
-                return self._put_all(puts, is_txn=body[:1] == _TXN)
+            plain = puts_of_entry(body)
+            if plain is not None and guard_holds(plain.guard, self._store):
+                return self._put_all(plain.puts, is_txn=body[0] == _TXN)
         try:
             request = Request.FromString(body)
         except DecodeError:

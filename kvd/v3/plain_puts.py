@@ -1,8 +1,9 @@
 """
-Reads requests that put keys and do nothing else from their encoded bytes.
+Reads requests that put keys, perhaps under one condition, from their encoded bytes.
 
-Clients that load many keys send them so, a hundred in a transaction. Protobuf's Python makes three
-objects for each of them, and looks up each attribute by its name.
+Clients that load many keys send them so, a hundred in a transaction; and Kubernetes writes each
+object if its key's revision is the expected one, or else reads the key. Protobuf's Python makes
+three objects for each operation, and looks up each attribute by its name.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from kvd.v3.records import number_at
+from kvd.value_class import ValueClass
 
 PlainPut: TypeAlias = tuple[bytes, bytes, int]
 """A key that is not empty, its value, and its lease; 0: none."""
@@ -21,52 +23,136 @@ PUTS_MAX: Final = 256
 
 _PUT_ENTRY: Final = 0x0A  # Request.put
 _TXN_ENTRY: Final = 0x1A  # Request.txn
-_SUCCESS: Final = 0x12  # TxnRequest.success
-_PUT: Final = 0x12  # RequestOp.request_put
-_KEY: Final = 0x0A  # fields of a PutRequest
+_COMPARE: Final = 0x0A  # fields of a TxnRequest
+_SUCCESS: Final = 0x12
+_FAILURE: Final = 0x1A
+_RANGE: Final = 0x0A  # fields of a RequestOp
+_PUT: Final = 0x12
+_KEY: Final = 0x0A  # fields of a PutRequest; the first of a RangeRequest, too
 _VALUE: Final = 0x12
 _LEASE: Final = 0x18
+_RESULT: Final = 0x08  # fields of a Compare
+_TARGET: Final = 0x10
+_COMPARED_KEY: Final = 0x1A
+_VERSION: Final = 0x20  # the fields for the next two targets follow it
+_RESULTS: Final = 4  # EQUAL, GREATER, LESS, NOT_EQUAL
+_TARGETS: Final = 3  # VERSION, CREATE, MOD
 
 
-def puts_of_entry(body: bytes) -> list[PlainPut]:
+class Guard(ValueClass):
     """
-    Read the puts of an encoded ``kvdpb.Request``: of a put, or of a transaction.
+    A comparison of one key's version, create revision or mod revision with a number.
 
-    :returns: an empty list if there is anything else in it, such as a comparison, another
+    :ivar result, target: as in ``Compare``.
+    """
+
+    __slots__ = ("key", "result", "target", "number")
+
+    def __init__(self, key: bytes, result: int, target: int, number: int) -> None:
+        self.key: Final = key
+        self.result: Final = result
+        self.target: Final = target
+        self.number: Final = number
+
+
+class PlainPuts(ValueClass):
+    """
+    A request that only puts, if its guard holds.
+
+    :ivar puts: 1 to :data:`PUTS_MAX`.
+    :ivar guard: None if there is none. Where it does not hold, one key is read at most.
+    """
+
+    __slots__ = ("puts", "guard")
+
+    def __init__(self, puts: list[PlainPut], guard: Guard | None) -> None:
+        self.puts: Final = puts
+        self.guard: Final = guard
+
+
+def puts_of_entry(body: bytes) -> PlainPuts | None:
+    """
+    Read an encoded ``kvdpb.Request``: a put, or a transaction.
+
+    :returns: None if there is anything else in it, such as a second comparison, another
         operation, or a put that asks for the record before; the caller then has protobuf read it.
     """
     try:
         if body[0] == _PUT_ENTRY:
             put = _plain_put(body, 0, len(body))
-            return [put] if put[0] else []
+            return PlainPuts([put], None) if put[0] else None
         size, at = number_at(body, 1)
         is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
-        return plain_puts(body[at:]) if is_txn else []
+        return plain_puts(body, at) if is_txn else None
     except IndexError:
-        return []
+        return None
 
 
-def plain_puts(txn: bytes) -> list[PlainPut]:
-    """Read the puts of an encoded ``TxnRequest``, as :func:`puts_of_entry`."""
+def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
+    """Read an encoded ``TxnRequest`` from ``at`` to the end, as :func:`puts_of_entry`."""
     puts: list[PlainPut] = []
-    at = 0
+    guard = None
     end = len(txn)
     try:
-        while at < end and len(puts) <= PUTS_MAX:
-            if txn[at] != _SUCCESS:
-                return []
+        if txn[at] == _COMPARE:
+            size, at = number_at(txn, at + 1)
+            guard = _guard(txn, at, at + size)
+            if guard is None:
+                return None
+            at += size
+        while at < end and txn[at] == _SUCCESS:
             size, at = number_at(txn, at + 1)
             stop = at + size
-            if stop > end or txn[at] != _PUT:
-                return []
+            if stop > end or txn[at] != _PUT or len(puts) == PUTS_MAX:
+                return None
             put = _plain_put(txn, at, stop)
             if not put[0]:
-                return []
+                return None
             puts.append(put)
             at = stop
+        is_plain = at == end or _reads_one_key(txn, at)
     except IndexError:
-        return []
-    return puts if len(puts) <= PUTS_MAX else []
+        return None
+    return PlainPuts(puts, guard) if puts and is_plain else None
+
+
+def _guard(txn: bytes, at: int, stop: int) -> Guard | None:
+    """
+    Read the fields of a ``Compare``; None if it is no guard.
+
+    :raises IndexError: the bytes end too early.
+    """
+    result = target = number = 0
+    if txn[at] == _RESULT:
+        result = txn[at + 1]
+        at += 2
+    if txn[at] == _TARGET:
+        target = txn[at + 1]
+        at += 2
+    if txn[at] != _COMPARED_KEY or result >= _RESULTS or target >= _TARGETS:
+        return None
+    size, at = number_at(txn, at + 1)
+    key = txn[at : at + size]
+    at += size
+    if at < stop and txn[at] == _VERSION + 8 * target:
+        number, at = number_at(txn, at + 1)
+    is_guard = key and at == stop and not number >> 63
+    return Guard(key, result, target, number) if is_guard else None
+
+
+def _reads_one_key(txn: bytes, at: int) -> bool:
+    """
+    True if the rest of a transaction is a failure branch with one range, which has only a key.
+
+    :raises IndexError: the bytes end too early.
+    """
+    for tag in (_FAILURE, _RANGE, _KEY):  # each holds the next, and nothing else
+        if txn[at] != tag:
+            return False
+        size, at = number_at(txn, at + 1)
+        if not size or at + size != len(txn):
+            return False
+    return True
 
 
 def _plain_put(message: bytes, at: int, stop: int) -> PlainPut:

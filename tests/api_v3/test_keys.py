@@ -77,7 +77,7 @@ def test_a_transaction_that_only_puts_is_answered_as_any_other(keys):
     puts = [operation(put=pb.PutRequest(key=key, value=b"1")) for key in keys]
     always = pb.Compare(key=b"none", target=pb.Compare.VERSION, version=0)
     outcomes = []
-    for compare in ([], [always]):
+    for compare in ([], [always], [always, always]):  # the last is read by protobuf
         asked = serving()
         put(asked, b"a")
         txn = pb.TxnRequest(compare=compare, success=puts)
@@ -85,7 +85,7 @@ def test_a_transaction_that_only_puts_is_answered_as_any_other(keys):
             asked.ask("Txn", txn),
             asked.ask("Range", pb.RangeRequest(**EVERYTHING)),
         ]
-    assert outcomes[:2] == outcomes[2:]
+    assert outcomes[:2] == outcomes[2:4] == outcomes[4:]
 
 
 def test_a_range_waits_until_all_is_applied_that_was_committed_before(asked):
@@ -299,6 +299,21 @@ def test_unknown_fields_do_not_reach_the_log(asked):
         pb.PutRequest(key=b"a").SerializeToString() + b"\xfa\x01\x03new"
     )
     asked.begin("Put", request)
+    ((_, _, body),) = asked.member.proposals
+    assert b"new" not in body
+
+
+@pytest.mark.parametrize("place", range(6))
+def test_unknown_fields_of_a_guarded_put_do_not_reach_the_log(asked, place):
+    txn = pb.TxnRequest(
+        compare=[pb.Compare(key=b"a")],
+        success=[operation(put=pb.PutRequest(key=b"a"))],
+        failure=[operation(range=pb.RangeRequest(key=b"a"))],
+    )
+    (compare,), (success,), (failure,) = txn.compare, txn.success, txn.failure
+    parts = txn, compare, success, success.request_put, failure, failure.request_range
+    parts[place].MergeFromString(b"\xfa\x01\x03new")
+    asked.begin("Txn", txn)
     ((_, _, body),) = asked.member.proposals
     assert b"new" not in body
 

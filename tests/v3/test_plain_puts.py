@@ -1,13 +1,16 @@
 """
-Requests that only put are read and carried out in a short way, whose result must be that of the long
-one: members of another release may take that.
+Requests that only put, perhaps behind a guard, are read and carried out in a short way, whose result
+must be that of the long one: members of another release may take that.
 """
 
+from itertools import product
+
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.v3 import messages as pb
-from kvd.v3.plain_puts import PUTS_MAX, plain_puts, puts_of_entry
+from kvd.v3.plain_puts import PUTS_MAX, Guard, PlainPuts, plain_puts, puts_of_entry
 
 from .conftest import Subject, finished
 
@@ -21,8 +24,31 @@ puts = st.builds(
     lease=st.sampled_from([0, 0, 5, 1 << 40, -7, 9]),  # there is no lease 9
     prev_kv=st.sampled_from([False] * 5 + [True]),
 )
-txns = st.lists(puts, max_size=4, unique_by=lambda put: put.key).map(
-    lambda some: pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in some])
+FIELDS = ("version", "create_revision", "mod_revision")
+
+
+@st.composite
+def compares(draw):
+    """Most are guards; the others have another target's number, a range, or a value."""
+    target = draw(st.sampled_from([0, 1, 2] * 3 + [3, 4]))
+    field = draw(st.sampled_from([FIELDS[target % 3]] * 6 + [*FIELDS, "lease"]))
+    return pb.Compare(
+        key=draw(st.sampled_from([b"a", b"a", b"b", b"c" * 200])),
+        range_end=draw(st.sampled_from([b""] * 9 + [b"c"])),
+        result=draw(st.integers(0, 3)),
+        target=target,
+        **{field: draw(st.sampled_from([None, 0, 1, 2, 3, 300, -1]))},
+    )
+
+
+GET = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
+txns = st.builds(
+    pb.TxnRequest,
+    compare=st.lists(compares(), max_size=1),
+    success=st.lists(puts, max_size=3, unique_by=lambda put: put.key).map(
+        lambda some: [pb.RequestOp(request_put=put) for put in some]
+    ),
+    failure=st.sampled_from([[], [GET]]),
 )
 
 
@@ -69,27 +95,91 @@ def test_what_is_read_is_what_protobuf_reads(txn, data):
         encoded[at] = data.draw(st.integers(0, 255))
         del encoded[data.draw(st.integers(at, len(encoded))) :]
     found = plain_puts(bytes(encoded))
-    if found:
-        operations = [
-            pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
-            for key, value, lease in found
-        ]
-        read = pb.TxnRequest.FromString(bytes(encoded))
-        assert read == pb.TxnRequest(success=operations)
+    if found is None:
+        return
+    read = pb.TxnRequest.FromString(bytes(encoded))
+    assert list(read.success) == [
+        pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
+        for key, value, lease in found.puts
+    ]
+    assert not any(each.range_end for each in read.compare)
+    assert ([found.guard] if found.guard else []) == [
+        Guard(each.key, each.result, each.target, getattr(each, FIELDS[each.target]))
+        for each in read.compare
+    ]
+    for each in read.failure:
+        key = each.request_range.key
+        assert key
+        assert each == pb.RequestOp(request_range=pb.RangeRequest(key=key))
+    size = read.ByteSize()
+    read.DiscardUnknownFields()
+    assert read.ByteSize() == size
+
+
+@pytest.mark.parametrize("result", range(4))
+@pytest.mark.parametrize("target", range(3))
+def test_a_guard_holds_where_its_comparison_does(target, result):
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"other"))
+    short, long = subjects = Subject(), Subject()
+    for subject in subjects:
+        for key in (b"b", b"a", b"b", b"a"):
+            subject.put(key)  # version 2, created at revision 3, modified at 5
+    outcomes = set()
+    for key, number in product((b"a", b"none"), range(7)):
+        compare = pb.Compare(
+            key=key, target=target, result=result, **{FIELDS[target]: number}
+        )
+        body = body_of(pb.TxnRequest(compare=[compare], success=[put], failure=[GET]))
+        assert puts_of_entry(body).guard == Guard(key, result, target, number)
+        done = short.apply(body)
+        assert done == long.apply(body + UNKNOWN)
+        outcomes.add(done.value.succeeded)
+    assert outcomes == {True, False}
+
+
+ONE_PUT = [pb.RequestOp(request_put=pb.PutRequest(key=b"a"))]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"compare": [pb.Compare(key=b"a")] * 2},
+        {"compare": [pb.Compare()]},
+        {"compare": [pb.Compare(key=b"a", range_end=b"b")]},
+        {"compare": [pb.Compare(key=b"a", result=4)]},
+        {"compare": [pb.Compare(key=b"a", target=pb.Compare.VALUE)]},
+        {"compare": [pb.Compare(key=b"a", mod_revision=1)]},
+        {"compare": [pb.Compare(key=b"a", version=-1)]},
+        {"failure": ONE_PUT},
+        {"failure": [GET, GET]},
+        {"failure": [pb.RequestOp()]},
+        {"failure": [pb.RequestOp(request_range=pb.RangeRequest())]},
+        {
+            "failure": [
+                pb.RequestOp(request_range=pb.RangeRequest(key=b"a", sort_order=9))
+            ]
+        },
+    ],
+)
+def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
+    txn = pb.TxnRequest(success=ONE_PUT, **more)
+    assert plain_puts(txn.SerializeToString()) is None
 
 
 def test_puts_are_plain_up_to_a_number():
     operation = pb.RequestOp(request_put=pb.PutRequest(key=b"a", value=b"b", lease=3))
-    for count, found in ((1, 1), (PUTS_MAX, PUTS_MAX), (PUTS_MAX + 1, 0), (0, 0)):
+    for count in (0, 1, PUTS_MAX, PUTS_MAX + 1):
         txn = pb.TxnRequest(success=[operation] * count)
-        assert plain_puts(txn.SerializeToString()) == [(b"a", b"b", 3)] * found
-        assert len(puts_of_entry(body_of(txn))) == found
-        assert puts_of_entry(body_of(txn) + UNKNOWN) == []
+        is_plain = 0 < count <= PUTS_MAX
+        found = PlainPuts([(b"a", b"b", 3)] * count, None) if is_plain else None
+        assert plain_puts(txn.SerializeToString()) == found
+        assert puts_of_entry(body_of(txn)) == found
+        assert puts_of_entry(body_of(txn) + UNKNOWN) is None
 
 
 def test_what_no_short_way_is_for_is_left_to_protobuf():
     put = pb.PutRequest(key=b"a", value=b"b")
-    assert puts_of_entry(body_of(put)) == [(b"a", b"b", 0)]
+    assert puts_of_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
     deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))
     for body in (
         b"",
@@ -99,4 +189,4 @@ def test_what_no_short_way_is_for_is_left_to_protobuf():
         body_of(pb.PutRequest(key=b"a", prev_kv=True)),
         deletion.SerializeToString(),
     ):
-        assert puts_of_entry(body) == []
+        assert puts_of_entry(body) is None
