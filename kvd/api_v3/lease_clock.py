@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -35,9 +36,12 @@ UNKNOWN: Final = -1
 """The remaining time of a lease that does not exist."""
 
 TICK_SECONDS: Final = 0.1
-TICKS_A_CHECK: Final = 5
+TICKS_A_SECOND: Final = 10
 REVOKES_MAX: Final = 500
-"""Maximum number of leases that are revoked in one check, every 0.5 s."""
+"""Maximum number of leases that are revoked in one tick."""
+
+REVOKES_A_SECOND_MAX: Final = 1000
+"""Maximum number of leases that are revoked in ten ticks in a row; etcd's limit."""
 
 REVOKE_RETRY_SECONDS: Final = 3.0
 STILL_SECONDS: Final = 1.5
@@ -53,7 +57,10 @@ CHECKPOINT_SECONDS: Final = 300.0
 """Time between two checkpoints, and the time that a lease must have left to get one."""
 
 CHECKPOINTS_MAX: Final = 1000
-"""Maximum number of leases in one entry with checkpoints, of which each check writes one."""
+"""Maximum number of leases in one entry with checkpoints."""
+
+TICKS_A_CHECKPOINT: Final = 5
+"""Ticks between two such entries."""
 
 CLEARINGS_MAX: Final = 3
 """Attempts to clear checkpoints for a renewal; another one may be logged meanwhile."""
@@ -97,6 +104,8 @@ class LeaseClock:
         self._unplaced: Iterator[int] | None = None
         self._spread: Spread | None = None
         self._revoking: set[int] = set()
+        # Numbers of the leases that were revoked in each of the last ticks, this one last.
+        self._revoked = deque([0], TICKS_A_SECOND)
         self._checkpoint_at = 0.0
         self._cursor = 0  # of a round of checkpoints that is under way
         # Ids of the leases with a checkpoint, each with the number of that checkpoint.
@@ -283,9 +292,13 @@ class LeaseClock:
         self._take_changes()
         self._place_some()
         self._ticks += 1
-        if self._ticks % TICKS_A_CHECK == 0 and not self._is_checking:
+        self._revoked.append(0)
+        makes_checkpoint = (
+            self._ticks % TICKS_A_CHECKPOINT == 0 and self._may_checkpoint()
+        )
+        if not self._is_checking and (makes_checkpoint or self._due(1)):
             self._is_checking = True
-            checking = Deferred.fromCoroutine(self._check())
+            checking = Deferred.fromCoroutine(self._check(makes_checkpoint))
             checking.addErrback(partial(_log.failure, "a check of leases"))
 
     def _take_changes(self) -> None:
@@ -322,11 +335,16 @@ class LeaseClock:
 
     # -- what is due ----------------------------------------------------------------
 
-    async def _check(self) -> None:
+    def _due(self, most: int) -> list[int]:
+        """The first leases that have expired, as many as may be revoked in this tick."""
+        most = min(most, REVOKES_A_SECOND_MAX - sum(self._revoked))
+        return self._deadlines.due(self._now(), most)
+
+    async def _check(self, makes_checkpoint: bool) -> None:
         try:
-            if self._deadlines.due(self._now(), 1) or self._may_checkpoint():
-                await self._make_certain()
-                self._revoke_due()
+            await self._make_certain()
+            self._revoke_due()
+            if makes_checkpoint:
                 self._checkpoint_some()
         except (PeerError, Unavailable):
             # Another member leads, or soon will; if this one still leads, it checks again.
@@ -335,8 +353,8 @@ class LeaseClock:
             self._is_checking = False
 
     def _revoke_due(self) -> None:
-        now = self._now()
-        due = self._deadlines.due(now, REVOKES_MAX)
+        now, due = self._now(), self._due(REVOKES_MAX)
+        self._revoked[-1] += len(due)
         bodies = [
             member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=each)))
             for each in due
@@ -356,8 +374,6 @@ class LeaseClock:
 
     def _checkpoint_some(self) -> None:
         """Log how much time leases have left, those with the least first."""
-        if not self._may_checkpoint():
-            return
         now = self._now()
         if not self._cursor:
             self._checkpoint_at = now + CHECKPOINT_SECONDS

@@ -1,5 +1,7 @@
 """The clock of leases: when they end, when they may be renewed, elections, checkpoints."""
 
+from operator import sub
+
 import pytest
 from twisted.internet.defer import Deferred, fail
 
@@ -53,7 +55,7 @@ def test_a_lease_ends_soon_after_its_time_and_never_before():
     member.grant(7, 5)
     member.run(4.9)
     assert 7 in member.machine.leases
-    member.run(0.8)
+    member.run(0.4)
     assert 7 not in member.machine.leases
 
 
@@ -98,11 +100,14 @@ def test_the_soonest_are_revoked_first_and_a_thousand_a_second_at_most():
         member.grant(lease_id + 1, 10 if lease_id % 2 else 11)
     member.run(10)
     assert not member.requests("lease_revoke")
-    member.run(0.5)
-    assert len(member.requests("lease_revoke")) == REVOKES_MAX
-    member.run(2)
+    counts = [0]
+    for _ in range(25):
+        member.run(0.1)
+        counts.append(len(member.requests("lease_revoke")))
+    assert max(map(sub, counts[1:], counts)) == REVOKES_MAX
+    assert max(map(sub, counts[10:], counts)) == 1000
     revoked = member.requests("lease_revoke")
-    assert len(revoked) == 5 * REVOKES_MAX
+    assert len(revoked) == 3000
     assert all(each.ID % 2 == 0 for each in revoked[:1500])
     assert all(each.ID % 2 == 1 for each in revoked[1500:])
 
