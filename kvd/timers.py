@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 _Work: TypeAlias = Callable[[], object]
+_ORIGIN: Final = "kvd_timers_origin"  # an attribute of a clock
+_GRID_SECONDS: Final = 0.1  # most intervals are multiples of it
+
+
+def align_timers(clock: IReactorTime) -> None:
+    """
+    Let all periodic work that begins on a clock from now on fall into the same turns.
+
+    To wake an idle process takes longer than most of this work. The second call of each function
+    comes up to 0.1 s early for that. The turns count from now, not from the clock's zero:
+    members on one machine would else ask for votes at the same moments.
+    """
+    setattr(clock, _ORIGIN, clock.seconds())
 
 
 class Timers:
@@ -41,6 +54,9 @@ class Timers:
         loop.clock = self._clock
         self._loops = [*(each for each in self._loops if each.running), loop]
         loop.start(seconds, now=now).addErrback(self._failed)
+        origin = getattr(self._clock, _ORIGIN, None)
+        if origin is not None and loop.starttime is not None:
+            loop.starttime -= (loop.starttime - origin) % _GRID_SECONDS
 
     def stop(self) -> None:
         """Repeat nothing any more; :meth:`every` may begin anew."""

@@ -1,8 +1,9 @@
 """Periodic work: when it runs, and how it ends."""
 
+import pytest
 from twisted.internet.task import Clock
 
-from kvd.timers import Timers
+from kvd.timers import Timers, align_timers
 
 
 def test_functions_are_repeated_until_all_are_stopped():
@@ -35,3 +36,23 @@ def test_a_function_may_stop_the_timers_at_its_first_call():
     timers = Timers(clock, print)
     timers.every(1, timers.stop, now=True)
     assert not clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize(("is_aligned", "turns"), [(False, 3), (True, 1)])
+def test_aligned_timers_share_their_turns_whenever_they_began(is_aligned, turns):
+    clock, times = Clock(), []
+    clock.advance(7.013)
+    if is_aligned:
+        align_timers(clock)
+    timers = Timers(clock, times.append)
+    for seconds in (0.1, 0.2, 1.0):
+        clock.advance(0.13)
+        timers.every(seconds, lambda: times.append(round(clock.seconds() * 1000)))
+    while clock.seconds() < 12:
+        due = clock.getDelayedCalls()[0].getTime()
+        clock.advance(due - clock.seconds() + 1e-6)  # as a reactor, a little late
+    late = [each for each in times if 10_000 <= each < 11_000]
+    assert len(late) == 10 + 5 + 1
+    assert len({each % 100 for each in late}) == turns
+    assert not is_aligned or late[0] == 10_013
+    timers.stop()

@@ -40,14 +40,14 @@ from kvd.process.logs import Logs
 from kvd.process.systemd import NOT_AGAIN
 from kvd.process.watchdog import Watchdog
 from kvd.reactor import Reactor
-from kvd.timers import Timers
+from kvd.timers import Timers, align_timers
 
 _SWITCH_SECONDS: Final = 0.0005
 # The collector's second threshold: every other collection also takes the middle generation.
 _GC_MIDDLE: Final = 1
 # Its third: a full collection after so many of those, of which a busy member has two a second.
 _GC_OLD: Final = 10_000
-_GC_LOOK_SECONDS: Final = 0.25  # between two calls of GcPauses.catch_up
+_GC_LOOK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
 _LAG_SECONDS: Final = doubling(0.001, 12)
 
 
@@ -193,6 +193,7 @@ class OwnProcess:
             problems = error.problems
         room = self._take_descriptors(sockets_each)
         use_monotonic_clock(self._reactor)
+        align_timers(self._reactor)
         self._take_signals()
         # Twisted puts its own handlers in their place when the reactor begins to run.
         self._reactor.callWhenRunning(self._take_signals)

@@ -23,8 +23,11 @@ from operator import itemgetter
 from typing import Final, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from kvd.machine import Missed
+from kvd.timers import Timers
 from kvd.v2.history import PastEvent
 from kvd.v3.change_log import PastRevision
 from kvd.web.change_rates import DIRECTORIES_MAX, NAME_MAX, ChangeRates
@@ -42,6 +45,7 @@ from kvd.web.changes import (
 from kvd.web.index_times import STEP_MS, IndexTimes
 from kvd.web.values import fitting
 
+_log: Final = Logger(__name__)
 TAKE_SECONDS: Final = 0.1
 TAKEN_MAX: Final = 2000
 """Changes that are taken in one turn, which takes about 3 ms."""
@@ -214,7 +218,8 @@ class ChangeMemory:
         self.feed: list[Noted] = []
         self._clock = clock
         self._bytes_max = bytes_max
-        self._call: IDelayedCall | None = None
+        self._timers = Timers(clock, self._failed)
+        self._call: IDelayedCall | None = None  # takes what one turn has left
         self._listener: Listener | None = None
         self._stores: dict[Root, StorePast] = {"v2": StorePast(), "v3": StorePast()}
 
@@ -225,10 +230,16 @@ class ChangeMemory:
 
     def start(self) -> None:
         """Begin to take what the stores note."""
-        self._call = self._clock.callLater(TAKE_SECONDS, self._turn)
+        self._timers.every(TAKE_SECONDS, self._look)
+
+    def _failed(self, failure: Failure) -> None:
+        """Log a fault of ours, and go on: the feed would grow without end."""
+        _log.failure("the memory of changes", failure)
+        self.start()
 
     def stop(self) -> None:
         """Take nothing more."""
+        self._timers.stop()
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -338,15 +349,17 @@ class ChangeMemory:
             self._take_some()
         self._tell()
 
+    def _look(self) -> None:
+        if self._call is None:
+            self._turn()
+
     def _turn(self) -> None:
         self._call = None
-        try:
-            self._take_some()
-            if not self.feed:
-                self._tell()
-        finally:
-            seconds = 0 if self.feed else TAKE_SECONDS
-            self._call = self._clock.callLater(seconds, self._turn)
+        self._take_some()
+        if self.feed:
+            self._call = self._clock.callLater(0, self._turn)
+        else:
+            self._tell()
 
     def _tell(self) -> None:
         for root, past in self._stores.items():

@@ -338,3 +338,17 @@ def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
     memory.stop()
     memory.stop()
     assert not stores.clock.getDelayedCalls()
+
+
+def test_a_fault_of_a_listener_is_logged_and_the_feed_is_still_taken(
+    stores, logged_failures
+):
+    memory = stores.memory
+    memory.start()
+    memory.listen(lambda *_: 1 / 0)
+    for _ in range(2):
+        stores.set("/a")
+        stores.clock.advance(0.1)
+        assert not memory.feed
+        assert logged_failures.pop().type is ZeroDivisionError
+    memory.stop()
