@@ -79,16 +79,20 @@ UNTOLD_ENTRIES_MAX: Final = 500
 UNTOLD_BYTES_MAX: Final = 8 << 20
 """Maximum size of the applied entries whose events some watchers still lack."""
 
+COMPACTED_BYTES_MAX: Final = 16 << 20
+"""Maximum size of the entries that are freed in one turn; a large store's log has gigabytes."""
+
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
 
 @attrs.frozen
 class DriverCallbacks:
-    """Callbacks of the driver: a fatal error, a new configuration, a new leader."""
+    """Callbacks of the driver: a fatal error, a new configuration, a new leader, a shorter log."""
 
     fatal: Callable[[BaseException], None]
     membership_changed: Callable[[], None]
     leader_changed: Callable[[int], None]
+    log_compacted: Callable[[], None]
 
 
 class Driver:
@@ -128,6 +132,7 @@ class Driver:
         self._save_ended: Deferred[None] | None = None  # when :meth:`stop` waits for it
         self._saving_since = 0.0
         self._restoring: Deferred[None] | None = None
+        self._compact_to = 0  # log index up to which entries are yet to be freed
         self._leader = 0
         self._apply_until = 0.0  # when this turn stops applying entries
         # The entry that is being applied, when it takes several turns.
@@ -230,6 +235,8 @@ class Driver:
                 self._answer_reads()
             if self._unestablished:
                 self.answer_removals(self.raft.established)
+            if self._compact_to:
+                self._compact_some()
             self._maybe_snapshot()
 
     def _answer_reads(self) -> None:
@@ -461,10 +468,22 @@ class Driver:
         if len(members.voters) + len(members.learners) > 1:  # some may be slow
             light_from = self.raft.log.tail(meta.index, self._snapshots.catchup_bytes)
             first = max(meta.index - self._catchup_entries, light_from)
-        self.raft.compact(first)
+        self._compact_to = first
+        self._compact_some()
         # The log on disk reaches back to the snapshot before, in case the newest is damaged.
         if before is not None:
             self._persistence.compact(before.index).addErrback(self.failed)
+
+    def _compact_some(self) -> None:
+        """Free some entries in memory; the next turns, a tick apart at most, free the others."""
+        log, last = self.raft.log, self._compact_to
+        before = log.offset
+        if before < last:
+            self.raft.compact(log.fit(before + 1, last, COMPACTED_BYTES_MAX))
+        if log.offset >= last:
+            self._compact_to = 0
+        if log.offset > before:
+            self._callbacks.log_compacted()
 
     def _begin_restore(self, meta: SnapshotMeta) -> None:
         invariant(self._restoring is None, "two restores under way")

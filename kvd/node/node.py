@@ -155,6 +155,7 @@ class Node:
                 fatal=self._stopped_for_good,
                 membership_changed=self._membership.changed,
                 leader_changed=self._leader_changed,
+                log_compacted=self._log_compacted,
             ),
         )
 
@@ -502,6 +503,8 @@ class Node:
 
     def _snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
         self.driver.snapshot_made(meta, before)
+
+    def _log_compacted(self) -> None:
         for callback in self._compaction_callbacks:
             callback()
 

@@ -1,5 +1,6 @@
 """Whole members on a Clock: what the door promises, and what happens when it cannot."""
 
+from itertools import pairwise
 from types import SimpleNamespace
 
 import attrs
@@ -26,6 +27,7 @@ from kvd.errors import (
     WatchersFailed,
 )
 from kvd.machine import Applying
+from kvd.node import driver
 from kvd.node.driver import READS_SECONDS
 from kvd.node.interfaces import Applied
 from kvd.node.promotion import Promotion
@@ -721,6 +723,19 @@ def test_large_entries_make_a_snapshot_and_are_forgotten():
     assert one.disk.writers > 1
     last, first = one.node.applied_index, one.node.status().raft.first_index
     assert last - first < 20, "not the 5,000 that small entries may be"
+
+
+def test_a_long_log_is_freed_in_several_turns(monkeypatch):
+    monkeypatch.setattr(driver, "COMPACTED_BYTES_MAX", 25_000)
+    world = World(1, snapshot_log_bytes=100_000).start()
+    one = world[1]
+    firsts = [one.node.status().raft.first_index]
+    one.node.on_log_compacted(lambda: firsts.append(one.node.status().raft.first_index))
+    while not one.disk.writers:
+        world.result(put(one, "/k", "x" * 10_000))
+    world.run(1.0)  # without requests
+    assert firsts[-1] == one.disk.snapshot[0].index + 1
+    assert [later - first for first, later in pairwise(firsts[1:-1])] == [2, 2, 2]
 
 
 def test_snapshots_of_a_large_store_are_rare():
