@@ -15,6 +15,7 @@ from kvd.reactor import Reactor
 
 _log: Final = Logger(__name__)
 _POLL_SECONDS_MAX: Final = 3600.0  # the kernel takes no more than 24 days
+_READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
 TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
 
 
@@ -29,17 +30,27 @@ def dispatch_directly(reactor: Reactor) -> None:
 
     .. versionadded:: 1.0
     """
-    names = ("_poller", "_selectables", "_doReadOrWrite")
+    names = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
     if type(reactor) is not EPollReactor or not all(hasattr(reactor, n) for n in names):
         return
-    poller, selectables, handle = (getattr(reactor, name) for name in names)
+    poller, selectables, handle, disconnect = (getattr(reactor, name) for name in names)
 
     def poll(seconds: float | None) -> None:
         timeout = -1 if seconds is None else seconds
         for descriptor, event in poller.poll(timeout, len(selectables)):
             selectable = selectables.get(descriptor)
-            if selectable is not None:  # else an event before this one has removed it
+            if selectable is None:
+                continue  # an event before this one has removed it
+            if event != _READABLE:
                 handle(selectable, descriptor, event)
+                continue
+            try:
+                ended, was_read = selectable.doRead(), True
+            except BaseException as error:  # noqa: BLE001 -- as Twisted's own dispatch
+                _log.failure("while reading")
+                ended, was_read = error, False
+            if ended:
+                disconnect(selectable, ended, was_read)
 
     reactor.doIteration = poll  # type: ignore[method-assign]  # it is a hook of the main loop
 

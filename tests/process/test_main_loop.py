@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet.epollreactor import EPollReactor
+from twisted.internet.error import ConnectionDone
 from twisted.internet.selectreactor import SelectReactor
 
 from kvd.process.main_loop import (
@@ -80,21 +81,42 @@ def fail():
     raise ZeroDivisionError
 
 
-def test_one_that_fails_is_dropped_alone(reactor):
+def test_one_that_fails_is_dropped_alone(reactor, logged_failures):
     broken, other = Reader(reactor, fail), Reader(reactor)
     reactor.doIteration(0)
     assert isinstance(broken.lost, ZeroDivisionError)
+    assert logged_failures.pop().value is broken.lost
     assert (other.reads, other.lost) == (1, None)
     os.close(broken.descriptor)
 
 
-def test_after_one_that_cannot_even_be_dropped_the_others_have_their_turn(reactor):
+def test_one_that_says_that_it_has_ended_is_dropped(reactor):
+    reader = Reader(reactor)
+    reader.doRead = ConnectionDone
+    reactor.doIteration(0)
+    assert isinstance(reader.lost, ConnectionDone)
+    assert reader not in reactor.getReaders()
+    os.close(reader.descriptor)
+
+
+def test_one_that_can_be_written_too_is_read_and_written(reactor):
+    both, written = Reader(reactor), []
+    both.doWrite = lambda: written.append(both.reads)
+    reactor.addWriter(both)
+    reactor.doIteration(0)
+    assert written == [1]
+
+
+def test_after_one_that_cannot_even_be_dropped_the_others_have_their_turn(
+    reactor, logged_failures
+):
     broken, other = Reader(reactor, fail), Reader(reactor)
     broken.connectionLost = lambda reason: fail()
     with pytest.raises(ZeroDivisionError):  # the main loop logs it, and goes on
         reactor.doIteration(0)
     reactor.doIteration(0)
     assert other.reads == 1
+    assert logged_failures.pop().type is ZeroDivisionError
     os.close(broken.descriptor)
 
 
