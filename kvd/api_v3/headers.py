@@ -22,18 +22,18 @@ class Headers:
         self._ids: Final = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
-        self._known = (0, 0)
+        self._revision = self._term = 0  # in the last header
         self._field = b""
 
     def field(self, revision: int) -> bytes:
         """Encode the field ``header`` of a response, for the store's revision then."""
         term = self._member.term
-        if self._known != (revision, term):
+        if revision != self._revision or term != self._term:
             # Each write has a new revision, and a message of protobuf for each is dear.
             header = self._ids + (b"\x18" + varint(revision) if revision else b"")
             if term:
                 header += b"\x20" + varint(term)
-            self._known = revision, term
+            self._revision, self._term = revision, term
             self._field = b"\x0a" + varint(len(header)) + header
         return self._field
 

@@ -28,7 +28,7 @@ _STEP_RECORDS: Final = 512
 
 def field(tag: bytes, content: bytes) -> bytes:
     """Encode a field that holds a message."""
-    return b"".join((tag, varint(len(content)), content))
+    return tag + varint(len(content)) + content
 
 
 def is_short(records: list[bytes]) -> bool:

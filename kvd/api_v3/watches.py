@@ -93,6 +93,8 @@ class Watches:
         # Watchers that asked for progress notices, and when each last got anything; oldest first.
         self._notified: dict[_OpenWatcher, float] = {}
         self._notice: IDelayedCall | None = None
+        # The last change that was encoded alone, and its event: the next watcher often wants it.
+        self._last_change = self._last_event = b""
 
     def watch(self, caller: Caller, outlet: ResponseOutlet) -> WatchCall:
         """Open a call without watchers."""
@@ -144,6 +146,11 @@ class Watches:
 
         :param previous: true if the records before them are encoded, too.
         """
+        if len(changes) == 1 and not previous and len(changes[0]) <= SHORT_BYTES:
+            if changes[0] is not self._last_change:
+                self._last_event = encode_event(changes[0], None)
+                self._last_change = changes[0]
+            return self._last_event
         if len(changes) > (SHORT_PREVIOUS if previous else SHORT_CHANGES):
             return None
         events = []

@@ -18,7 +18,7 @@ PREFIX_BYTES: Final = 5
 
 def prefix(size: int) -> bytes:
     """Encode what stands before a message of this size."""
-    return size.to_bytes(PREFIX_BYTES)
+    return size.to_bytes(PREFIX_BYTES, "big")
 
 
 class MessageReader:

@@ -55,7 +55,7 @@ class UnaryMethod(StreamReceiver):
             ended
             and size >= 0
             and size <= self.bytes_max
-            and int.from_bytes(data[:PREFIX_BYTES]) == size
+            and data.startswith(prefix(size))
         ):
             self.call(stream, data[PREFIX_BYTES:])
         else:

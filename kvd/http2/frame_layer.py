@@ -153,7 +153,8 @@ class FrameLayer(FrameSender):
                 break
             kind = data[at + 3]
             flags = data[at + 4]
-            stream_id = int.from_bytes(data[at + 5 : begin]) & WINDOW_MAX
+            stream_id = (data[at + 5] & 0x7F) << 24 | data[at + 6] << 16
+            stream_id |= data[at + 7] << 8 | data[at + 8]
             at = begin + size
             content = data[begin:at]
             if self._open_block is not None and kind != frames.CONTINUATION:

@@ -109,14 +109,14 @@ class FrameSender:
             self._send_window -= size
             self._burst_bytes -= size
             self.sent_bytes += size
-            id_bytes = stream_id.to_bytes(4)
+            id_bytes = stream_id.to_bytes(4, "big")
             self._output.append(
                 b"".join(
                     (
                         head.start,
                         id_bytes,
                         head.block,
-                        (size << 16).to_bytes(5),
+                        (size << 16).to_bytes(5, "big"),
                         id_bytes,
                         data,
                         trailers.start,

@@ -242,8 +242,10 @@ def establish(state: State) -> None:
     their logs no longer know which entries were changes, and wait for an index behind them.
     """
     settled = reached_by_majority(
-        state.settled_commit if voter == state.me else state.progress[voter].settled
-        for voter in state.configuration.voters
+        [
+            state.settled_commit if voter == state.me else state.progress[voter].settled
+            for voter in state.configuration.voters
+        ]
     )
     before = state.established
     state.established = max(before, min(settled, state.applied_index))

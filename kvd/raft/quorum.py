@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from enum import Enum
 
 
@@ -19,13 +19,13 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def reached_by_majority(values: Iterable[int]) -> int:
+def reached_by_majority(values: list[int]) -> int:
     """
     The highest number that a majority has reached, one number for each voter.
 
     Raft paper 5.3: with match indexes this is what is stored on a majority.
     """
-    ordered = sorted(values)
+    ordered = sorted(values) if len(values) > 1 else values
     if not ordered:
         return 0
     return ordered[len(ordered) - majority(len(ordered))]

@@ -119,8 +119,10 @@ def confirm(state: State) -> None:
     voters = state.configuration.voters
     rounds = state.reads.rounds
     answered = reached_by_majority(
-        state.round if voter == state.me else state.progress[voter].round
-        for voter in voters
+        [
+            state.round if voter == state.me else state.progress[voter].round
+            for voter in voters
+        ]
     )
     while rounds and rounds[0][0] <= answered:
         _, index, askers = rounds.popleft()

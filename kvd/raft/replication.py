@@ -224,7 +224,7 @@ def maybe_commit(state: State) -> None:
     """
     progress = state.progress
     index = reached_by_majority(
-        progress[voter].match for voter in state.configuration.voters
+        [progress[voter].match for voter in state.configuration.voters]
     )
     if index > state.commit and may_commit_by_counting(state, index):
         state.commit_to(index)

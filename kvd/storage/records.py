@@ -200,7 +200,7 @@ def encode_record(
     invariant(len(body) <= BODY_BYTES_MAX, "a log record is below 4 GiB")
     head = _RECORD.pack(salt, position, len(body), type_, _ZEROS, previous, crc32(body))
     crc = crc32(head)
-    return b"".join((head, _CRC.pack(crc), body)), crc
+    return b"".join((head, crc.to_bytes(4, "little"), body)), crc
 
 
 def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
@@ -240,16 +240,17 @@ def encode_save(save: Save) -> bytes:
     if mark is not None:
         flags |= _HAS_MARK | (_RESETS if mark.resets else 0)
         parts.append(_MARK.pack(mark.index, mark.term))
-    parts[0] = bytes((flags,))
-    first = entries[0].index if entries else 0
-    parts.append(_ENTRIES.pack(first, len(entries)))
-    pack = _ENTRY.pack
-    for expected, (index, term, kind, data) in enumerate(entries, first):
+    parts[0] = flags.to_bytes(1, "big")
+    expected = entries[0].index if entries else 0
+    parts.append(_ENTRIES.pack(expected, len(entries)))
+    pack, datas = _ENTRY.pack, []
+    for index, term, kind, data in entries:
         if index != expected:  # written out: this is the hot path
             raise InvariantViolated("entries do not follow each other")
+        expected += 1
         parts.append(pack(term, kind, len(data)))
-    parts.extend([entry.data for entry in entries])
-    return b"".join(parts)
+        datas.append(data)
+    return b"".join(parts + datas)
 
 
 def decode_save(body: bytes) -> Save:

@@ -63,6 +63,8 @@ _ACCOUNTS_KIND: Final = 8
 _USER_KIND: Final = 9
 _ROLE_KIND: Final = 10
 _NOTHING: Final = _ITEM.pack(_SEVERAL_KIND, _COUNT.size) + _COUNT.pack(0)
+# The heads of short changes, by their sizes.
+_CHANGE_HEADS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
 _STEP_BYTES: Final = 1 << 20
 
@@ -183,13 +185,19 @@ def _items(
         changes = store.log.at(logged)
         if not isinstance(changes, bytes):
             parts.append(_item(_SEVERAL_KIND, _COUNT.pack(len(changes))))
+            size += len(_NOTHING)
         for change in each_change(changes):
-            parts += (_ITEM.pack(_CHANGE_KIND, len(change)), change)
-            size += len(change)
-            if len(parts) >= 2 * _STEP_ITEMS or size >= CHUNK_BYTES:
+            length = len(change)
+            size += _ITEM_BYTES + length
+            if parts and (len(parts) >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
                 yield parts
                 parts = []
-                size = 0
+                size = _ITEM_BYTES + length
+            is_short = length < len(_CHANGE_HEADS)
+            parts.append(
+                _CHANGE_HEADS[length] if is_short else _ITEM.pack(_CHANGE_KIND, length)
+            )
+            parts.append(change)
     parts.append(_item(_END_KIND, b""))
     yield parts
 

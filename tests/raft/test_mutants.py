@@ -360,7 +360,7 @@ def votes_tell_nothing_of_what_is_committed(patch):
 def removed_leader_counts_itself(patch):
     def naive(state):
         voters = {*state.configuration.voters, state.me}
-        index = reached_by_majority(state.progress[v].match for v in voters)
+        index = reached_by_majority([state.progress[v].match for v in voters])
         if index > state.commit and state.log.term(index) == state.term:
             state.commit_to(index)
             state.send_wanted = True
