@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from kvd.v3.records import number_at
 from kvd.value_class import ValueClass
 
 PlainPut: TypeAlias = tuple[bytes, bytes, int]
@@ -81,7 +80,7 @@ def puts_of_entry(body: bytes) -> PlainPuts | None:
         if body[0] == _PUT_ENTRY:
             put = _plain_put(body, 0, len(body))
             return PlainPuts([put], None) if put[0] else None
-        size, at = number_at(body, 1)
+        size, at = _number_at(body, 1)
         is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
         return plain_puts(body, at) if is_txn else None
     except IndexError:
@@ -95,13 +94,13 @@ def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
     end = len(txn)
     try:
         if txn[at] == _COMPARE:
-            size, at = number_at(txn, at + 1)
-            guard = _guard(txn, at, at + size)
+            size, at = _number_at(txn, at + 1)
+            guard = _guard(txn, at, at + size) if at + size < end else None
             if guard is None:
                 return None
             at += size
         while at < end and txn[at] == _SUCCESS:
-            size, at = number_at(txn, at + 1)
+            size, at = _number_at(txn, at + 1)
             stop = at + size
             if stop > end or txn[at] != _PUT or len(puts) == PUTS_MAX:
                 return None
@@ -131,13 +130,12 @@ def _guard(txn: bytes, at: int, stop: int) -> Guard | None:
         at += 2
     if txn[at] != _COMPARED_KEY or result >= _RESULTS or target >= _TARGETS:
         return None
-    size, at = number_at(txn, at + 1)
+    size, at = _number_at(txn, at + 1)
     key = txn[at : at + size]
     at += size
     if at < stop and txn[at] == _VERSION + 8 * target:
-        number, at = number_at(txn, at + 1)
-    is_guard = key and at == stop and not number >> 63
-    return Guard(key, result, target, number) if is_guard else None
+        number, at = _number_at(txn, at + 1)
+    return Guard(key, result, target, number) if key and at == stop else None
 
 
 def _reads_one_key(txn: bytes, at: int) -> bool:
@@ -149,7 +147,7 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
     for tag in (_FAILURE, _RANGE, _KEY):  # each holds the next, and nothing else
         if txn[at] != tag:
             return False
-        size, at = number_at(txn, at + 1)
+        size, at = _number_at(txn, at + 1)
         if not size or at + size != len(txn):
             return False
     return True
@@ -162,18 +160,37 @@ def _plain_put(message: bytes, at: int, stop: int) -> PlainPut:
     :returns: a put without a key if there is anything else in it.
     :raises IndexError: the bytes end too early.
     """
-    size, at = number_at(message, at + 1)
+    size, at = _number_at(message, at + 1)
     if at + size != stop or message[at] != _KEY:
         return _NO_PUT
-    size, at = number_at(message, at + 1)
+    size, at = _number_at(message, at + 1)
     key = message[at : at + size]
     at += size
     value = b""
     lease = 0
     if at < stop and message[at] == _VALUE:
-        size, at = number_at(message, at + 1)
+        size, at = _number_at(message, at + 1)
         value = message[at : at + size]
         at += size
     if at < stop and message[at] == _LEASE:
-        lease, at = number_at(message, at + 1)
-    return (key, value, lease) if at == stop and not lease >> 63 else _NO_PUT
+        lease, at = _number_at(message, at + 1)
+    return (key, value, lease) if at == stop else _NO_PUT
+
+
+def _number_at(message: bytes, at: int) -> tuple[int, int]:
+    """
+    Decode a number below 2**63; returns it, and where the next field begins.
+
+    :raises IndexError: the bytes end too early, the number is larger, or it has more bytes than
+        it needs. Only protobuf knows which of these it takes.
+    """
+    number = 0
+    for shift in range(0, 63, 7):
+        byte = message[at]
+        at += 1
+        number |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            if shift and not byte:
+                break
+            return number, at
+    raise IndexError(at)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from kvd.v3 import messages as pb
 from kvd.v3.plain_puts import PUTS_MAX, Guard, PlainPuts, plain_puts, puts_of_entry
+from kvd.v3.records import varint
 
 from .conftest import Subject, finished
 
@@ -164,6 +165,29 @@ ONE_PUT = [pb.RequestOp(request_put=pb.PutRequest(key=b"a"))]
 def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
     txn = pb.TxnRequest(success=ONE_PUT, **more)
     assert plain_puts(txn.SerializeToString()) is None
+
+
+@pytest.mark.parametrize(
+    "compare",
+    [
+        b"\x0a" + varint(1 << 62) + b"\x1a" + varint((1 << 62) - 20),
+        b"\x0a" + varint(1 << 64) + b"\x1a" + varint(1 << 63),
+        b"\x0a\x0f\x1a\x01a\x20" + b"\x80" * 10 + b"\0",
+        b"\x0a\x08\x1a\x81\x80\x80\x80\x80\0a",
+    ],
+)
+def test_numbers_that_protobuf_may_refuse_are_left_to_it(compare):
+    """No client's request is so, but an entry of another member might be."""
+
+    class Compiled(bytes):
+        def __getitem__(self, at):
+            assert isinstance(at, slice) or at < 1 << 32, (
+                "native code raises a ValueError"
+            )
+            return super().__getitem__(at)
+
+    txn = compare + pb.TxnRequest(success=ONE_PUT).SerializeToString()
+    assert plain_puts(Compiled(txn)) is None
 
 
 def test_puts_are_plain_up_to_a_number():
