@@ -60,7 +60,7 @@ CHECKPOINTS_MAX: Final = 1000
 """Maximum number of leases in one entry with checkpoints."""
 
 TICKS_A_CHECKPOINT: Final = 5
-"""Ticks between two such entries."""
+"""Least number of ticks between two such entries."""
 
 CLEARINGS_MAX: Final = 3
 """Attempts to clear checkpoints for a renewal; another one may be logged meanwhile."""
@@ -91,7 +91,7 @@ class LeaseClock:
         self._makes_checkpoints = context.config.lease_checkpoints
         self._timers = Timers(context.clock, self._failed)
         self.renewed = self.expired = 0
-        self._ticks = 0
+        self._ticks = 0  # since the last entry with checkpoints
         self._ticked_at = 0.0
         self._still_seconds = 0.0
         self._applied = 0  # log index at the last tick
@@ -293,11 +293,11 @@ class LeaseClock:
         self._place_some()
         self._ticks += 1
         self._revoked.append(0)
-        makes_checkpoint = (
-            self._ticks % TICKS_A_CHECKPOINT == 0 and self._may_checkpoint()
-        )
+        makes_checkpoint = self._ticks >= TICKS_A_CHECKPOINT and self._may_checkpoint()
         if not self._is_checking and (makes_checkpoint or self._due(1)):
             self._is_checking = True
+            if makes_checkpoint:
+                self._ticks = 0
             checking = Deferred.fromCoroutine(self._check(makes_checkpoint))
             checking.addErrback(partial(_log.failure, "a check of leases"))
 

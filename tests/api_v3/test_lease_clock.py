@@ -292,7 +292,7 @@ def test_a_renewal_clears_the_checkpoint_before_it_is_answered():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
-    assert member.machine.leases[7].remaining == 700
+    assert member.machine.leases[7].remaining == 701  # 700.1, rounded up
     member.held = True
     got = []
     Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
