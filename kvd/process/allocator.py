@@ -5,6 +5,8 @@ from __future__ import annotations
 import ctypes
 import os
 import resource
+import time
+from collections.abc import Callable
 from typing import Final
 
 LARGE_BYTES: Final = 1 << 20
@@ -13,8 +15,11 @@ LARGE_BYTES: Final = 1 << 20
 KEPT_BYTES: Final = 8 << 20
 """Maximum size of the free memory that is kept at the end of the heap."""
 
-TRIMMED_BYTES_MAX: Final = 256 << 20
-"""Resident size of the process above which gaps in its heap are kept: the search takes too long."""
+SLOW_SECONDS: Final = 0.025
+"""Duration of a search for gaps above which a large process makes no other: they are too many."""
+
+SMALL_BYTES: Final = 256 << 20
+"""Resident size of a process up to which the gaps in its heap are always searched."""
 
 # Constants of <malloc.h>.
 _TRIM_THRESHOLD = -1
@@ -36,16 +41,35 @@ def give_large_pieces_back() -> None:
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
 
 
-def give_gaps_back(resident_bytes_max: int = TRIMMED_BYTES_MAX) -> None:
+class HeapGaps:
     """
-    Return free pages amid the heap to the system, where the C library is glibc.
+    Returns free pages amid the heap to the system, where the C library is glibc.
 
-    Log entries lie between the keys that they have made, and leave such gaps when they go. A
-    process above ``resident_bytes_max`` keeps them for its next entries.
+    Log entries lie between the keys that they have made, and leave such gaps when they go.
+    protobuf's library has all of them returned once in some thousand messages, which would take
+    100 ms for a large store's log; so this is done after each part of it.
+
+    :param seconds: returns the processor time of the event loop's thread.
+    :param small_bytes: see :data:`SMALL_BYTES`.
     """
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None and resident_bytes() <= resident_bytes_max:
+
+    def __init__(
+        self,
+        seconds: Callable[[], float] = time.thread_time,
+        small_bytes: int = SMALL_BYTES,
+    ) -> None:
+        self._seconds = seconds
+        self._small_bytes = small_bytes
+        self._was_slow = False
+
+    def give_back(self) -> None:
+        """Return them, unless the process is large and the last search for them was slow."""
+        trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+        if trim is None or (self._was_slow and resident_bytes() > self._small_bytes):
+            return
+        began = self._seconds()
         trim(ctypes.c_size_t(0))
+        self._was_slow = self._seconds() - began > SLOW_SECONDS
 
 
 def resident_bytes() -> int:

@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from kvd.errors import ConfigError
 from kvd.histogram import Histogram, Peak, doubling
 from kvd.process import main_loop
-from kvd.process.allocator import give_gaps_back, give_large_pieces_back
+from kvd.process.allocator import HeapGaps, give_large_pieces_back
 from kvd.process.clock import use_monotonic_clock
 from kvd.process.descriptors import (
     OWN_DESCRIPTORS,
@@ -177,6 +177,7 @@ class OwnProcess:
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauses()
+        self._gaps = HeapGaps()
         self._status = 0
         self._prepared = False
         self._hangups: list[Callable[[], None]] = [self._logs.reopen]
@@ -228,7 +229,7 @@ class OwnProcess:
 
     def freed(self) -> None:
         """Return free memory to the system."""
-        give_gaps_back()
+        self._gaps.give_back()
 
     def waiting(self, what: str) -> None:
         self._tell_supervisor(f"STATUS=waiting for {what}")

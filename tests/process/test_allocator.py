@@ -10,7 +10,7 @@ import pytest
 
 BEGINNING = """
 import os, sys
-from kvd.process.allocator import give_gaps_back, give_large_pieces_back
+from kvd.process.allocator import HeapGaps, give_large_pieces_back
 
 def resident():
     with open("/proc/self/statm") as statm:
@@ -27,10 +27,13 @@ del large
 print(resident() - before)
 """
 GAPS = """
+small_mib, seconds = map(float, sys.argv[1].split())
+gaps = HeapGaps(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
+gaps.give_back()
 before = resident()
 pieces = [b"x" * size for _ in range(400) for size in (50_000, 600)]
 del pieces[::2]
-give_gaps_back(int(sys.argv[1]) << 20)
+gaps.give_back()
 print(resident() - before)
 """
 
@@ -59,6 +62,7 @@ def test_without_the_limits_freed_memory_is_kept():
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
-def test_gaps_are_given_back_unless_the_process_is_large():
-    assert left("256", GAPS) < 6
-    assert left("20", GAPS) > 16
+def test_gaps_are_given_back_unless_the_process_is_large_and_the_last_search_was_slow():
+    assert left("256 0.1", GAPS) < 6
+    assert left("20 0.001", GAPS) < 6
+    assert left("20 0.1", GAPS) > 16
