@@ -44,7 +44,7 @@ class HeadReader:
         self._route = route
         self._decoder = HeaderDecoder(HEADER_LIST_BYTES_MAX)
         self.timeout = b""
-        self._known: dict[bytes, RequestHead] = {}
+        self._known: dict[bytes, tuple[RequestHead, bytes]] = {}  # with time-outs
         self._known_since = 0  # changes of the table when they were read
         self._known_but_timeout: dict[tuple[Field, ...], RequestHead] = {}
 
@@ -54,37 +54,49 @@ class HeadReader:
 
         :raises HeaderBlockError: no other block can be read, either.
         """
-        self.timeout = b""
-        known = self._known.get(block)
-        if known is not None and self._known_since == self._decoder.changes:
-            return known
         changes = self._decoder.changes
+        known = self._known.get(block)
+        if known is not None and self._known_since == changes:
+            self.timeout = known[1]
+            return known[0]
+        self.timeout = b""
         fields = self._decoder.decode(block)
         if fields is None or len(fields) > FIELDS_MAX:
             return None
+        self.timeout = usual_timeout(fields)
         is_short = len(block) <= _KNOWN_BLOCK_BYTES_MAX
-        timeout = self.timeout = usual_timeout(fields)
-        if timeout and is_short:
-            rest = tuple([field for field in fields if field[0] != TIMEOUT])
-            known = self._known_but_timeout.get(rest)
-            if known is not None and len(rest) == len(fields) - 1:
-                return known
         try:
-            head = read_head(fields)
+            head = (
+                self._timed_head(fields)
+                if self.timeout and is_short
+                else self._new_head(fields)
+            )
         except MalformedError:
             return None
-        self._route(head)
-        if not (is_short and head.is_frequent) or head.places > 1:
-            return head
-        if timeout:
-            if len(self._known_but_timeout) >= _KNOWN_MAX:
-                self._known_but_timeout.clear()
-            self._known_but_timeout[rest] = head
-        elif self._decoder.changes == changes:
+        if is_short and _is_shared(head) and self._decoder.changes == changes:
             if self._known_since != changes or len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
                 self._known_since = changes
-            self._known[block] = head
+            self._known[block] = head, self.timeout
+        return head
+
+    def _new_head(self, fields: list[Field]) -> RequestHead:
+        """:raises MalformedError: the fields are no head."""
+        head = read_head(fields)
+        self._route(head)
+        return head
+
+    def _timed_head(self, fields: list[Field]) -> RequestHead:
+        """Find the head that differs in its time-out alone, or make one as :meth:`_new_head`."""
+        rest = tuple([field for field in fields if field[0] != TIMEOUT])
+        known = self._known_but_timeout.get(rest)
+        if known is not None and len(rest) == len(fields) - 1:
+            return known
+        head = self._new_head(fields)
+        if _is_shared(head):
+            if len(self._known_but_timeout) >= _KNOWN_MAX:
+                self._known_but_timeout.clear()
+            self._known_but_timeout[rest] = head
         return head
 
     def read_trailers(self, block: bytes) -> bool:
@@ -101,3 +113,8 @@ class HeadReader:
         except MalformedError:
             return False
         return True
+
+
+def _is_shared(head: RequestHead) -> bool:
+    """True if later requests with the same fields may have this very head."""
+    return head.is_frequent and head.places <= 1

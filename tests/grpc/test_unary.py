@@ -161,6 +161,20 @@ def test_calls_that_differ_in_their_deadline_only_keep_their_own(client, port):
     client.client.lose()
 
 
+def test_a_head_that_comes_again_has_its_deadline_again(client, port):
+    """From the second round on each head is the same few bytes, which are not decoded."""
+    answers = {"1S": [], "9S": [], None: []}
+    for timeout in list(answers) * 4:
+        port.put_answer = Deferred()
+        fields = [("grpc-timeout", timeout)] if timeout else []
+        answers[timeout].append(client.call(PUT, pb.PutRequest(), *fields))
+    port.clock.advance(1.2)
+    client.turn()
+    assert [refusal(each)[0] for each in answers["1S"]] == [4] * 4
+    assert not any(each.heads for each in answers["9S"] + answers[None])
+    client.client.lose()
+
+
 def test_a_call_that_waits_for_others_does_not_delay_the_end():
     cancelled = []
     path = "/v3lockpb.Lock/Lock"
