@@ -191,6 +191,7 @@ setup(
         "service-identity>=24.1",
         "treq>=24.9",
         "twisted>=24.11",
+        "zlib-ng>=0.5",
         "zope.interface>=6.1",
     ],
     extras_require={

@@ -19,7 +19,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import StorageError
 from kvd.machine import ChunkReader, Section

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
-from zlib import crc32
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
+from zlib_ng.zlib_ng import crc32
 
 from kvd.cluster.folders import Founders
 from kvd.errors import (

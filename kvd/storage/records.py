@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct, error
 from typing import Final, NamedTuple
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import InvariantViolated, KvdError, invariant
 from kvd.raft.messages import Entry, EntryKind, HardState, new_entry

@@ -11,9 +11,9 @@ Zeros up to the end of the file are space allocated ahead.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import Damaged, StorageError
 from kvd.storage.data_dir import TEMPORARY, Identity, refused

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from struct import Struct, error
-from zlib import crc32
 
 import attrs
+from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
