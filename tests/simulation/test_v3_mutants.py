@@ -4,7 +4,7 @@ import pytest
 
 from kvd.api_v3 import watches
 from kvd.api_v3.simple_tokens import SimpleTokens
-from kvd.v3 import accounts, ranges, transaction
+from kvd.v3 import accounts, machine, ranges, transaction
 from kvd.v3.machine import V3
 from kvd.v3.messages import WatchResponse
 from kvd.v3.records import is_deletion
@@ -86,6 +86,11 @@ def test_a_transaction_that_is_applied_by_half(monkeypatch):
         make_changes(self)
 
     monkeypatch.setattr(transaction.Transaction, "make_changes", half)
+    expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
+
+
+def test_a_short_way_that_puts_whatever_the_comparison_says(monkeypatch):
+    monkeypatch.setattr(machine, "comparison_holds", lambda *_: True)
     expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
 
 

@@ -91,7 +91,12 @@ class Trial:
             number, cluster, Random(f"{self._seed} v3 granting")
         )
         self._v3_clients = [
-            V3Client(each, cluster, Random(f"{self._seed} v3 client {each}"))
+            V3Client(
+                each,
+                cluster,
+                Random(f"{self._seed} v3 client {each}"),
+                as_root=self._plan.v3_grants,
+            )
             for each in range(V3_CLIENTS)
         ]
         self._v3_watchers = [

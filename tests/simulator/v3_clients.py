@@ -58,12 +58,19 @@ Response: TypeAlias = Any
 
 
 class V3Client(RandomClient):
-    """Sends random requests for keys to random members."""
+    """
+    Sends random requests for keys to random members.
+
+    :param as_root: false where there are no users: only writes without one take the short way.
+    """
 
     think_seconds = 0.12
 
-    def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(
+        self, number: int, cluster: JudgedCluster, random: Random, *, as_root: bool
+    ) -> None:
         super().__init__(number, cluster, random)
+        self._caller = _CALLER if as_root else Caller()
         self._seen: dict[bytes, int] = {}  # mod revisions
         self._revision = 1
         self.waiting = 0
@@ -134,7 +141,7 @@ class V3Client(RandomClient):
             if not expected:
                 self._cluster.failed_elsewhere(error)
 
-        maybeDeferred(answer, _CALLER, request).addCallbacks(answered, failed)
+        maybeDeferred(answer, self._caller, request).addCallbacks(answered, failed)
 
     # -- requests -----------------------------------------------------------------------
 
@@ -155,13 +162,15 @@ class V3Client(RandomClient):
         seen = self._seen.get(key, 0)
         look = RequestOp(request_range=RangeRequest(key=key))
         other = self._random.choice([each for each in KEYS if each != key])
+        # Without looks it is a write as Kubernetes makes them, for which there is a short way.
+        looks = [look] if key < other else []
         request = TxnRequest(
             compare=[Compare(target=Compare.MOD, key=key, mod_revision=seen)],
             success=[
-                look,
+                *looks,
                 RequestOp(request_put=PutRequest(key=key, value=value)),
                 RequestOp(request_put=PutRequest(key=other, value=value)),
-                look,
+                *looks,
             ],
             failure=[look],
         )
@@ -175,7 +184,7 @@ class V3Client(RandomClient):
             if not response.succeeded:
                 return ranges == [_records(state, key)] and modified(state, key) != seen
             return (
-                ranges == [_records(before, key), _records(state, key)]
+                ranges == [_records(before, key), _records(state, key)] * len(looks)
                 and modified(before, key) == seen
                 and value_in(state, key) == value_in(state, other) == value
             )
