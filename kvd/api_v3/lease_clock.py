@@ -293,12 +293,9 @@ class LeaseClock:
         self._place_some()
         self._ticks += 1
         self._revoked.append(0)
-        makes_checkpoint = self._ticks >= TICKS_A_CHECKPOINT and self._may_checkpoint()
-        if not self._is_checking and (makes_checkpoint or self._due(1)):
+        if not self._is_checking and (self._due(1) or self._may_checkpoint()):
             self._is_checking = True
-            if makes_checkpoint:
-                self._ticks = 0
-            checking = Deferred.fromCoroutine(self._check(makes_checkpoint))
+            checking = Deferred.fromCoroutine(self._check())
             checking.addErrback(partial(_log.failure, "a check of leases"))
 
     def _take_changes(self) -> None:
@@ -340,12 +337,11 @@ class LeaseClock:
         most = min(most, REVOKES_A_SECOND_MAX - sum(self._revoked))
         return self._deadlines.due(self._now(), most)
 
-    async def _check(self, makes_checkpoint: bool) -> None:
+    async def _check(self) -> None:
         try:
             await self._make_certain()
             self._revoke_due()
-            if makes_checkpoint:
-                self._checkpoint_some()
+            self._checkpoint_some()
         except (PeerError, Unavailable):
             # Another member leads, or soon will; if this one still leads, it checks again.
             pass
@@ -354,13 +350,13 @@ class LeaseClock:
 
     def _revoke_due(self) -> None:
         now, due = self._now(), self._due(REVOKES_MAX)
-        self._revoked[-1] += len(due)
         bodies = [
             member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=each)))
             for each in due
         ]
         if due and self._member.submit_as_leader("v3", bodies):
             self.expired += len(set(due) - self._revoking)
+            self._revoked[-1] += len(due)
             self._revoking.update(due)
             for lease_id in due:
                 self._deadlines.set(lease_id, now + REVOKE_RETRY_SECONDS)
@@ -368,12 +364,17 @@ class LeaseClock:
     # -- checkpoints ----------------------------------------------------------------
 
     def _may_checkpoint(self) -> bool:
-        return self._makes_checkpoints and (
-            self._cursor > 0 or self._now() >= self._checkpoint_at
+        return (
+            self._makes_checkpoints
+            and self._ticks >= TICKS_A_CHECKPOINT
+            and (self._cursor > 0 or self._now() >= self._checkpoint_at)
         )
 
     def _checkpoint_some(self) -> None:
         """Log how much time leases have left, those with the least first."""
+        if not self._may_checkpoint():
+            return
+        self._ticks = 0
         now = self._now()
         if not self._cursor:
             self._checkpoint_at = now + CHECKPOINT_SECONDS

@@ -4,6 +4,7 @@ from operator import sub
 
 import pytest
 from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
 
 from kvd.api_v3.lease_clock import (
     GONE,
@@ -288,6 +289,21 @@ def test_t26_checkpoints_survive_changes_of_the_leader():
     assert len(member.requests("lease_checkpoint")) == 2
 
 
+@pytest.mark.parametrize("first_end", [298.0, 298.1, 298.2, 298.3, 298.4])
+def test_slow_checks_of_leases_that_end_do_not_keep_a_checkpoint_out(first_end):
+    """Each check takes five ticks, so that all of them begin at the same one of five."""
+    member = counting(checkpoints=True, election_timeout=5000)
+    member.grant(7, 1000)
+    member.read_index = lambda: deferLater(member.clock, 0.45)
+    member.run(first_end - 10)
+    for lease_id in range(100, 180):
+        member.grant(lease_id, 10)
+        member.run(0.1)
+    member.run(6)
+    assert 179 in member.machine.leases
+    assert member.machine.leases[7].remaining
+
+
 def test_a_renewal_clears_the_checkpoint_before_it_is_answered():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
@@ -374,7 +390,9 @@ def test_after_an_election_few_leases_end_in_one_second():
         before = len(member.machine.leases)
         member.run(1)
         ended = before - len(member.machine.leases)
-        assert ended <= (0 if second < 10 else ENDS_A_SECOND_MAX + REVOKES_MAX)
+        assert ended <= (
+            0 if second < 10 else ENDS_A_SECOND_MAX + 100
+        )  # and one tick's
     assert len(member.machine.leases) == 0
 
 
