@@ -15,8 +15,11 @@ LARGE_BYTES: Final = 1 << 20
 KEPT_BYTES: Final = 8 << 20
 """Maximum size of the free memory that is kept at the end of the heap."""
 
-SLOW_SECONDS: Final = 0.025
-"""Duration of a search for gaps above which a large process makes no other: they are too many."""
+SEARCH_SECONDS_MAX: Final = 0.025
+"""Duration of a search for gaps above which a large process leaves out the next ones."""
+
+SKIPPED_SEARCHES: Final = 100
+"""Number of searches that are left out then; new entries may have filled the gaps afterwards."""
 
 SMALL_BYTES: Final = 256 << 20
 """Resident size of a process up to which the gaps in its heap are always searched."""
@@ -46,8 +49,8 @@ class HeapGaps:
     Returns free pages amid the heap to the system, where the C library is glibc.
 
     Log entries lie between the keys that they have made, and leave such gaps when they go.
-    protobuf's library has all of them returned once in some thousand messages, which would take
-    100 ms for a large store's log; so this is done after each part of it.
+    protobuf's library calls ``malloc_trim`` once in some thousand messages, and would take 100 ms
+    for the pages of a large store's whole log; so it is called here after each part of the log.
 
     :param seconds: returns the processor time of the event loop's thread.
     :param small_bytes: see :data:`SMALL_BYTES`.
@@ -60,16 +63,20 @@ class HeapGaps:
     ) -> None:
         self._seconds = seconds
         self._small_bytes = small_bytes
-        self._was_slow = False
+        self._skips = 0
 
     def give_back(self) -> None:
-        """Return them, unless the process is large and the last search for them was slow."""
+        """Return the pages, unless the process is large and the last search for them was slow."""
         trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-        if trim is None or (self._was_slow and resident_bytes() > self._small_bytes):
+        if trim is None:
+            return
+        if self._skips and resident_bytes() > self._small_bytes:
+            self._skips -= 1
             return
         began = self._seconds()
         trim(ctypes.c_size_t(0))
-        self._was_slow = self._seconds() - began > SLOW_SECONDS
+        is_slow = self._seconds() - began > SEARCH_SECONDS_MAX
+        self._skips = SKIPPED_SEARCHES if is_slow else 0
 
 
 def resident_bytes() -> int:

@@ -27,13 +27,14 @@ del large
 print(resident() - before)
 """
 GAPS = """
-small_mib, seconds = map(float, sys.argv[1].split())
+small_mib, seconds, calls = map(float, sys.argv[1].split())
 gaps = HeapGaps(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
 gaps.give_back()
 before = resident()
 pieces = [b"x" * size for _ in range(400) for size in (50_000, 600)]
 del pieces[::2]
-gaps.give_back()
+for _ in range(int(calls)):
+    gaps.give_back()
 print(resident() - before)
 """
 
@@ -63,6 +64,7 @@ def test_without_the_limits_freed_memory_is_kept():
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
 def test_gaps_are_given_back_unless_the_process_is_large_and_the_last_search_was_slow():
-    assert left("256 0.1", GAPS) < 6
-    assert left("20 0.001", GAPS) < 6
-    assert left("20 0.1", GAPS) > 16
+    assert left("256 0.1 1", GAPS) < 6
+    assert left("20 0.001 1", GAPS) < 6
+    assert left("20 0.1 100", GAPS) > 16
+    assert left("20 0.1 101", GAPS) < 6
