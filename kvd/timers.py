@@ -18,9 +18,8 @@ def align_timers(clock: IReactorTime) -> None:
     """
     Let all periodic work that begins on a clock from now on fall into the same turns.
 
-    To wake an idle process takes longer than most of this work. The second call of each function
-    comes up to 0.1 s early for that. The turns count from now, not from the clock's zero:
-    members on one machine would else ask for votes at the same moments.
+    To wake an idle process takes longer than most of this work. The turns count from now,
+    not from the clock's zero: members on one machine would else ask for votes at the same moments.
     """
     setattr(clock, _ORIGIN, clock.seconds())
 
@@ -47,6 +46,8 @@ class Timers:
     def every(self, seconds: float, work: _Work, *, now: bool = False) -> None:
         """
         Repeat a function; if it returns a Deferred, not before that has fired.
+
+        On a clock of :func:`align_timers` the second call comes up to 0.1 s early.
 
         :param now: true to call it at once, too.
         """

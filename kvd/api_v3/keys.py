@@ -125,6 +125,8 @@ class Keys:
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
         """Carry out a transaction; one that only reads needs no entry in the log."""
+        # Plain puts have no unknown field, and nothing that check_txn refuses beside a key
+        # that comes twice and their number.
         encoded = request.SerializeToString()
         plain = plain_puts(encoded)
         puts = [] if plain is None else plain.puts
@@ -191,7 +193,11 @@ class Keys:
         permit: Permit | None = None,
         notes: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        """:param request: bytes if it is encoded already, and has no unknown fields."""
+        """
+        Put a request into the log; fires with what ``done`` makes of its result.
+
+        :param request: bytes if it is encoded already, and has no unknown fields.
+        """
         if not isinstance(request, bytes):
             # Fields that this release does not know could mean something to another member.
             request.DiscardUnknownFields()

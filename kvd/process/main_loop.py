@@ -24,9 +24,11 @@ def dispatch_directly(reactor: Reactor) -> None:
     Hand events to their readers and writers without a logging context for each.
 
     Only Twisted's old log functions use that context, and a write that is alone would pay for it
-    twice. An exception reaches the main loop, which logs it; the events behind it come again
-    with the next poll. Other reactors than Twisted's epoll reactor stay as they are, and so does
-    one of a release that has other private names.
+    twice. A descriptor that is only readable is read here, and dropped as Twisted would drop it;
+    other events go through Twisted's dispatch. An exception from dropping one reaches the main
+    loop, which logs it; the events behind it come again with the next poll. Other reactors than
+    Twisted's epoll reactor stay as they are, and so does one of a release that has other private
+    names.
 
     .. versionadded:: 1.0
     """

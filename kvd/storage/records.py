@@ -200,7 +200,7 @@ def encode_record(
     invariant(len(body) <= BODY_BYTES_MAX, "a log record is below 4 GiB")
     head = _RECORD.pack(salt, position, len(body), type_, _ZEROS, previous, crc32(body))
     crc = crc32(head)
-    return b"".join((head, crc.to_bytes(4, "little"), body)), crc
+    return b"".join((head, _CRC.pack(crc), body)), crc
 
 
 def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:

@@ -47,7 +47,7 @@ from kvd.v3.results import Deleted, Done, OperationResult, Put, TxnResult, View
 from kvd.v3.snapshot import State
 from kvd.v3.store import FIRST_REVISION, FORGOTTEN_MAX, Store, Unheard
 from kvd.v3.stored import Item, stored_items
-from kvd.v3.transaction import STEP_KEYS, Transaction, guard_holds
+from kvd.v3.transaction import STEP_KEYS, Transaction, comparison_holds
 from kvd.v3.watchers import (
     FAILED,
     MATCHES_MAX,
@@ -163,7 +163,7 @@ class V3:
         self._store.time_ns = time_ns  # for note_changes; leases have their own clock
         if not (self.accounts.enabled or self._alarms):
             plain = puts_of_entry(body)
-            if plain is not None and guard_holds(plain.guard, self._store):
+            if plain is not None and comparison_holds(plain.comparison, self._store):
                 return self._put_all(plain.puts, is_txn=body[0] == _TXN)
         try:
             request = Request.FromString(body)

@@ -38,11 +38,12 @@ _RESULTS: Final = 4  # EQUAL, GREATER, LESS, NOT_EQUAL
 _TARGETS: Final = 3  # VERSION, CREATE, MOD
 
 
-class Guard(ValueClass):
+class Comparison(ValueClass):
     """
     A comparison of one key's version, create revision or mod revision with a number.
 
-    :ivar result, target: as in ``Compare``.
+    :ivar result: the number of a ``Compare.CompareResult``.
+    :ivar target: the number of a ``Compare.CompareTarget``.
     """
 
     __slots__ = ("key", "result", "target", "number")
@@ -56,17 +57,17 @@ class Guard(ValueClass):
 
 class PlainPuts(ValueClass):
     """
-    A request that only puts, if its guard holds.
+    A request that only puts, if its comparison holds.
 
     :ivar puts: 1 to :data:`PUTS_MAX`.
-    :ivar guard: None if there is none. Where it does not hold, one key is read at most.
+    :ivar comparison: None if there is none. Where it does not hold, one key is read at most.
     """
 
-    __slots__ = ("puts", "guard")
+    __slots__ = ("puts", "comparison")
 
-    def __init__(self, puts: list[PlainPut], guard: Guard | None) -> None:
+    def __init__(self, puts: list[PlainPut], comparison: Comparison | None) -> None:
         self.puts: Final = puts
-        self.guard: Final = guard
+        self.comparison: Final = comparison
 
 
 def puts_of_entry(body: bytes) -> PlainPuts | None:
@@ -80,7 +81,7 @@ def puts_of_entry(body: bytes) -> PlainPuts | None:
         if body[0] == _PUT_ENTRY:
             put = _plain_put(body, 0, len(body))
             return PlainPuts([put], None) if put[0] else None
-        size, at = _number_at(body, 1)
+        size, at = _checked_number_at(body, 1)
         is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
         return plain_puts(body, at) if is_txn else None
     except IndexError:
@@ -90,17 +91,17 @@ def puts_of_entry(body: bytes) -> PlainPuts | None:
 def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
     """Read an encoded ``TxnRequest`` from ``at`` to the end, as :func:`puts_of_entry`."""
     puts: list[PlainPut] = []
-    guard = None
+    comparison = None
     end = len(txn)
     try:
         if txn[at] == _COMPARE:
-            size, at = _number_at(txn, at + 1)
-            guard = _guard(txn, at, at + size) if at + size < end else None
-            if guard is None:
+            size, at = _checked_number_at(txn, at + 1)
+            comparison = _comparison(txn, at, at + size) if at + size < end else None
+            if comparison is None:
                 return None
             at += size
         while at < end and txn[at] == _SUCCESS:
-            size, at = _number_at(txn, at + 1)
+            size, at = _checked_number_at(txn, at + 1)
             stop = at + size
             if stop > end or txn[at] != _PUT or len(puts) == PUTS_MAX:
                 return None
@@ -112,12 +113,12 @@ def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
         is_plain = at == end or _reads_one_key(txn, at)
     except IndexError:
         return None
-    return PlainPuts(puts, guard) if puts and is_plain else None
+    return PlainPuts(puts, comparison) if puts and is_plain else None
 
 
-def _guard(txn: bytes, at: int, stop: int) -> Guard | None:
+def _comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
     """
-    Read the fields of a ``Compare``; None if it is no guard.
+    Read the fields of a ``Compare``; None if it is of another kind.
 
     :raises IndexError: the bytes end too early.
     """
@@ -130,12 +131,14 @@ def _guard(txn: bytes, at: int, stop: int) -> Guard | None:
         at += 2
     if txn[at] != _COMPARED_KEY or result >= _RESULTS or target >= _TARGETS:
         return None
-    size, at = _number_at(txn, at + 1)
+    size, at = _checked_number_at(txn, at + 1)
     key = txn[at : at + size]
     at += size
     if at < stop and txn[at] == _VERSION + 8 * target:
-        number, at = _number_at(txn, at + 1)
-    return Guard(key, result, target, number) if key and at == stop else None
+        number, at = _checked_number_at(txn, at + 1)
+    if not key or at != stop:
+        return None
+    return Comparison(key, result=result, target=target, number=number)
 
 
 def _reads_one_key(txn: bytes, at: int) -> bool:
@@ -147,7 +150,7 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
     for tag in (_FAILURE, _RANGE, _KEY):  # each holds the next, and nothing else
         if txn[at] != tag:
             return False
-        size, at = _number_at(txn, at + 1)
+        size, at = _checked_number_at(txn, at + 1)
         if not size or at + size != len(txn):
             return False
     return True
@@ -160,24 +163,24 @@ def _plain_put(message: bytes, at: int, stop: int) -> PlainPut:
     :returns: a put without a key if there is anything else in it.
     :raises IndexError: the bytes end too early.
     """
-    size, at = _number_at(message, at + 1)
+    size, at = _checked_number_at(message, at + 1)
     if at + size != stop or message[at] != _KEY:
         return _NO_PUT
-    size, at = _number_at(message, at + 1)
+    size, at = _checked_number_at(message, at + 1)
     key = message[at : at + size]
     at += size
     value = b""
     lease = 0
     if at < stop and message[at] == _VALUE:
-        size, at = _number_at(message, at + 1)
+        size, at = _checked_number_at(message, at + 1)
         value = message[at : at + size]
         at += size
     if at < stop and message[at] == _LEASE:
-        lease, at = _number_at(message, at + 1)
+        lease, at = _checked_number_at(message, at + 1)
     return (key, value, lease) if at == stop else _NO_PUT
 
 
-def _number_at(message: bytes, at: int) -> tuple[int, int]:
+def _checked_number_at(message: bytes, at: int) -> tuple[int, int]:
     """
     Decode a number below 2**63; returns it, and where the next field begins.
 

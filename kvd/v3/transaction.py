@@ -29,7 +29,7 @@ from kvd.v3.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvd.v3.plain_puts import Guard
+from kvd.v3.plain_puts import Comparison
 from kvd.v3.ranges import STEP_BYTES
 from kvd.v3.records import (
     deletion,
@@ -327,13 +327,13 @@ class Transaction:
                 self._leases[lease].keys.add(key)
 
 
-def guard_holds(guard: Guard | None, store: Store) -> bool:
-    """True if the puts behind a guard are to run, as :meth:`Transaction.choose` would find."""
-    if guard is None:
+def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
+    """True if the puts behind a comparison are to run, as :meth:`Transaction.choose` would find."""
+    if comparison is None:
         return True
-    record = store.live.get(guard.key)
-    found = 0 if record is None else _NUMBERS[guard.target][1](record)
-    return _is_wanted(guard.result, found - guard.number)
+    record = store.live.get(comparison.key)
+    found = 0 if record is None else _NUMBERS[comparison.target][1](record)
+    return _is_wanted(comparison.result, found - comparison.number)
 
 
 def _holds(compare: Compare, records: Sequence[bytes | None]) -> bool:

@@ -304,7 +304,7 @@ def test_unknown_fields_do_not_reach_the_log(asked):
 
 
 @pytest.mark.parametrize("place", range(6))
-def test_unknown_fields_of_a_guarded_put_do_not_reach_the_log(asked, place):
+def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(asked, place):
     txn = pb.TxnRequest(
         compare=[pb.Compare(key=b"a")],
         success=[operation(put=pb.PutRequest(key=b"a"))],

@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from kvd.api_v3.calls import LongMessage, Rpc
+from kvd.http2.header_decoder import HeaderDecoder
 from kvd.v3 import messages as pb
 from kvd.v3.refusals import COMPACTED, Refusal, Refused
 from tests.client_port import Port
@@ -161,10 +162,12 @@ def test_calls_that_differ_in_their_deadline_only_keep_their_own(client, port):
     client.client.lose()
 
 
-def test_a_head_that_comes_again_has_its_deadline_again(client, port):
-    """From the second round on each head is the same few bytes, which are not decoded."""
+def test_a_head_that_comes_again_has_its_deadline_again(client, port, monkeypatch):
+    """Once the client's table has all fields, a head is the same few bytes, and is not decoded."""
     answers = {"1S": [], "9S": [], None: []}
-    for timeout in list(answers) * 4:
+    for number, timeout in enumerate(list(answers) * 4):
+        if number == 2 * len(answers):
+            monkeypatch.delattr(HeaderDecoder, "decode")
         port.put_answer = Deferred()
         fields = [("grpc-timeout", timeout)] if timeout else []
         answers[timeout].append(client.call(PUT, pb.PutRequest(), *fields))

@@ -349,3 +349,12 @@ def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monke
     assert names(subject.restored().v3) == right
     monkeypatch.setattr(snapshot, "_place", lambda store, record: 0)
     assert names(subject.restored().v3) != right
+
+
+def test_a_snapshot_has_changes_of_any_size_in_chunks_that_are_nearly_full(subject):
+    for size in range(900, 1100):  # the heads of short ones come from a table
+        subject.put(b"%d" % size, b"x" * size)
+    sizes = [len(chunk) for chunk in subject.v3.snapshot().chunks]
+    assert all(30 << 10 < size <= 32 << 10 for size in sizes[1:-1])
+    assert len(sizes) > 6
+    assert subject.restored().range(b"0", b"a")[0] == subject.range(b"0", b"a")[0]

@@ -1,5 +1,5 @@
 """
-Requests that only put, perhaps behind a guard, are read and carried out in a short way, whose result
+Requests that only put, perhaps behind a comparison, are read and carried out in a short way, whose result
 must be that of the long one: members of another release may take that.
 """
 
@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.v3 import messages as pb
-from kvd.v3.plain_puts import PUTS_MAX, Guard, PlainPuts, plain_puts, puts_of_entry
+from kvd.v3.plain_puts import PUTS_MAX, Comparison, PlainPuts, plain_puts, puts_of_entry
 from kvd.v3.records import varint
 
 from .conftest import Subject, finished
@@ -30,7 +30,7 @@ FIELDS = ("version", "create_revision", "mod_revision")
 
 @st.composite
 def compares(draw):
-    """Most are guards; the others have another target's number, a range, or a value."""
+    """Most are of the short way; the others have another target's number, a range, or a value."""
     target = draw(st.sampled_from([0, 1, 2] * 3 + [3, 4]))
     field = draw(st.sampled_from([FIELDS[target % 3]] * 6 + [*FIELDS, "lease"]))
     return pb.Compare(
@@ -58,7 +58,7 @@ def body_of(request):
     return pb.Request(**{kind: request}).SerializeToString()
 
 
-@settings(max_examples=60)
+@settings(max_examples=150)
 @given(
     st.lists(
         st.one_of(txns, txns, puts, st.sampled_from(["delete", "revoke"])), max_size=9
@@ -104,8 +104,10 @@ def test_what_is_read_is_what_protobuf_reads(txn, data):
         for key, value, lease in found.puts
     ]
     assert not any(each.range_end for each in read.compare)
-    assert ([found.guard] if found.guard else []) == [
-        Guard(each.key, each.result, each.target, getattr(each, FIELDS[each.target]))
+    assert ([found.comparison] if found.comparison else []) == [
+        Comparison(
+            each.key, each.result, each.target, getattr(each, FIELDS[each.target])
+        )
         for each in read.compare
     ]
     for each in read.failure:
@@ -119,7 +121,7 @@ def test_what_is_read_is_what_protobuf_reads(txn, data):
 
 @pytest.mark.parametrize("result", range(4))
 @pytest.mark.parametrize("target", range(3))
-def test_a_guard_holds_where_its_comparison_does(target, result):
+def test_a_comparison_holds_where_its_comparison_does(target, result):
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"other"))
     short, long = subjects = Subject(), Subject()
     for subject in subjects:
@@ -131,7 +133,7 @@ def test_a_guard_holds_where_its_comparison_does(target, result):
             key=key, target=target, result=result, **{FIELDS[target]: number}
         )
         body = body_of(pb.TxnRequest(compare=[compare], success=[put], failure=[GET]))
-        assert puts_of_entry(body).guard == Guard(key, result, target, number)
+        assert puts_of_entry(body).comparison == Comparison(key, result, target, number)
         done = short.apply(body)
         assert done == long.apply(body + UNKNOWN)
         outcomes.add(done.value.succeeded)
