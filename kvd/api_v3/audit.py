@@ -19,9 +19,11 @@ from kvd.api_v3.calls import (
     Caller,
     Encoded,
     OpenCall,
+    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
+    chainable,
     gated,
     lists_alarms,
 )
@@ -116,7 +118,7 @@ class Audit:
 
     def _answer(
         self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Encoded | Deferred[Encoded]:
+    ) -> Reply:
         call = AuditedCall(self, method, caller)
         if isinstance(request, pb.PutRequest):
             call.asked = f',"key":{quoted(request.key)}'
@@ -133,11 +135,12 @@ class Audit:
         except Exception as error:
             call.failed(error)
             raise
-        if not isinstance(response, Deferred):
-            return call.answered(response)
         if call.is_followed:
             return response  # without a callback, which would be a quarter of the cost
-        return response.addCallbacks(call.answered, call.failed_later)
+        later = chainable(response)
+        if not isinstance(later, Deferred):
+            return call.answered(later)
+        return later.addCallbacks(call.answered, call.failed_later)
 
     def changes_at(self, revision: int) -> str:
         """Name the keys that a revision has changed; 0: nothing."""

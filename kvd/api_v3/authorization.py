@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias
 
-import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.api_v3.calls import (
@@ -16,9 +15,11 @@ from kvd.api_v3.calls import (
     Caller,
     Encoded,
     OpenCall,
+    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
+    chainable,
     gated,
     lists_alarms,
 )
@@ -68,9 +69,7 @@ class Authorization:
         """Check the user of each call, unless the method needs none or checks it itself."""
         return gated(rpcs, answer=self._answer_call, open_=self._open_call, free=_FREE)
 
-    def answer(
-        self, caller: Caller, request: Message, answer: AnswerCall
-    ) -> Encoded | Deferred[Encoded]:
+    def answer(self, caller: Caller, request: Message, answer: AnswerCall) -> Reply:
         """
         Answer a call if its caller may do what it asks for.
 
@@ -90,7 +89,7 @@ class Authorization:
         await self._member.read_index()
         known = self.with_principal(caller)
         self.check(known, request)
-        response = answer(known, request)
+        response = chainable(answer(known, request))
         return await response if isinstance(response, Deferred) else response
 
     def check(self, caller: Caller, request: Message) -> None:
@@ -158,7 +157,7 @@ class Authorization:
 
     def _answer_call(
         self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Encoded | Deferred[Encoded]:
+    ) -> Reply:
         if "of-others" in method.traits:
             return answer(self.with_principal(caller), request)
         return self.answer(caller, request, answer)
@@ -173,7 +172,6 @@ class Authorization:
         return _UserStream(self, self._member, known, outlet, stream)
 
 
-@attrs.define(eq=False)
 class _UserStream:
     """
     A stream with the user who has opened it; see ``RequestStream``.
@@ -181,12 +179,20 @@ class _UserStream:
     The user is found once: a token may end before the stream does.
     """
 
-    _authorization: Authorization
-    _member: Node
-    _caller: Caller
-    _outlet: ResponseOutlet
-    _stream: RequestStream
-    _has_ended: bool = attrs.field(default=False, init=False)
+    def __init__(
+        self,
+        authorization: Authorization,
+        member: Node,
+        caller: Caller,
+        outlet: ResponseOutlet,
+        stream: RequestStream,
+    ) -> None:
+        self._authorization = authorization
+        self._member = member
+        self._caller = caller
+        self._outlet = outlet
+        self._stream = stream
+        self._has_ended = False
 
     def received(self, request: Message) -> Deferred[None] | None:
         if self._authorization.refusal_of(self._caller, request) is None:

@@ -13,6 +13,7 @@ from kvd.api_v3.calls import (
     Caller,
     Encoded,
     OpenCall,
+    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
@@ -81,7 +82,7 @@ class Availability:
 
     def _answer(
         self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Encoded | Deferred[Encoded]:
+    ) -> Reply:
         self._check(method, caller, request)
         return answer(caller, request)
 

@@ -6,9 +6,10 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, cast
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
 
 from kvd.http.exchange import NO_CLIENT, Client
 from kvd.v3.accounts import Principal
@@ -181,11 +182,48 @@ class RequestStream(Protocol):
         """Stop and send nothing more: the call was cancelled, or its client is gone."""
 
 
+Listener: TypeAlias = tuple[Callable[[Encoded], None], Callable[[Failure], None]]
+"""The function that takes a response, and the one that takes a failure; neither raises."""
+
+
+class PendingResponse:
+    """
+    A response that comes in a later turn, for the busiest writes.
+
+    It has one listener in the place of a Deferred, which would take a twelfth of such a write.
+
+    :ivar listener: is to be set in the turn in which this was made; None once it was told, or has
+        gone.
+    """
+
+    def __init__(self) -> None:
+        self.listener: Listener | None = None
+
+    def cancel(self) -> None:
+        """Listen no more; of a response that is being made the listener still hears a failure."""
+        self.listener = None
+
+    def deferred(self) -> Deferred[Encoded]:
+        """Listen by a Deferred."""
+        response: Deferred[Encoded] = Deferred(lambda _: self.cancel())
+        self.listener = response.callback, response.errback
+        return response
+
+
+Reply: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
+"""What a method with one response returns."""
+
+
+def chainable(reply: Reply) -> Encoded | Deferred[Encoded]:
+    """Make of a reply what may be the result of a Deferred's callback."""
+    return reply.deferred() if isinstance(reply, PendingResponse) else reply
+
+
 # The request is a message of the method's class; each function says which.
-AnswerCall: TypeAlias = Callable[[Caller, Any], Encoded | Deferred[Encoded]]
+AnswerCall: TypeAlias = Callable[[Caller, Any], Reply]
 """
 Answers a call with one request and one response. Raises or fails with
-:class:`kvd.v3.refusals.Refused`; cancelling the Deferred means that nobody listens any more.
+:class:`kvd.v3.refusals.Refused`; cancelling the reply means that nobody listens any more.
 """
 
 OpenCall: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
@@ -210,6 +248,13 @@ class Rpc:
         self.method: Method = METHODS[path]
         self.answer = answer
         self.open = open_
+
+    def ask(self, caller: Caller, request: Message) -> Deferred[Encoded]:
+        """Call a method with one response; the Deferred fails with whatever it raises."""
+        answer = cast(AnswerCall, self.answer)
+        return succeed(request).addCallback(
+            lambda _: chainable(answer(caller, request))
+        )
 
 
 Rpcs: TypeAlias = Mapping[str, Rpc]
@@ -240,9 +285,7 @@ def service_rpcs(
     return rpcs
 
 
-AnswerGate: TypeAlias = Callable[
-    [Method, AnswerCall, Caller, Any], Encoded | Deferred[Encoded]
-]
+AnswerGate: TypeAlias = Callable[[Method, AnswerCall, Caller, Any], Reply]
 """Stands before a method with one response, which it gets and may call, or refuse to."""
 
 OpenGate: TypeAlias = Callable[

@@ -17,13 +17,12 @@ from functools import partial
 from typing import Final, cast
 
 import attrs
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.api_v3.calls import (
     HARMLESS,
-    AnswerCall,
     BadBodyError,
     Caller,
     Encoded,
@@ -160,15 +159,15 @@ class Gateway:
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> Answer | Deferred[Answer]:
         """:raises Refused: at once."""
-        answer, method = cast(AnswerCall, rpc.answer), rpc.method
+        method = rpc.method
         body, request.body = request.body, b""
         slices, kind = self._port.slices, method.request
         if slices.has_time(len(body)):
             message = JsonBody(body).next(kind) or kind()
-            answering = maybeDeferred(answer, caller, message)
+            answering = rpc.ask(caller, message)
         else:
             reading = run_in_slices(slices, _read_later(slices, kind, body))
-            answering = reading.addCallback(partial(answer, caller))
+            answering = reading.addCallback(partial(rpc.ask, caller))
         request.is_open_ended = "patient" in method.traits
         if seconds is not None:
             answering.addTimeout(seconds, self._port.clock, _timed_out)

@@ -7,9 +7,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from kvd.api_v3.authorization import Authorization
-from kvd.api_v3.calls import Caller, Encoded, ResponseOutlet, size_of
+from kvd.api_v3.calls import (
+    Caller,
+    Encoded,
+    Listener,
+    PendingResponse,
+    Reply,
+    ResponseOutlet,
+    size_of,
+)
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.failures import refusal_of, refuse
 from kvd.api_v3.key_checks import check_delete, check_put, check_range, check_txn
@@ -87,17 +96,17 @@ class Keys:
 
     # -- methods ------------------------------------------------------------------------
 
-    def range(self, caller: Caller, request: pb.RangeRequest) -> Response:
+    def range(self, caller: Caller, request: pb.RangeRequest) -> Reply:
         """Answer a range: from the newest state of the cluster, or from this member's."""
         check_range(request)
         return self._authorization.answer(caller, request, self._any_range)
 
-    def put(self, caller: Caller, request: pb.PutRequest) -> Response:
+    def put(self, caller: Caller, request: pb.PutRequest) -> Reply:
         """Put a key."""
         check_put(request)
         return self._authorization.answer(caller, request, self._put)
 
-    def _put(self, caller: Caller, request: pb.PutRequest) -> Deferred[Encoded]:
+    def _put(self, caller: Caller, request: pb.PutRequest) -> Reply:
         notes = caller.notes
         if request.ignore_value:
             return self._propose_alone(
@@ -110,9 +119,11 @@ class Keys:
         cost = put_cost(request, self._store)
         if notes is not None:
             notes.is_followed = True
-        return self._propose(_PUT, caller, request, self._put_done, cost, notes=notes)
+        proposal = _Proposal(self._quota, cost, self._put_done, None, notes)
+        self._submit(proposal, _PUT, caller, _known_fields(request))
+        return proposal
 
-    def delete_range(self, caller: Caller, request: pb.DeleteRangeRequest) -> Response:
+    def delete_range(self, caller: Caller, request: pb.DeleteRangeRequest) -> Reply:
         """Delete keys."""
         check_delete(request)
         return self._authorization.answer(caller, request, self._delete)
@@ -123,7 +134,7 @@ class Keys:
         done = partial(self._deleted, caller)
         return self._propose(_DELETE, caller, request, done)
 
-    def txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
+    def txn(self, caller: Caller, request: pb.TxnRequest) -> Reply:
         """Carry out a transaction; one that only reads needs no entry in the log."""
         # Plain puts have no unknown field, and nothing that check_txn refuses beside a key
         # that comes twice and their number.
@@ -138,9 +149,11 @@ class Keys:
 
     def _put_all(
         self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
-    ) -> Deferred[Encoded]:
+    ) -> Reply:
         done = partial(self._txn_done, caller)
-        return self._propose(_TXN, caller, encoded, done, cost)
+        proposal = _Proposal(self._quota, cost, done, None, None)
+        self._submit(proposal, _TXN, caller, encoded)
+        return proposal
 
     def _txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
         ranges = _ranges_of(request)
@@ -187,32 +200,34 @@ class Keys:
         self,
         tag: bytes,
         caller: Caller,
-        request: pb.Message | bytes,
+        request: pb.Message,
         done: Callable[[Done], Response],
         cost: int = 0,
         permit: Permit | None = None,
         notes: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        """
-        Put a request into the log; fires with what ``done`` makes of its result.
-
-        :param request: bytes if it is encoded already, and has no unknown fields.
-        """
-        if not isinstance(request, bytes):
-            # Fields that this release does not know could mean something to another member.
-            request.DiscardUnknownFields()
-            request = request.SerializeToString()
-        body = field(tag, request) + caller.entry_field()
-        self._quota.take(cost)
+        """Put a request into the log; fires with what ``done`` makes of its result."""
         proposal = _Proposal(self._quota, cost, done, permit, notes)
+        self._submit(proposal, tag, caller, _known_fields(request))
+        return proposal.deferred()
+
+    def _submit(
+        self, proposal: _Proposal, tag: bytes, caller: Caller, request: bytes
+    ) -> None:
+        """
+        Put an encoded request into the log; the proposal is told in a later turn.
+
+        :raises Refused: it is refused at once.
+        """
+        body = field(tag, request) + caller.entry_field()
+        self._quota.check(proposal.cost)
         if len(body) > self._request_bytes_max:
-            proposal.failed(Refused(refusals.REQUEST_TOO_LARGE))
-            return proposal.response
+            raise Refused(refusals.REQUEST_TOO_LARGE)
         try:
             self._member.propose_for(proposal, "v3", body)
-        except (RequestError, Unavailable) as error:  # it was refused at once
-            proposal.failed(error)
-        return proposal.response
+        except (RequestError, Unavailable) as error:
+            raise _refused(error) from None
+        self._quota.under_way += proposal.cost
 
     def _put_done(self, result: Done) -> Encoded:
         put = cast(Put, result.value)
@@ -252,7 +267,7 @@ class Keys:
         def begin(permit: Permit) -> Deferred[Encoded]:
             try:
                 return propose(cost(), permit)
-            except Refused:
+            except Exception:
                 permit.end()
                 raise
 
@@ -396,12 +411,9 @@ class Keys:
         return self._compacted(result)
 
 
-class _Proposal:
+class _Proposal(PendingResponse):
     """
     A request on its way through the log, and its response on the way back.
-
-    The response's Deferred is called with what is sent: each step of a chain would take a
-    tenth of the whole call.
 
     :param cost: bytes that are taken of the quota while the request is on its way, whether its
         client waits or not; as long it keeps the ``permit``.
@@ -417,60 +429,74 @@ class _Proposal:
         permit: Permit | None,
         notes: AuditedCall | None,
     ) -> None:
+        super().__init__()
         self._quota: Final = quota
-        self._cost: Final = cost
+        self.cost: Final = cost
         self._done: Final = done
         self._permit: Final = permit
         self._notes: Final = notes
         self._rendering: Deferred[Encoded] | None = None  # of a long response
-        self.response: Deferred[Encoded] = Deferred(self._cancelled)
 
     def applied(self, applied: Applied) -> None:
         """See ``ProposalListener``."""
-        if self._has_ended():
+        listener = self._end()
+        if listener is None:
             return
         result = applied.value
         if isinstance(result, Refusal):
-            self._fail(Refused(result))
+            self._fail(listener, Refused(result))
             return
         try:
             response = self._done(cast(Done, result))
             if self._notes is not None:
                 self._notes.put(cast(Done, result).revision)
         except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
-            self._fail(error)
+            self._fail(listener, error)
             return
         # Bytes are tested first: most responses are, and the test for a Deferred is slow.
         if isinstance(response, bytes) or not isinstance(response, Deferred):
-            self.response.callback(response)
+            listener[0](response)
         else:
             self._rendering = response
-            response.addCallbacks(self.response.callback, self.response.errback)
+            response.addCallbacks(*listener)
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""
-        if self._has_ended():
-            return
-        refusal = refusal_of(error)
-        self._fail(error if refusal is None else Refused(refusal))
+        listener = self._end()
+        if listener is not None:
+            self._fail(listener, _refused(error))
 
-    def _has_ended(self) -> bool:
-        """Give back what the request had on its way; true if its client has gone."""
-        self._quota.under_way -= self._cost
+    def _end(self) -> Listener | None:
+        """Give back what the request had on its way; returns the listener, if there is one."""
+        self._quota.under_way -= self.cost
         if self._permit is not None:
             self._permit.end()
-        return bool(self.response.called)
+        listener, self.listener = self.listener, None
+        return listener
 
-    def _fail(self, error: Exception) -> None:
+    def _fail(self, listener: Listener, error: Exception) -> None:
         if self._notes is not None:
             self._notes.failed(error)
-        self.response.errback(error)
+        listener[1](Failure(error))  # type: ignore[no-untyped-call]  # Twisted's
 
-    def _cancelled(self, _: Deferred[Encoded]) -> None:
+    def cancel(self) -> None:
+        """See ``PendingResponse``."""
+        super().cancel()
         if self._notes is not None:
             self._notes.failed(CancelledError())
         if self._rendering is not None:
             self._rendering.cancel()
+
+
+def _known_fields(request: pb.Message) -> bytes:
+    """Encode a request without unknown fields: these could mean something to another member."""
+    request.DiscardUnknownFields()
+    return request.SerializeToString()
+
+
+def _refused(error: KvdError) -> KvdError:
+    refusal = refusal_of(error)
+    return error if refusal is None else Refused(refusal)
 
 
 def _not_in_time(_: object, _seconds: float) -> NoReturn:

@@ -47,15 +47,6 @@ class Quota:
         self.under_way = 0
         self._is_raising = False
 
-    def take(self, cost: int) -> None:
-        """
-        Check as :meth:`check`, and count a request as under way.
-
-        :raises Refused: there is no room for it.
-        """
-        self.check(cost)
-        self.under_way += cost
-
     def check(self, cost: int) -> None:
         """:raises Refused: there is no room for so many bytes more."""
         if not cost or self.bytes_max < 0:

@@ -71,11 +71,8 @@ class ServiceClient:
         self, method: str, caller: Caller, request: pb.Message, kind: type[T]
     ) -> T:
         rpc = self._rpcs[f"/etcdserverpb.{method}"]
-        assert rpc.answer is not None  # noqa: S101 -- it is no stream
         try:
-            answer = rpc.answer(caller, request)
-            if isinstance(answer, Deferred):
-                answer = await answer
+            answer = await rpc.ask(caller, request)
         except Refused as refused:
             raise _unknown(refused.refusal) from refused
         return kind.FromString(joined(answer))

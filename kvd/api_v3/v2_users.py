@@ -13,12 +13,20 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-import attrs
 from twisted.internet.defer import Deferred, succeed
 
-from kvd.api_v3.calls import AnswerCall, Caller, Encoded, Rpcs, gated, lists_alarms
+from kvd.api_v3.calls import (
+    AnswerCall,
+    Caller,
+    Encoded,
+    Reply,
+    Rpcs,
+    chainable,
+    gated,
+    lists_alarms,
+)
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.failures import refuse
 from kvd.http.exchange import Client
@@ -40,13 +48,13 @@ Prove: TypeAlias = Callable[
 """Finds the root of v2 by ``Authorization: Basic`` or by a certificate; None: it is not."""
 
 
-@attrs.define(eq=False)
 class V2Users:
     """Stands before the methods of v3 that change something; see above."""
 
-    _context: ServiceContext
-    _users: Auth
-    _prove: Prove
+    def __init__(self, context: ServiceContext, users: Auth, prove: Prove) -> None:
+        self._context = context
+        self._users = users
+        self._prove = prove
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """
@@ -61,8 +69,8 @@ class V2Users:
         method: Method,
         answer: AnswerCall,
         caller: Caller,
-        request: AuthenticateRequest,
-    ) -> Encoded | Deferred[Encoded]:
+        request: Any,  # noqa: ANN401 -- a message of the method's class
+    ) -> Reply:
         if (
             self._users.enabled
             and ("members" in method.traits or not self._context.store.accounts.enabled)
@@ -85,7 +93,7 @@ class V2Users:
                 raise Refused(REFUSAL)
             if caller.notes is not None:
                 caller.notes.user = root.user
-            return answer(caller, request)
+            return chainable(answer(caller, request))
 
         return self._find_root(proof, caller).addCallback(go_on)
 
@@ -98,7 +106,7 @@ class V2Users:
 
         def go_on(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                return answer(caller, request)  # there are no users here
+                return chainable(answer(caller, request))  # there are no users here
             response = AuthenticateResponse(token=proof.decode("ascii"))
             return self._context.respond(response)
 

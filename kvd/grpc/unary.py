@@ -11,7 +11,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.api_v3.calls import AnswerCall, Caller, Encoded, read_timeout
+from kvd.api_v3.calls import (
+    AnswerCall,
+    Caller,
+    Encoded,
+    LongMessage,
+    PendingResponse,
+    read_timeout,
+)
 from kvd.api_v3.failures import refusal_for
 from kvd.grpc.call_counts import CallCounts
 from kvd.grpc.messages import CUT_OFF, MISSING, PREFIX_BYTES, MessageReader, prefix
@@ -79,16 +86,18 @@ class UnaryMethod(StreamReceiver):
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             self.fail(stream, Failure())
             return
-        # Bytes are tested first: the test of anything else for a Deferred is slow.
-        if not isinstance(response, bytes) and isinstance(response, Deferred):
-            pending = _PendingCall(self, stream, response)
-            stream.receiver = pending
-            response.addCallbacks(pending.answered, pending.failed)
-            seconds = read_timeout(stream.timeout)
-            if seconds is not None and not response.called:
-                self.deadlines.add(pending, seconds)
-        else:
+        if isinstance(response, (bytes, LongMessage)):
             self.respond(stream, response)
+            return
+        pending = _PendingCall(self, stream, response)
+        stream.receiver = pending
+        seconds = read_timeout(stream.timeout)
+        if seconds is not None:
+            self.deadlines.add(pending, seconds)
+        if isinstance(response, PendingResponse):
+            response.listener = pending.answered, pending.failed
+        else:
+            response.addCallbacks(pending.answered, pending.failed)
 
     def respond(self, stream: Stream, response: Encoded) -> None:
         """Send the only response of a call, and its end."""
@@ -158,11 +167,14 @@ class _PendingCall(StreamReceiver):
     """Waits for the response to a request that was read."""
 
     def __init__(
-        self, method: UnaryMethod, stream: Stream, response: Deferred[Encoded]
+        self,
+        method: UnaryMethod,
+        stream: Stream,
+        response: Deferred[Encoded] | PendingResponse,
     ) -> None:
         self._method = method
         self._stream = stream
-        self._response: Deferred[Encoded] | None = response
+        self._response: Deferred[Encoded] | PendingResponse | None = response
 
     def answered(self, response: Encoded) -> None:
         """Send the response."""

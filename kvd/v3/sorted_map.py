@@ -25,7 +25,15 @@ class SortedMap(Generic[K, V]):
     whole, as a growing dict is.
     """
 
-    __slots__ = ("_before", "_keys", "_lasts", "_size", "_values")
+    __slots__ = (
+        "_before",
+        "_found_at",
+        "_found_place",
+        "_keys",
+        "_lasts",
+        "_size",
+        "_values",
+    )
 
     def __init__(self) -> None:
         self._keys: list[list[K]] = []
@@ -34,6 +42,8 @@ class SortedMap(Generic[K, V]):
         self._size = 0
         # Number of keys before each run, and of all; empty until a count needs it.
         self._before: list[int] = [0]
+        # Where get has found a key last, which is often put next; it may have moved since.
+        self._found_at = self._found_place = 0
 
     def __len__(self) -> int:
         return self._size
@@ -45,11 +55,22 @@ class SortedMap(Generic[K, V]):
             return None
         keys = self._keys[at]
         place = bisect_left(keys, key)
-        return self._values[at][place] if keys[place] == key else None
+        if keys[place] != key:
+            return None
+        self._found_at, self._found_place = at, place
+        return self._values[at][place]
 
     def put(self, key: K, value: V) -> None:
         """Set the value of a key that may be there already."""
         lasts = self._lasts
+        at, place = self._found_at, self._found_place
+        if (
+            at < len(lasts)
+            and place < len(self._keys[at])
+            and self._keys[at][place] == key
+        ):
+            self._values[at][place] = value
+            return
         # Keys often come in order, above all from a snapshot.
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):

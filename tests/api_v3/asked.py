@@ -2,7 +2,6 @@
 
 import itertools
 
-from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
 from kvd.api_v3.authorization import Authorization
@@ -47,7 +46,7 @@ class Asked:
         (path,) = [each for each in self.rpcs if each.endswith(f"/{method}")]
         outcome = []
         kind = self.rpcs[path].method.response
-        maybeDeferred(self.rpcs[path].answer, self.caller, request).addCallbacks(
+        self.rpcs[path].ask(self.caller, request).addCallbacks(
             lambda data: outcome.append(kind.FromString(joined(data))),
             lambda failure: outcome.append(refusal_of(failure.value)),
         )

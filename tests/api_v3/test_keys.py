@@ -350,7 +350,7 @@ def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
 
 def test_a_bug_of_ours_is_not_dressed_up(asked):
     failures = []
-    put_ = asked.rpcs["/etcdserverpb.KV/Put"].answer
+    put_ = asked.rpcs["/etcdserverpb.KV/Put"].ask
     put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
     asked.member.fail(ZeroDivisionError("ours"))
     assert failures[0].check(ZeroDivisionError)

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import fail, maybeDeferred, succeed
+from twisted.internet.defer import fail, succeed
 
 from kvd.api_v3.calls import Caller, LongMessage
 from kvd.api_v3.coroutine_calls import coroutine_rpcs
@@ -72,7 +72,7 @@ class Service:
 
     def begin(self, method, request):
         rpc = self.rpcs[f"/etcdserverpb.Lease/{method}"]
-        return rpc, maybeDeferred(rpc.answer, self.caller, request)
+        return rpc, rpc.ask(self.caller, request)
 
     def check_lease(self):
         if self.is_full:

@@ -119,7 +119,7 @@ def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
     asked = asked_with(3000)
     put = asked.rpcs["/etcdserverpb.KV/Put"].answer
     for _ in range(2):
-        answer = put(Caller(), PUT)
+        answer = put(Caller(), PUT).deferred()
         answer.addErrback(lambda failure: failure.trap(CancelledError))
         answer.cancel()
     with pytest.raises(refusals.Refused, match="space exceeded"):

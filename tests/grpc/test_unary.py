@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
-from kvd.api_v3.calls import LongMessage, Rpc
+from kvd.api_v3.calls import LongMessage, PendingResponse, Rpc
 from kvd.http2.header_decoder import HeaderDecoder
 from kvd.v3 import messages as pb
 from kvd.v3.refusals import COMPACTED, Refusal, Refused
@@ -112,6 +113,27 @@ def test_a_refusal_may_come_later(client, port):
     port.put_answer.errback(Refused(COMPACTED))
     client.turn()
     assert refusal(answer) == (COMPACTED.status, COMPACTED.text)
+
+
+@pytest.mark.parametrize("end", ["answer", "refusal", "reset", "deadline"])
+def test_a_pending_response_is_listened_to_as_a_deferred_is(client, port, end):
+    pending = port.put_answer = PendingResponse()
+    answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
+    answered, failed = pending.listener
+    if end == "answer":
+        answered(b"")
+    elif end == "refusal":
+        failed(Failure(Refused(COMPACTED)))
+    elif end == "reset":
+        client.h2.reset_stream(1, 8)
+        client.turn()
+    port.clock.advance(1.2)
+    client.turn()
+    assert (pending.listener is None) == (end in {"reset", "deadline"})
+    if end == "answer":
+        assert answer.trailers
+    elif end != "reset":
+        assert refusal(answer)[0] == (4 if end == "deadline" else COMPACTED.status)
 
 
 def test_a_call_that_is_cancelled_frees_what_waits(client, port):

@@ -3,7 +3,6 @@
 from itertools import permutations
 
 import pytest
-from twisted.internet.defer import maybeDeferred
 
 from kvd.api_v3.calls import Caller, joined
 from kvd.v3.refusals import Refused, Status
@@ -25,7 +24,7 @@ class KeysWorld(World):
         request = rpc.method.request(**fields)
 
         def begin(_):
-            answer = maybeDeferred(rpc.answer, Caller(), request)
+            answer = rpc.ask(Caller(), request)
             return answer.addCallback(
                 lambda encoded: rpc.method.response.FromString(joined(encoded))
             )

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
 from kvd.api_v3.calls import Caller, Encoded, Rpc, joined
@@ -106,8 +105,7 @@ class V3Client(RandomClient):
         """Call a method of the KV service, and note the answer."""
         rpc: Rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
         began = self._cluster.timeline.now
-        answer = rpc.answer
-        if answer is None or not run.process.alive:
+        if not run.process.alive:
             return
         self.waiting += 1
 
@@ -141,7 +139,7 @@ class V3Client(RandomClient):
             if not expected:
                 self._cluster.failed_elsewhere(error)
 
-        maybeDeferred(answer, self._caller, request).addCallbacks(answered, failed)
+        rpc.ask(self._caller, request).addCallbacks(answered, failed)
 
     # -- requests -----------------------------------------------------------------------
 

@@ -85,3 +85,16 @@ def compare(changes, least, end, most):
     assert [subject.get(key) for key in range(32)] == [
         model.get(key) for key in range(32)
     ]
+
+
+@pytest.mark.parametrize("gone", [range(0), range(1), range(4), range(9), range(4, 9)])
+def test_a_key_that_was_found_is_put_at_its_place_wherever_that_is_now(gone):
+    keys = SortedMap()
+    for key in range(9):
+        keys.put(key, "old")
+    assert keys.get(7) == "old"
+    for key in gone:
+        keys.pop(key)
+    keys.put(7, "new")
+    wanted = {key: "old" for key in range(9) if key not in gone} | {7: "new"}
+    assert list(zip(*keys.some(0, None, 99), strict=True)) == sorted(wanted.items())
