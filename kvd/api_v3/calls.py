@@ -211,7 +211,7 @@ class PendingResponse:
 
 
 Reply: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
-"""What a method with one response returns."""
+"""The result of a method with one response: that response, now or later."""
 
 
 def chainable(reply: Reply) -> Encoded | Deferred[Encoded]:

@@ -117,10 +117,11 @@ class Keys:
                 ),
             )
         cost = put_cost(request, self._store)
-        if notes is not None:
-            notes.is_followed = True
         proposal = _Proposal(self._quota, cost, self._put_done, None, notes)
         self._submit(proposal, _PUT, caller, _known_fields(request))
+        # Not before: a refusal that is raised never reaches the proposal.
+        if notes is not None:
+            notes.is_followed = True
         return proposal
 
     def delete_range(self, caller: Caller, request: pb.DeleteRangeRequest) -> Reply:
@@ -136,8 +137,8 @@ class Keys:
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> Reply:
         """Carry out a transaction; one that only reads needs no entry in the log."""
-        # Plain puts have no unknown field, and nothing that check_txn refuses beside a key
-        # that comes twice and their number.
+        # Plain puts have no unknown field; check_txn could refuse only their number, or a key
+        # that comes twice.
         encoded = request.SerializeToString()
         plain = plain_puts(encoded)
         puts = [] if plain is None else plain.puts
@@ -206,7 +207,7 @@ class Keys:
         permit: Permit | None = None,
         notes: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        """Put a request into the log; fires with what ``done`` makes of its result."""
+        """Submit a request as :meth:`_submit`; fires with what ``done`` makes of its result."""
         proposal = _Proposal(self._quota, cost, done, permit, notes)
         self._submit(proposal, tag, caller, _known_fields(request))
         return proposal.deferred()

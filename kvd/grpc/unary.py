@@ -204,7 +204,10 @@ class _PendingCall(StreamReceiver):
         """Give the call up after a bug of ours that showed behind its answer."""
         _log.failure("after answering")
         if self._stream.id in self._stream.layer.streams:
-            self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
+            try:
+                self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
+            except Exception:  # noqa: BLE001 -- it would reach the driver, and stop the member
+                _log.failure("while giving a call up")
 
     @property
     def is_idle(self) -> bool:

@@ -201,6 +201,23 @@ def test_the_log_remembers_whose_request_made_a_revision(audited):
     assert list(found) == ["", "root", "root", ""]
 
 
+def test_a_put_of_the_root_of_v2_that_is_refused_at_once_has_its_line(audited):
+    guard(audited.port)
+    audited.headers = f"{basic('root')}\r\n"
+    audited.ask("kv/put", put("a"))  # from now on the password is known at once
+    audited.lines.take()
+    audited.port.member.refusal = Unavailable(
+        UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
+    )
+    audited.ask("kv/put", put("b"))
+    (refused,) = audited.lines.take()
+    assert (refused["key"], refused["user"], refused["result"]) == (
+        "b",
+        "root",
+        "failed",
+    )
+
+
 def test_members_are_changed_by_name_and_by_whom(audited):
     guard(audited.port)
     audited.ask("cluster/member/remove", {"ID": 0x1F})

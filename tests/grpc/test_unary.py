@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.api_v3.calls import LongMessage, PendingResponse, Rpc
+from kvd.http2.frame_sender import FrameSender
 from kvd.http2.header_decoder import HeaderDecoder
 from kvd.v3 import messages as pb
 from kvd.v3.refusals import COMPACTED, Refusal, Refused
@@ -266,6 +267,18 @@ def test_a_bug_of_a_service_is_an_internal_error(client, port, logged_failures):
     client.call(PUT, b"")
     client.client.lose()
     assert len(logged_failures) == 3
+    logged_failures.clear()
+
+
+def test_the_listener_of_a_response_raises_nothing_into_the_members_turn(
+    client, port, logged_failures, monkeypatch
+):
+    pending = port.put_answer = PendingResponse()
+    client.call(PUT, b"")
+    for name in ("answer", "reset"):
+        monkeypatch.setattr(FrameSender, name, lambda *_: 1 / 0)
+    pending.listener[0](b"")
+    assert len(logged_failures) == 2
     logged_failures.clear()
 
 
