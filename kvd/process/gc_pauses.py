@@ -19,7 +19,7 @@ YOUNG_MAX: Final = 5_000
 
 _YOUNG_MIN: Final = 300
 
-WORK_SECONDS: Final = 0.5
+WORK_SECONDS: Final = 0.15
 """Processor time after which new containers are looked at, although they are few."""
 
 

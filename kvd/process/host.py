@@ -45,8 +45,8 @@ from kvd.timers import Timers, align_timers
 _SWITCH_SECONDS: Final = 0.0005
 # The collector's second threshold: every other collection also takes the middle generation.
 _GC_MIDDLE: Final = 1
-# Its third: a full collection after so many of those, of which a busy member has two a second.
-_GC_OLD: Final = 10_000
+# Its third: a full collection after so many of those, of which a busy member has five a second.
+_GC_OLD: Final = 30_000
 _GC_LOOK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
 _LAG_SECONDS: Final = doubling(0.001, 12)
 

@@ -126,7 +126,7 @@ def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
     os.kill(os.getpid(), signal.SIGTERM)
     assert reactor.stops == 2
     assert process._status == 0
-    assert gc.get_threshold() == (5_000, 1, 10_000)
+    assert gc.get_threshold() == (5_000, 1, 30_000)
     assert sys.getswitchinterval() < 0.001
     gc.collect()
     assert sum(process.gc_pauses[2].counts) > 0
@@ -193,7 +193,7 @@ def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
     atexit.unregister(process._set_exit_status)
-    assert gc.get_threshold() == (5_000, 1, 10_000)
+    assert gc.get_threshold() == (5_000, 1, 30_000)
 
 
 @pytest.mark.usefixtures("restored")
