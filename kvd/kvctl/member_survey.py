@@ -6,14 +6,14 @@ import json
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from http import HTTPStatus
-from multiprocessing.pool import ThreadPool
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import attrs
 
 from kvd.kvctl import documents
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.errors import BadAnswer, ClusterError
+from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.member_figures import Observation, metrics_of, unreachable
 from kvd.kvctl.members import (
     MEMBERS,
@@ -24,23 +24,9 @@ from kvd.kvctl.members import (
 from kvd.kvctl.tree import printable
 from kvd.kvctl.wire import Answer
 
-if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
-
-JOBS_MAX: Final = 16
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"
 Out = TypeVar("Out")
-
-
-def threads_of(context: Context) -> ThreadPool:
-    """
-    Threads for jobs that only read, and may therefore be left in the middle when the command
-    ends: Ctrl-C does not wait for a silent member.
-    """
-    threads = ThreadPool(JOBS_MAX)
-    context.closing.callback(threads.terminate)
-    return threads
 
 
 @attrs.frozen
@@ -81,7 +67,7 @@ class MemberSurvey:
     """
 
     _cluster: Cluster
-    _threads: ThreadPool
+    _jobs: Jobs
     _clock: Callable[[], float] = attrs.field(default=time.monotonic, kw_only=True)
 
     def find(self) -> FoundCluster:
@@ -134,17 +120,17 @@ class MemberSurvey:
             troubles = filter(None, map(found.troubles.get, member.client_urls))
             return unreachable(member, troubles, at_seconds=self._clock())
 
-        return self._threads.map(look, found.members)
+        return self._jobs.map(look, found.members)
 
     def _answers(
         self, ask: Callable[[str], Out], urls: Iterable[str], troubles: dict[str, str]
     ) -> dict[str, Out]:
         """Ask all URLs at once; those that fail get their trouble instead of an answer."""
-        asked = {url: self._threads.apply_async(ask, (url,)) for url in urls}
+        asked = {url: self._jobs.begin(ask, url) for url in urls}
         answers = {}
         for url, answer in asked.items():
             try:
-                answers[url] = answer.get()
+                answers[url] = answer()
             except ClusterError as error:
                 troubles[url] = str(error)
         return answers

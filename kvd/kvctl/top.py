@@ -13,8 +13,9 @@ import attrs
 
 from kvd.kvctl.command import aligned
 from kvd.kvctl.errors import BAD_CONNECTION, Failed
+from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.member_figures import NOTHING, Observation, in_bytes, lag_of
-from kvd.kvctl.member_survey import MemberSurvey, NoMemberList, threads_of
+from kvd.kvctl.member_survey import MemberSurvey, NoMemberList
 from kvd.kvctl.tree import printable
 
 if TYPE_CHECKING:
@@ -154,7 +155,7 @@ def run(context: Context) -> None:
     pause_seconds = context.seconds("interval")
     if pause_seconds < SHORTEST_SECONDS:
         raise Failed(f"--interval is at least {SHORTEST_SECONDS:g}s")
-    survey = MemberSurvey(context.connect(sync=False), threads_of(context))
+    survey = MemberSurvey(context.connect(sync=False), Jobs(context))
     tables = _tables(survey, lambda: time.sleep(pause_seconds))
     if context.on("once") or not context.streams.out.isatty():
         _once(context, tables)

@@ -487,6 +487,10 @@ def test_a_bench_has_bounds(words, said):
 
 @pytest.mark.parametrize("command", ["top", "check"])
 def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
+    """
+    The signal goes to another thread than the one that waits, and so does not interrupt the
+    wait. Neither does one that comes just as the wait begins, which no test can aim at.
+    """
     with socket.create_server((HOST, 0)) as silent:
         flags = ("--timeout", "5m", "--total-timeout", "5m")
         at_it = f"http://{HOST}:{silent.getsockname()[1]}"
@@ -498,7 +502,8 @@ def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
         )
         silent.settimeout(PATIENCE_SECONDS)
         with silent.accept()[0]:
-            process.send_signal(signal.SIGINT)
+            threads = {int(each) for each in os.listdir(f"/proc/{process.pid}/task")}
+            os.kill(max(threads - {process.pid}), signal.SIGINT)
             _, said = process.communicate(timeout=PATIENCE_SECONDS)
     assert process.returncode == 130
     assert b"Traceback" not in said

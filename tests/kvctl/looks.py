@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 from kvd.kvctl.errors import EndpointFailed
 from kvd.kvctl.member_figures import Observation
@@ -73,18 +74,11 @@ class Cluster:
 class InTurn:
     """In place of threads: one job after the other, here and now."""
 
-    def __init__(self, job=None, arguments=()):
-        self._job = job
-        self._arguments = arguments
-
     def map(self, job, items):
         return list(map(job, items))
 
-    def apply_async(self, job, arguments):
-        return InTurn(job, arguments)
-
-    def get(self):
-        return self._job(*self._arguments)
+    def begin(self, job, *args):
+        return partial(job, *args)
 
 
 def survey(answers, *given):

@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from multiprocessing.pool import ThreadPool
 from typing import TYPE_CHECKING, Final
 
 from kvd.kvctl.check import (
@@ -23,12 +22,8 @@ from kvd.kvctl.check.findings import Finding, as_json, as_text, exit_status, pro
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.cluster_access import are_endpoints_given, files_of
 from kvd.kvctl.errors import ClusterError, Failed
-from kvd.kvctl.member_survey import (
-    FoundCluster,
-    MemberSurvey,
-    NoMemberList,
-    threads_of,
-)
+from kvd.kvctl.jobs import Jobs
+from kvd.kvctl.member_survey import FoundCluster, MemberSurvey, NoMemberList
 
 if TYPE_CHECKING:
     from kvd.kvctl.context import Context
@@ -49,7 +44,7 @@ def run(context: Context) -> int:
     """
     findings = list(_of_this_machine(context))
     if are_endpoints_given(context) or not context.text("config"):
-        findings += _of_the_cluster(context, threads_of(context))
+        findings += _of_the_cluster(context, Jobs(context))
     if context.output == "json":
         context.say(as_json(findings))
     else:
@@ -57,7 +52,7 @@ def run(context: Context) -> int:
     return exit_status(findings)
 
 
-def _of_the_cluster(context: Context, threads: ThreadPool) -> Iterator[Finding]:
+def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
     files = files_of(context)
     yield from certificates.check_files(files, now=datetime.now(UTC))
     try:
@@ -65,7 +60,7 @@ def _of_the_cluster(context: Context, threads: ThreadPool) -> Iterator[Finding]:
     except Failed as failure:
         yield problem("flags", failure.text, failure.hint or "correct them first")
         return
-    survey = MemberSurvey(cluster, threads)
+    survey = MemberSurvey(cluster, jobs)
     try:
         found = survey.with_learners(survey.find())
     except NoMemberList as error:
@@ -73,17 +68,17 @@ def _of_the_cluster(context: Context, threads: ThreadPool) -> Iterator[Finding]:
             silent = "exceeded header timeout" in trouble
             hint = _NO_MAJORITY if silent else _NOBODY
             yield problem("quorum", f"{url} does not answer: {trouble}", hint)
-        yield from _shown(cluster.endpoints, files, threads)
+        yield from _shown(cluster.endpoints, files, jobs)
         return
     seen = survey.observe(found)
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
-    yield from clocks.check_clocks(_date_samples(found, cluster, threads))
+    yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
     hosts = names.hosts_of(found.members)
-    resolved = {host: threads.apply_async(_addresses, (host,)) for host in hosts}
-    yield from names.check_names(found.members, lambda host: resolved[host].get())
+    resolved = {host: jobs.begin(_addresses, host) for host in hosts}
+    yield from names.check_names(found.members, lambda host: resolved[host]())
     advertised = [url for each in found.members for url in each.client_urls]
-    yield from _shown([*cluster.endpoints, *advertised], files, threads)
+    yield from _shown([*cluster.endpoints, *advertised], files, jobs)
     yield from certificates.check_reported(seen)
 
 
@@ -140,7 +135,7 @@ def _read_file(path: str) -> bytes:
 
 
 def _date_samples(
-    found: FoundCluster, cluster: Cluster, threads: ThreadPool
+    found: FoundCluster, cluster: Cluster, jobs: Jobs
 ) -> dict[str, list[clocks.DateSample]]:
     """
     Take several ``Date`` samples of each member that answers, spread over a second.
@@ -158,16 +153,14 @@ def _date_samples(
         return taken
 
     names = {each.member_id: each.shown for each in found.members}
-    seen = threads.map(samples, found.endpoints.values())
+    seen = jobs.map(samples, found.endpoints.values())
     members = (names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))
 
 
-def _shown(
-    given: Iterable[str], files: Files, threads: ThreadPool
-) -> Iterator[Finding]:
+def _shown(given: Iterable[str], files: Files, jobs: Jobs) -> Iterator[Finding]:
     urls = certificates.secure_urls(given)
-    shown = threads.map(lambda url: certificates.handshake(url, files), urls)
+    shown = jobs.map(lambda url: certificates.handshake(url, files), urls)
     now = datetime.now(UTC)
     return certificates.check_presented(dict(zip(urls, shown, strict=True)), now=now)
 

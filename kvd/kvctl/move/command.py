@@ -17,6 +17,7 @@ from kvd.client import TLS, Client, ClientError, Limits, NoAnswer, Refused, Unkn
 from kvd.client.v3 import Client as V3Client
 from kvd.kvctl.cluster_access import auth_of, given_endpoints, settings
 from kvd.kvctl.errors import SERVER_ERROR, Failed, failed
+from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.kvctl.move.mover import Mover
 from kvd.kvctl.move.run import Move
@@ -58,10 +59,9 @@ def run(context: Context) -> int:
     try:
         with bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
+            move = partial(_move, context, reactor, source, target, shown)
             # Any: the result of the coroutine, for which Twisted's annotations have no word.
-            ended: Any = blockingCallFromThread(
-                reactor, _move, context, reactor, source, target, shown
-            )
+            ended: Any = Jobs(context, 1).begin(blockingCallFromThread, reactor, move)()
     except ClientError as problem:
         raise failed(problem) from None
     except KeyboardInterrupt:

@@ -12,7 +12,7 @@ from kvd.kvctl.context import Context
 from kvd.kvctl.documents import listed, read, text
 from kvd.kvctl.endpoint import endpoint_of
 from kvd.kvctl.errors import ClusterError, Failed
-from kvd.kvctl.member_survey import threads_of
+from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.tree import Style, beginning, printable, style_for
 from kvd.kvctl.v3.gateway import Message
 from kvd.kvctl.v3.keys import show, wrong
@@ -44,7 +44,7 @@ def run(context: Context) -> None:
     changes: dict[int, Message] = {}
     problems = []
     urls = cluster.endpoints
-    for url, told in zip(urls, threads_of(context).map(ask, urls), strict=True):
+    for url, told in zip(urls, Jobs(context).map(ask, urls), strict=True):
         if "changes" not in told:
             problems.append(f"{url}: {text(told, 'error')}")
         for change in listed(told, "changes", dict):
