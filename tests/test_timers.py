@@ -1,6 +1,7 @@
 """Periodic work: when it runs, and how it ends."""
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from kvd.timers import Timers, align_timers
@@ -36,6 +37,45 @@ def test_a_function_may_stop_the_timers_at_its_first_call():
     timers = Timers(clock, print)
     timers.every(1, timers.stop, now=True)
     assert not clock.getDelayedCalls()
+
+
+def test_calls_for_which_it_is_too_late_are_left_out():
+    clock, times = Clock(), []
+    timers = Timers(clock, times.append)
+    timers.every(2, lambda: times.append(clock.seconds()))
+    clock.pump([7, 0.5, 0.5, 2])
+    assert times == [7, 8, 10]
+    timers.stop()
+
+
+def test_rounding_lets_no_function_run_twice_at_one_time():
+    clock, times = Clock(), []
+    clock.advance(1e6 + 0.3)
+    timers = Timers(clock, times.append)
+    timers.every(0.1, lambda: times.append(clock.seconds()) or 1 / (len(times) < 200))
+    for _ in range(100):
+        clock.advance(clock.calls[0].getTime() - clock.seconds())
+    assert len(times) == len(set(times)) == 100
+    timers.stop()
+
+
+@pytest.mark.parametrize("end", ["result", "failure", "stop"])
+def test_a_deferred_of_the_function_is_waited_for(end):
+    clock, failures, results = Clock(), [], []
+    timers = Timers(clock, failures.append)
+    timers.every(1, lambda: results.append(Deferred()) or results[-1])
+    clock.pump([1, 1, 1])
+    (result,) = results
+    if end == "stop":
+        timers.stop()
+    if end == "failure":
+        result.errback(KeyError())
+    else:
+        result.callback(None)
+    clock.advance(1)
+    assert timers.running == (end == "result")
+    assert len(results) == 1 + timers.running
+    assert [each.type for each in failures] == [KeyError] * (end == "failure")
 
 
 @pytest.mark.parametrize(("is_aligned", "turns"), [(False, 3), (True, 1)])

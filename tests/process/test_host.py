@@ -133,7 +133,10 @@ def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
     reactor.doIteration(0)
     reactor.doIteration(0)
     assert sum(process.turns.counts) == 1
-    assert [call.func.f for call in reactor.calls] == [process._pauses.catch_up]
+    assert process._pauses._collected_at is None
+    (timer,) = reactor.calls
+    timer.func()
+    assert process._pauses._collected_at is not None  # it has called catch_up
 
 
 @pytest.mark.usefixtures("restored")
