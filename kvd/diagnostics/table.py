@@ -94,7 +94,7 @@ gauge     kvd_authentication{api}                             1 if the API asks 
 gauge     kvd_feature_level_max                               the highest feature level that this member's release can apply
 gauge     kvd_raft_term                                       the present Raft term
 gauge     kvd_follower_lag_entries{To}                        entries that a follower lacks; told by the leader alone
-histogram kvd_event_loop_lag_seconds                          how much too late the event loop came to a timer, measured 20 times a second
+histogram kvd_event_loop_lag_seconds                          how much too late the event loop came to a timer, measured 10 times a second
 counter   kvd_event_loop_stalls_total                         how often the event loop was late by a quarter of election-timeout or more
 gauge     kvd_event_loop_longest_stall_seconds                the longest stall of the event loop; 0: none
 histogram kvd_event_loop_turn_seconds                         processor time of each turn of the event loop: the sum's rate is its share of the one processor that it can use; not if embedded

@@ -22,7 +22,7 @@ from kvd.process.host import Process, StallWatchdog
 from kvd.process.logs import log_start
 from kvd.reactor import Reactor
 
-_WATCH_INTERVAL_SECONDS: Final = 0.05
+_WATCH_INTERVAL_SECONDS: Final = 0.1  # other timers wake the process as often
 
 
 class PortService(MultiService):
