@@ -82,6 +82,9 @@ class Deadlines:
             self._late += self._due.pop(heappop(self._ticks))
         if not is_ending:
             self._end_some()
+        # Ticks whose calls are all answered need not wake the process.
+        while self._ticks and not self._due[self._ticks[0]]:
+            del self._due[heappop(self._ticks)]
         if self._ticks:
             self._schedule()
 

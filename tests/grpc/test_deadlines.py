@@ -50,6 +50,17 @@ def test_each_call_ends_in_its_time_unless_it_was_removed(calls):
         assert deadline <= call.expired_at <= deadline + TICK_SECONDS + 0.001
 
 
+def test_calls_that_were_answered_do_not_wake_the_process_one_by_one():
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    for seconds in range(1, 10):
+        deadlines.add(answered := Call(clock), seconds)
+        deadlines.remove(answered)
+    deadlines.add(Call(clock), 20)
+    move(clock, 1.5)
+    assert [call.getTime() >= 20 for call in clock.calls] == [True]
+
+
 def test_very_many_calls_end_in_several_turns(monkeypatch):
     clock = Clock()
     deadlines = Deadlines(clock)
