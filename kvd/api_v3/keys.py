@@ -228,7 +228,7 @@ class Keys:
             self._member.propose_for(proposal, "v3", body)
         except (RequestError, Unavailable) as error:
             raise _refused(error) from None
-        self._quota.under_way += proposal.cost
+        self._quota.reserve(proposal.cost)
 
     def _put_done(self, result: Done) -> Encoded:
         put = cast(Put, result.value)
@@ -469,7 +469,7 @@ class _Proposal(PendingResponse):
 
     def _end(self) -> Listener | None:
         """Give back what the request had on its way; returns the listener, if there is one."""
-        self._quota.under_way -= self.cost
+        self._quota.release(self.cost)
         if self._permit is not None:
             self._permit.end()
         listener, self.listener = self.listener, None

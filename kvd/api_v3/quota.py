@@ -37,24 +37,31 @@ class Quota:
     an operator disarms it.
 
     :ivar bytes_max: the quota that is in force; negative: there is none.
-    :ivar under_way: bytes that requests count for which are not applied here yet.
     """
 
     def __init__(self, context: ServiceContext) -> None:
         self._member: Final = context.member
         self._store: Final = context.store
         self.bytes_max: Final = context.config.quota_backend_bytes or DEFAULT_BYTES
-        self.under_way = 0
+        self._reserved = 0  # bytes of requests that are not applied here yet
         self._is_raising = False
 
     def check(self, cost: int) -> None:
         """:raises Refused: there is no room for so many bytes more."""
         if not cost or self.bytes_max < 0:
             return
-        if self._store.size + self.under_way + cost >= self.bytes_max:
+        if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
                 self._raise_alarm()  # else room comes back if what is under way fails
             raise Refused(refusals.NO_SPACE)
+
+    def reserve(self, cost: int) -> None:
+        """Count the bytes of a request that has gone into the log, until :meth:`release`."""
+        self._reserved += cost
+
+    def release(self, cost: int) -> None:
+        """Stop counting the bytes of a request that was applied, or has failed."""
+        self._reserved -= cost
 
     def check_lease(self) -> None:
         """
