@@ -45,7 +45,7 @@ from kvd.v3.records import (
 from kvd.v3.store import KEY_BYTES, Store
 
 VERSION: Final = 1
-CHUNK_BYTES: Final = 32 << 10
+CHUNK_BYTES: Final = 60 << 10
 _ITEM: Final = struct.Struct(">BI")
 _ITEM_BYTES: Final = 5
 _HEAD: Final = struct.Struct(">QQQ")
@@ -86,7 +86,7 @@ class State:
 
 def encode(state: State, hold: Hold) -> Iterator[bytes]:
     """
-    Encode the state of this moment in chunks of at most 32 KiB.
+    Encode the state of this moment in chunks of at most 60 KiB.
 
     :param hold: keeps the revision before the log.
     """

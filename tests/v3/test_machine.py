@@ -355,6 +355,6 @@ def test_a_snapshot_has_changes_of_any_size_in_chunks_that_are_nearly_full(subje
     for size in range(900, 1100):  # the heads of short ones come from a table
         subject.put(b"%d" % size, b"x" * size)
     sizes = [len(chunk) for chunk in subject.v3.snapshot().chunks]
-    assert all(30 << 10 < size <= 32 << 10 for size in sizes[1:-1])
-    assert len(sizes) > 6
+    assert all(58 << 10 < size <= 60 << 10 for size in sizes[1:-1])
+    assert len(sizes) > 3
     assert subject.restored().range(b"0", b"a")[0] == subject.range(b"0", b"a")[0]
