@@ -64,7 +64,7 @@ COMPILED = {
     "ports": "poll_set",
     "process": "main_loop",
     "web": "change_memory change_rates changes",
-    "storage": "log_state persistence records segments snapshots wal worker",
+    "storage": "disk log_state persistence records segments snapshots wal worker",
     "tls": "records",
 }
 INTERPRETED = ("kvd/v2/accounts.py",)

@@ -23,8 +23,9 @@ class Histogram:
 
     def observe(self, value: float) -> None:
         """Count a value."""
-        bounds = self.bounds
-        self.counts[0 if value <= bounds[0] else bisect_left(bounds, value)] += 1
+        bounds, counts = self.bounds, self.counts
+        at = 0 if value <= bounds[0] else bisect_left(bounds, value)
+        counts[at] = counts[at] + 1  # native code adds to an item by a generic call
         self.total += value
 
 

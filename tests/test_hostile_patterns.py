@@ -110,7 +110,6 @@ WORST = {
         option("1m", "!"),
         option("1.1m", "1"),
     ],
-    "kvd.api_v3.calls._TIMEOUT": [fill("1")],
     "kvd.api_v3.json_body._BLANKS": [fill(" ", "a")],
     "kvd.api_v3.json_body._INTEGER": [fill("1", "x"), fill("0")],
     "kvd.api_v3.json_body._NO_CHARACTER": [fill("a")],

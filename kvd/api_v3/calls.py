@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import pairwise
@@ -37,21 +36,29 @@ MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
 PIECE_BYTES: Final = 32 << 10
 """Bytes from which on a piece of a long message is complete."""
 
-_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_TIMEOUT_DIGITS_MAX: Final = 8
 _UNIT_SECONDS: Final = {
-    b"H": 3600.0,
-    b"M": 60.0,
-    b"S": 1.0,
-    b"m": 1e-3,
-    b"u": 1e-6,
-    b"n": 1e-9,
+    ord("H"): 3600.0,
+    ord("M"): 60.0,
+    ord("S"): 1.0,
+    ord("m"): 1e-3,
+    ord("u"): 1e-6,
+    ord("n"): 1e-9,
 }
 
 
 def read_timeout(value: bytes) -> float | None:
     """Seconds that a client waits, by its field ``grpc-timeout``; None if it is none."""
-    match = _TIMEOUT.fullmatch(value) if value else None
-    return None if match is None else int(match[1]) * _UNIT_SECONDS[match[2]]
+    if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
+        return None
+    number = 0
+    for at in range(len(value) - 1):
+        digit = value[at] - ord("0")
+        if not 0 <= digit <= 9:
+            return None
+        number = number * 10 + digit
+    unit = _UNIT_SECONDS.get(value[-1])
+    return None if unit is None else number * unit
 
 
 class BadBodyError(Refused):

@@ -153,8 +153,7 @@ class FrameLayer(FrameSender):
                 break
             kind = data[at + 3]
             flags = data[at + 4]
-            stream_id = (data[at + 5] & 0x7F) << 24 | data[at + 6] << 16
-            stream_id |= data[at + 7] << 8 | data[at + 8]
+            stream_id = _number_at(data, at + 5)
             at = begin + size
             content = data[begin:at]
             if self._open_block is not None and kind != frames.CONTINUATION:
@@ -223,7 +222,7 @@ class FrameLayer(FrameSender):
             if flags & frames.WITH_PRIORITY:
                 if len(block) < 5:
                     raise ConnectionFault(frames.FRAME_SIZE_ERROR, "no priority")
-                if int.from_bytes(block[:4]) & WINDOW_MAX == stream_id:
+                if _number_at(block, 0) == stream_id:
                     raise ConnectionFault(frames.PROTOCOL_ERROR, "depends on itself")
                 block = block[5:]
         if not stream_id & 1 or not self._has_settings:
@@ -304,7 +303,7 @@ class FrameLayer(FrameSender):
     def _read_window_update(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
             raise ConnectionFault(frames.FRAME_SIZE_ERROR, "a window of a wrong size")
-        more = int.from_bytes(content) & WINDOW_MAX
+        more = _number_at(content, 0)
         if not stream_id:
             if not more:
                 raise ConnectionFault(
@@ -418,7 +417,7 @@ class FrameLayer(FrameSender):
             raise ConnectionFault(frames.PROTOCOL_ERROR, "a priority without a stream")
         if len(content) != 5:
             self._refuse_frame(stream_id, frames.FRAME_SIZE_ERROR)
-        elif int.from_bytes(content[:4]) & WINDOW_MAX == stream_id:
+        elif _number_at(content, 0) == stream_id:
             self._refuse_frame(stream_id, frames.PROTOCOL_ERROR)
 
     def _refuse_frame(self, stream_id: int, code: int) -> None:
@@ -448,6 +447,13 @@ class FrameLayer(FrameSender):
         """See ``FrameSender``."""
         self._places.clear()
         super().close()
+
+
+def _number_at(data: bytes, at: int) -> int:
+    """Read a stream's id or a window's size: four bytes without their first bit."""
+    return (
+        (data[at] & 0x7F) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
+    )
 
 
 def _without_padding(content: bytes) -> bytes:

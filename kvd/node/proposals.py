@@ -5,7 +5,6 @@ Requests on their way through the log, and the callers that wait for their answe
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
 from math import inf
 from typing import Final
 
@@ -155,9 +154,9 @@ class Proposals:
         """The oldest requests of the outbox that one message takes, up to 1 MiB but at least one."""
         batch: list[bytes] = []
         size = 0
-        for _, data in islice(self._outbox.values(), ENTRIES_MAX):
+        for _, data in self._outbox.values():
             size += len(data)
-            if batch and size > BATCH_BYTES_MAX:
+            if len(batch) == ENTRIES_MAX or (batch and size > BATCH_BYTES_MAX):
                 break
             batch.append(data)
         return batch

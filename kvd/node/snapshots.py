@@ -65,6 +65,9 @@ class Snapshots:
     ) -> None:
         self._raft = context.raft
         self._settings = context.settings
+        # Each turn asks for these, and native code looks up the settings' attributes by name.
+        self._entries_max: Final[int] = context.settings.snapshot_count
+        self._log_bytes_max: Final[int] = context.settings.snapshot_log_bytes
         self._persistence = context.persistence
         self._clock = context.clock
         self._has_room = has_room
@@ -92,9 +95,9 @@ class Snapshots:
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
-        if self._raft.applied_index - since <= self._settings.snapshot_count:
+        if self._raft.applied_index - since <= self._entries_max:
             size = self._raft.applied_bytes(since)
-            most = max(self._settings.snapshot_log_bytes, self.newest_bytes // 2)
+            most = max(self._log_bytes_max, self.newest_bytes // 2)
             if size <= most // 4 or (size <= most and not self._is_calm(since, size)):
                 return False
         if self._clock.seconds() < self._not_before:

@@ -178,7 +178,9 @@ class _RealFile:
             if written != len(data):
                 rest = memoryview(data)[written:]
                 while rest:
-                    rest = rest[os.write(self._descriptor, rest) :]
+                    # Not within the slice: native code would evaluate that twice.
+                    written = os.write(self._descriptor, rest)
+                    rest = rest[written:]
         except OSError:
             with self._naming:  # only here: each write to the log would pay for it
                 raise
