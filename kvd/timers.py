@@ -49,9 +49,11 @@ class Timers:
 
         On a clock of :func:`align_timers` the second call comes up to 0.1 s early.
 
-        :param seconds: the interval, above 0.
         :param now: true to call it at once, too.
+        :raises ValueError: ``seconds`` is not above 0.
         """
+        if seconds <= 0:
+            raise ValueError(f"an interval of {seconds} s")
         loop = _Loop(self._clock, seconds, work, self._failed)
         self._loops = [*(each for each in self._loops if each.running), loop]
         if now:

@@ -39,6 +39,12 @@ def test_a_function_may_stop_the_timers_at_its_first_call():
     assert not clock.getDelayedCalls()
 
 
+@pytest.mark.parametrize("seconds", [0, -1])
+def test_an_interval_is_above_zero(seconds):
+    with pytest.raises(ValueError, match="interval"):
+        Timers(Clock(), print).every(seconds, print)
+
+
 def test_calls_for_which_it_is_too_late_are_left_out():
     clock, times = Clock(), []
     timers = Timers(clock, times.append)

@@ -212,7 +212,7 @@ class Retention(ValueType):
 
     def read(self, text: str) -> str:
         if not _DIGITS.fullmatch(text) or text[0] == "-":
-            _seconds(text)
+            Milliseconds().read(text)
         return text
 
 

@@ -520,6 +520,7 @@ def test_one_line_names_all_options_that_have_nothing_to_change():
         "max-txn-ops: -1",
         "grpc-keepalive-interval: '2'",
         "auto-compaction-retention: x",
+        "auto-compaction-retention: -1h",
         "auto-compaction-mode: x",
         "enable-pprof: maybe",
         "cert-file: {a: b}",
