@@ -61,10 +61,11 @@ class PortService(MultiService):
         self._warnings = tuple(warnings)
         self._source = source
         self._tls = PortTls(config, reactor)
+        stall_seconds = config.election_timeout / 4000
         self._watchdog = StallWatchdog(
             clock=reactor,
-            interval_seconds=_WATCH_INTERVAL_SECONDS,
-            limit_seconds=config.election_timeout / 4000,
+            interval_seconds=min(_WATCH_INTERVAL_SECONDS, stall_seconds),
+            limit_seconds=stall_seconds,
         )
         self._starting: Deferred[None] | None = None
         self._stopping = False
