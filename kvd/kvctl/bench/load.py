@@ -22,6 +22,7 @@ from kvd.kvctl.wire import Request, Wire, error_text
 ERRORS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1  # after a request that failed
 _TELL_SECONDS: Final = 0.2
+_LAST_ANSWERS_SECONDS: Final = 5.0
 _READ_BYTES: Final = 1 << 16
 
 
@@ -89,20 +90,24 @@ class Load:
 
     def run(self, tell: Callable[[float], object]) -> None:
         """
-        Send the requests; returns when all are answered. Interrupted, it sends no more.
+        Send the requests; returns when all are answered. Interrupted, it sends no more, and
+        waits a while for those under way: they could write after the keys are removed.
 
         :param tell: called now and then, with the seconds since the beginning.
         """
         begun_seconds = time.monotonic()
         with ThreadPool(self._clients) as pool:
-            working = pool.map_async(self._client, range(self._clients), 1)
+            working = None
             try:
+                working = pool.map_async(self._client, range(self._clients), 1)
                 while not working.ready():
                     tell(time.monotonic() - begun_seconds)
                     working.wait(_TELL_SECONDS)
             finally:
                 self._requests = iter(())
                 self._result.taken_seconds = time.monotonic() - begun_seconds
+                if working is not None:
+                    working.wait(_LAST_ANSWERS_SECONDS)
             working.get()
 
     def _client(self, number: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threading import Barrier
+from threading import Barrier, Event, Timer
 
 import pytest
 
@@ -148,6 +148,21 @@ def test_an_interrupted_load_sends_no_more():
     with pytest.raises(KeyboardInterrupt):
         load.run(interrupt)
     assert load._next() is None
+
+
+def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
+    result, connection, sent, answered = Result(), Connection(), Event(), Event()
+    connection.recv = lambda _: sent.set() or (answered.wait(SECONDS) and OK)
+
+    def interrupt(_):
+        assert sent.wait(SECONDS)
+        Timer(0.05, answered.set).start()
+        raise KeyboardInterrupt
+
+    endpoints = [endpoint_of("http://m1")]
+    with pytest.raises(KeyboardInterrupt):
+        Load(Wire(connection), endpoints, 1, 10.0, iter([GET]), result).run(interrupt)
+    assert result.done == 1
 
 
 def test_errors_are_told_apart_up_to_a_limit():
