@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from typing import NoReturn
 
 from kvd import __version__
 from kvd.kvctl.command import Command, help_of
@@ -22,9 +23,27 @@ PIPE_CLOSED = 128 + signal.SIGPIPE
 
 
 def main() -> None:
-    """Run kvctl as a process, which SIGINT ends without a message."""
-    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+    """
+    Run kvctl as a process, which SIGINT ends without a message: the first lets the command clean
+    up, a second does not wait for that.
+    """
+    before = signal.getsignal(signal.SIGINT)
+    try:
+        if before is signal.SIG_DFL:
+            signal.signal(signal.SIGINT, _interrupt_once)
+        status = _run_as_process()
+        signal.signal(signal.SIGINT, before)
+    except KeyboardInterrupt:
+        status = INTERRUPTED
+    raise SystemExit(status)
+
+
+def _interrupt_once(number: int, _frame: object) -> NoReturn:
+    signal.signal(number, signal.SIG_DFL)
+    raise KeyboardInterrupt
+
+
+def _run_as_process() -> int:
     streams = of_process()
     try:
         status = run(sys.argv[1:], os.environ, streams)
@@ -36,7 +55,7 @@ def main() -> None:
         # before the interpreter tries to write the rest.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGPIPE)
-    raise SystemExit(status)
+    return status
 
 
 def _unwritten(streams: Streams, error: OSError) -> int:

@@ -509,6 +509,31 @@ def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
     assert b"Traceback" not in said
 
 
+def test_a_second_ctrl_c_does_not_wait_for_the_cleaning_up():
+    program = """
+import os, signal
+from kvd.kvctl import __main__, program
+
+def run(*_):
+    try:
+        signal.raise_signal(signal.SIGINT)
+    finally:
+        os.write(1, b"cleaning up")
+        signal.raise_signal(signal.SIGINT)
+
+program.run = run
+__main__.main()
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        capture_output=True,
+        timeout=PATIENCE_SECONDS,
+        check=False,
+    )
+    assert (done.stdout, done.stderr) == (b"cleaning up", b"")
+    assert done.returncode == -signal.SIGINT
+
+
 def test_top_on_a_terminal_goes_on_until_it_is_interrupted(three):
     master, slave = pty.openpty()
     process = subprocess.Popen(
