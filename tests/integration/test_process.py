@@ -398,11 +398,14 @@ class Beginning:
 
     def ended(self):
         """Output and exit status of a process that ended."""
+        # A signal that comes just as the member begins to read is handled when that ends.
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(timeout=5)
+        self.writing.close()
         try:
             said, _ = self.process.communicate(timeout=PATIENCE_SECONDS)
             return said, self.process.returncode
         finally:
-            self.writing.close()
             self.process.kill()
 
 
