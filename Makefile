@@ -133,10 +133,11 @@ integration: $(TESTS) ## real members, real clients, kill -9
 browser: $(TESTS) ## the web page of real members, in Debian's chromium
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/browser
 
-# What native code could get wrong: each request and each answer, whole members, and a process.
+# What native code could get wrong: each request and each answer, whole members, a process, a disk.
 # Planted bugs stay with the source, for what is compiled cannot be patched. All of integration
 # is for a release.
-ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/test_process.py
+ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/test_process.py \
+	tests/storage/test_disk.py
 # make test runs them on native code alone; what they find there they would find in the source.
 ELSEWHERE = $(if $(ONCE),$(ON_NATIVE:%=--ignore=%))
 

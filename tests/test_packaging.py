@@ -144,20 +144,38 @@ def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
     assert done.stdout.splitlines() == [str(tmp_path / "kvd" / "__init__.py"), "True"]
 
 
-def test_what_is_to_be_compiled_is_there():
-    """A module that was moved would be interpreted from then on, and nothing would say so."""
+def compiled_modules():
+    """The files that ``setup.py`` compiles, for each name that it lists."""
     (compiled,) = (
         ast.literal_eval(each.value)
         for each in ast.parse((ROOT / "setup.py").read_text()).body
         if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) == "COMPILED"
     )
-    listed = [
-        (room, name) for room, names in compiled.items() for name in names.split()
-    ]
-    gone = [
-        f"{room}/{name}"
-        for room, name in listed
-        if not list((ROOT / "kvd" / room).glob(f"{name}.py"))
-    ]
+    return {
+        f"{room}/{name}": list((ROOT / "kvd" / room).glob(f"{name}.py"))
+        for room, names in compiled.items()
+        for name in names.split()
+    }
+
+
+def test_what_is_to_be_compiled_is_there():
+    """A module that was moved would be interpreted from then on, and nothing would say so."""
+    listed = compiled_modules()
     assert listed
-    assert gone == []
+    assert [name for name, files in listed.items() if not files] == []
+
+
+def test_the_bounds_of_compiled_slices_have_no_effect():
+    """Native code may evaluate them twice (``docs/design/compiled.rst``)."""
+    harmless = r"len|min|max|bisect_left|bisect_right|fitting|\w+\.(start|end)"
+    found = [
+        f"{file}:{call.lineno}"
+        for files in compiled_modules().values()
+        for file in files
+        for bounds in ast.walk(ast.parse(file.read_text()))
+        if isinstance(bounds, ast.Slice)
+        for call in ast.walk(bounds)
+        if isinstance(call, ast.Call)
+        and not re.fullmatch(harmless, ast.unparse(call.func))
+    ]
+    assert found == []

@@ -250,7 +250,9 @@ def test_folders_are_made_with_their_parents_each_synced_before_its_name(
     disk, tmp_path, monkeypatch
 ):
     synced = []
-    monkeypatch.setattr(RealDisk, "sync_folder", lambda _, path: synced.append(path))
+    monkeypatch.setattr(
+        os, "fsync", lambda fd: synced.append(os.readlink(f"/proc/self/fd/{fd}"))
+    )
     disk.make_folder(f"{tmp_path}/a/b/c")
     a, b, c = f"{tmp_path}/a", f"{tmp_path}/a/b", f"{tmp_path}/a/b/c"
     assert synced == [a, f"{tmp_path}", b, a, c, b]
