@@ -84,7 +84,8 @@ class ChangeMap:
     def values(self) -> Iterator[bytes]:
         """Iterate over the changes; nothing may be added meanwhile."""
         for part in self._parts:
-            yield from part.values()
+            for change in part.values():  # noqa: UP028 -- native code needs no iterator for this
+                yield change
 
     def shortest(self) -> Changes:
         """The form in which a log keeps these changes: the only one, or this map."""

@@ -66,6 +66,7 @@ _NOTHING: Final = _ITEM.pack(_SEVERAL_KIND, _COUNT.size) + _COUNT.pack(0)
 # The heads of short changes, by their sizes.
 _CHANGE_HEADS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
+_PARTS_MAX: Final = 2 * _STEP_ITEMS + 2  # with a last change, and one item behind it
 _STEP_BYTES: Final = 1 << 20
 
 
@@ -179,26 +180,29 @@ def _items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    parts: list[bytes] = []
-    size = 0
+    # A list that grows would ask for memory twenty times, which takes long in a large heap.
+    parts = [b""] * _PARTS_MAX
+    count = size = 0
     for logged in range(first, revision + 1):
         changes = store.log.at(logged)
         if not isinstance(changes, bytes):
-            parts.append(_item(_SEVERAL_KIND, _COUNT.pack(len(changes))))
+            parts[count] = _item(_SEVERAL_KIND, _COUNT.pack(len(changes)))
+            count += 1
             size += len(_NOTHING)
         for change in each_change(changes):
             length = len(change)
             size += _ITEM_BYTES + length
-            if parts and (len(parts) >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
+            if count and (count >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
                 yield parts
-                parts = []
-                size = _ITEM_BYTES + length
+                parts = [b""] * _PARTS_MAX
+                count, size = 0, _ITEM_BYTES + length
             is_short = length < len(_CHANGE_HEADS)
-            parts.append(
+            parts[count] = (
                 _CHANGE_HEADS[length] if is_short else _ITEM.pack(_CHANGE_KIND, length)
             )
-            parts.append(change)
-    parts.append(_item(_END_KIND, b""))
+            parts[count + 1] = change
+            count += 2
+    parts[count] = _item(_END_KIND, b"")
     yield parts
 
 

@@ -351,6 +351,20 @@ def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monke
     assert names(subject.restored().v3) != right
 
 
+@pytest.mark.parametrize("singles", [253, 254, 255])
+@pytest.mark.parametrize("is_last", [False, True])
+def test_a_transaction_or_the_end_may_follow_the_most_changes_of_a_chunk(
+    subject, singles, is_last
+):
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]
+    subject.txn(success=puts)
+    for number in range(singles):
+        subject.put(b"%d" % number, b"")
+    if not is_last:
+        subject.txn(success=puts)
+    assert subject.restored().range(b"0", b"c")[0] == subject.range(b"0", b"c")[0]
+
+
 def test_a_snapshot_has_changes_of_any_size_in_chunks_that_are_nearly_full(subject):
     for size in range(900, 1100):  # the heads of short ones come from a table
         subject.put(b"%d" % size, b"x" * size)
