@@ -60,7 +60,7 @@ class Timers:
             loop.run()
         else:
             loop.wait()
-        loop.align()
+        loop.align()  # only now, or the first wait would be short, too
 
     def stop(self) -> None:
         """Repeat nothing any more; :meth:`every` may begin anew."""
@@ -104,6 +104,7 @@ class _Loop:
         except BaseException:  # noqa: BLE001 -- it goes where the owner listens
             self._fail(Failure())  # type: ignore[no-untyped-call]  # Twisted's
             return
+        # Nearly all return None, and the test for a Deferred is slow.
         if result is not None and isinstance(result, Deferred):
             result.addCallbacks(lambda _: self.wait(), self._fail)
         else:

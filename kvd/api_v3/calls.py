@@ -49,6 +49,7 @@ _UNIT_SECONDS: Final = {
 
 def read_timeout(value: bytes) -> float | None:
     """Seconds that a client waits, by its field ``grpc-timeout``; None if it is none."""
+    # Written out: a regular expression is dear after a pause (docs/design/compiled.rst).
     if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
         return None
     number = 0

@@ -451,6 +451,7 @@ class FrameLayer(FrameSender):
 
 def _number_at(data: bytes, at: int) -> int:
     """Read a stream's id or a window's size: four bytes without their first bit."""
+    # Written out: for int.from_bytes native code would call into the interpreter.
     return (
         (data[at] & 0x7F) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
     )

@@ -180,7 +180,8 @@ def _items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    # A list that grows would ask for memory twenty times, which takes long in a large heap.
+    # A list that grows would ask for memory twenty times, which takes long in a large heap. Places
+    # that stay empty add nothing to a chunk. There are enough, since each revision has a change.
     parts = [b""] * _PARTS_MAX
     count = size = 0
     for logged in range(first, revision + 1):

@@ -59,9 +59,18 @@ def run(context: Context) -> int:
     try:
         with bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            move = partial(_move, context, reactor, source, target, shown)
+            # As a job: blockingCallFromThread waits without a limit, and can miss Ctrl-C.
             # Any: the result of the coroutine, for which Twisted's annotations have no word.
-            ended: Any = Jobs(context, 1).begin(blockingCallFromThread, reactor, move)()
+            ended: Any = Jobs(context, 1).begin(
+                blockingCallFromThread,
+                reactor,
+                _move,
+                context,
+                reactor,
+                source,
+                target,
+                shown,
+            )()
     except ClientError as problem:
         raise failed(problem) from None
     except KeyboardInterrupt:
