@@ -14,7 +14,7 @@ from typing import Self
 import attrs
 
 QUIET_SHARE = 0.1
-_TURNS = re.compile(rb'kvd_event_loop_turn_seconds_bucket{le="(\S+)"} (\S+)')
+_TURNS = re.compile(rb'kvd_event_loop_iteration_seconds_bucket{le="(\S+)"} (\S+)')
 # One module of each compiled room would do; this one is of all of them.
 PROBE = """
 import json, platform, sys, sysconfig

@@ -274,10 +274,10 @@ name-servers: ""
 segment-bytes: 67108864
 
 # disk space allocated ahead in the log, which makes syncs cheaper; 0: none
-segment-ahead-bytes: 4194304
+segment-preallocate-bytes: 4194304
 
 # free disk space below which writes are refused; reads go on
-disk-floor-bytes: 67108864
+disk-reserve-bytes: 67108864
 
 # time between two checks of the free disk space
 disk-check-interval: 1000

@@ -36,18 +36,18 @@ groups:
           summary: "{{ $labels.instance }} refuses writes, its disk is full"
           description: Make room; writes go on by themselves.
       - alert: KvdSnapshotLacksRoom
-        expr: kvd_snapshot_lacks_room == 1
+        expr: kvd_snapshot_out_of_space == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has no room for a snapshot"
           description: Make room; without the leader's snapshot a member that was away for long cannot follow.
       - alert: KvdDiskFillsUp
-        expr: kvd_disk_free_bytes < 2 * kvd_disk_floor_bytes
+        expr: kvd_disk_free_bytes < 2 * kvd_disk_reserve_bytes
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk"
-          description: Below disk-floor-bytes it refuses writes.
+          description: Below disk-reserve-bytes it refuses writes.
       - alert: KvdDiskStandsStill
         expr: kvd_storage_job_seconds > 1
         for: 30s

@@ -2,9 +2,54 @@
 
 from __future__ import annotations
 
+import warnings
+from functools import partial, wraps
+from typing import Final, TypeVar
+
 import attrs
 
 from kvd.go.flags import duration_seconds
+
+_T = TypeVar("_T")
+
+DEPRECATED_FIELDS: Final = {
+    "disk_floor_bytes": "disk_reserve_bytes",
+    "segment_ahead_bytes": "segment_preallocate_bytes",
+}
+"""
+Maps each deprecated field of :class:`Config` to its current name.
+
+An entry also keeps the old flag, file key and environment variable working.
+"""
+
+
+def _current_field(name: str) -> str:
+    """Return the current name of a field, and warn if ``name`` is deprecated."""
+    current = DEPRECATED_FIELDS.get(name, name)
+    if current != name:
+        message = f"Config.{name} is deprecated; use {current} instead"
+        warnings.warn(message, DeprecationWarning, stacklevel=3)
+    return current
+
+
+def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
+    """Accept the deprecated field names as keyword arguments and as attributes."""
+    initialize = cls.__init__
+
+    @wraps(initialize)
+    def initialize_with_aliases(self: _T, **fields: object) -> None:
+        # The deprecated name wins, because attrs.evolve() passes every current one.
+        for name in DEPRECATED_FIELDS.keys() & fields.keys():
+            fields[_current_field(name)] = fields.pop(name)
+        initialize(self, **fields)
+
+    def read(name: str, self: _T) -> object:
+        return getattr(self, _current_field(name))
+
+    cls.__init__ = initialize_with_aliases  # type: ignore[method-assign,assignment]  # same signature
+    for name in DEPRECATED_FIELDS:
+        setattr(cls, name, property(partial(read, name)))
+    return cls
 
 
 @attrs.frozen
@@ -24,6 +69,7 @@ class TokenSigning:
     ttl_seconds: float = 300.0
 
 
+@_with_deprecated_fields
 @attrs.frozen(kw_only=True)
 class Config:
     """
@@ -118,8 +164,8 @@ class Config:
     tls_reload_interval: int = 10_000  # ms
     name_servers: tuple[tuple[str, int], ...] = ()  # IPv4 address and port
     segment_bytes: int = 64 << 20
-    segment_ahead_bytes: int = 4 << 20  # allocated ahead of the log's records
-    disk_floor_bytes: int = 64 << 20  # below: writes refused, reads served
+    segment_preallocate_bytes: int = 4 << 20  # allocated ahead of the log's records
+    disk_reserve_bytes: int = 64 << 20  # below: writes refused, reads served
     disk_check_interval: int = 1_000  # ms
     state_check_interval: int = 3_600_000  # ms between two comparisons, 0: never
     request_bytes_max: int = 10 << 20  # of a v2 request's body; v3: max_request_bytes

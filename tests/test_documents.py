@@ -18,11 +18,12 @@ import pytest
 
 from kvd.api_v2.key_responses import ERRORS
 from kvd.config import Config
+from kvd.diagnostics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
 from kvd.diagnostics.table import ETCD, OWN, PROCESS
 from kvd.operations.versions import SERVER_VERSION
 from kvd.options.document import SECTIONS
 from kvd.options.load import load
-from kvd.options.table import OPTIONS
+from kvd.options.table import DEPRECATED_NAMES, OPTIONS
 from kvd.options.unsupported_options import UNHONOURED, UNHONOURED_BY_NAME
 
 ROOT = Path(__file__).parent.parent
@@ -124,6 +125,18 @@ def limits_table() -> str:
     )
 
 
+def deprecated_table() -> str:
+    renamed = [
+        *(("option", old, new) for old, new in DEPRECATED_NAMES.items()),
+        *(("metric", old, new) for new, old in DEPRECATED_METRICS.items()),
+    ]
+    return listed(
+        "12 44 44",
+        ("Kind", "Deprecated name", "Current name"),
+        *((kind, literal(old), literal(new)) for kind, old, new in renamed),
+    )
+
+
 def metrics_table() -> str:
     return listed(
         "46 12 18 34",
@@ -179,6 +192,7 @@ def test_the_configuration_page_lists_every_option_and_every_limit():
         "options": options_table(),
         "options not honoured": unhonoured_table(),
         "limits": limits_table(),
+        "deprecated names": deprecated_table(),
     }
     check(page, with_tables(page.read_text(encoding="utf-8"), tables))
 

@@ -18,10 +18,10 @@ def storage_settings(config: Config) -> StorageSettings:
         data_folder=os.path.abspath(config.data_dir),
         wal_folder=os.path.abspath(config.wal_dir) if config.wal_dir else "",
         segment_bytes=config.segment_bytes,
-        ahead_bytes=config.segment_ahead_bytes,
+        ahead_bytes=config.segment_preallocate_bytes,
         snapshots_keep=config.max_snapshots,
         wals_keep=config.max_wals,
-        floor_bytes=config.disk_floor_bytes,
+        floor_bytes=config.disk_reserve_bytes,
     )
 
 

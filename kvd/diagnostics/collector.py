@@ -204,8 +204,8 @@ class MemberCollector(Collector):
             kvd_storage_job_seconds=storage.busyness.job_seconds,
             kvd_save_seconds=self.node.driver.saving_seconds,
             kvd_disk_free_bytes=self.node.room.free_bytes,
-            kvd_disk_floor_bytes=member.config.disk_floor_bytes,
-            kvd_snapshot_lacks_room=snapshots.lacks_room or storage.lacks_room,
+            kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
+            kvd_snapshot_out_of_space=snapshots.lacks_room or storage.lacks_room,
         )
         if snapshots.newest is not None:
             yield Sample("kvd_snapshot_index", snapshots.newest.index)
@@ -263,7 +263,7 @@ class MemberCollector(Collector):
         loop, audit_log = self.surroundings.loop, self.surroundings.audit_log
         yield from unlabelled(
             kvd_event_loop_lag_seconds=loop.lag_seconds,
-            kvd_event_loop_turn_seconds=self.surroundings.turns,
+            kvd_event_loop_iteration_seconds=self.surroundings.turns,
             kvd_event_loop_stalls_total=loop.stalls,
             kvd_event_loop_longest_stall_seconds=loop.longest_seconds,
             kvd_audit_lines_lost_total=audit_log.lost if audit_log else None,

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
+import attrs
 from prometheus_client.exposition import generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
@@ -13,7 +14,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from prometheus_client.utils import floatToGoString
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.diagnostics.table import PROCESS, MetricDescription
+from kvd.diagnostics.table import DEPRECATED_NAMES, PROCESS, MetricDescription
 from kvd.errors import invariant
 from kvd.histogram import Histogram
 
@@ -72,6 +73,8 @@ def families(
     """
     Group samples by metric, in the order of the table.
 
+    A renamed metric is followed by a copy under its deprecated name.
+
     :raises InvariantViolated: a sample that the table does not describe.
     """
     by_name: dict[str, list[Sample]] = {}
@@ -81,6 +84,10 @@ def families(
         found = by_name.pop(metric.name, None)
         if found:
             yield _family(metric, found)
+            if old_name := DEPRECATED_NAMES.get(metric.name):
+                meaning = f"Deprecated: use {metric.name} instead"
+                alias = attrs.evolve(metric, name=old_name, meaning=meaning)
+                yield _family(alias, found)
     invariant(not by_name, f"metrics without a description: {by_name}")
 
 

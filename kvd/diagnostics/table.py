@@ -97,7 +97,7 @@ gauge     kvd_follower_lag_entries{To}                        entries that a fol
 histogram kvd_event_loop_lag_seconds                          how much too late the event loop came to a timer, measured 10 times a second
 counter   kvd_event_loop_stalls_total                         how often the event loop was late by a quarter of election-timeout or more
 gauge     kvd_event_loop_longest_stall_seconds                the longest stall of the event loop; 0: none
-histogram kvd_event_loop_turn_seconds                         processor time of each turn of the event loop: the sum's rate is its share of the one processor that it can use; not if embedded
+histogram kvd_event_loop_iteration_seconds                         processor time of each turn of the event loop: the sum's rate is its share of the one processor that it can use; not if embedded
 histogram kvd_gc_pause_seconds{generation}                    how long Python's garbage collector stopped the process; not if embedded
 gauge     kvd_outbox_requests                                 writes that no leader has taken yet
 gauge     kvd_reads_pending                                   linearizable reads that wait
@@ -116,9 +116,9 @@ gauge     kvd_snapshot_bytes                                  the size of the ne
 gauge     kvd_snapshot_age_seconds                            the age of the newest snapshot; not if it was made before the start
 gauge     kvd_state_compared_index                            the log index of the state that members compared last; 0: none yet
 gauge     kvd_state_differs{To}                               1 if that member had another state than this one when they compared it last
-gauge     kvd_snapshot_lacks_room                             1 while a snapshot, our own or the leader's, does not fit on the disk
+gauge     kvd_snapshot_out_of_space                             1 while a snapshot, our own or the leader's, does not fit on the disk
 gauge     kvd_disk_free_bytes                                 free bytes on the fuller of the file systems with data
-gauge     kvd_disk_floor_bytes                                free bytes below which writes are refused: disk-floor-bytes
+gauge     kvd_disk_reserve_bytes                                free bytes below which writes are refused: disk-reserve-bytes
 gauge     kvd_out_of_space                                    1 while writes are refused for lack of room
 counter   kvd_audit_lines_lost_total                          lines of the audit log that its file did not take
 counter   kvd_health_checks_total{healthy}                    answers of /health, by outcome
@@ -136,3 +136,14 @@ gauge     process_max_fds                                     file descriptors t
 gauge     os_fd_used                                          as process_open_fds, by etcd's name
 gauge     os_fd_limit                                         as process_max_fds, by etcd's name
 """)
+
+DEPRECATED_NAMES: Final = {
+    "kvd_disk_reserve_bytes": "kvd_disk_floor_bytes",
+    "kvd_event_loop_iteration_seconds": "kvd_event_loop_turn_seconds",
+    "kvd_snapshot_out_of_space": "kvd_snapshot_lacks_room",
+}
+"""
+Maps each renamed metric to its deprecated name. Both are exported until kvd 2.0.
+
+kvctl and the web UI read the deprecated names, because 1.0 members have no others.
+"""

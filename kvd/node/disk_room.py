@@ -30,7 +30,7 @@ class LeastFree(Enum):
     """The free space that a proposal needs; a value divides the reserve on the disk."""
 
     FLOOR = 1
-    """All of ``disk-floor-bytes``: needed to add data."""
+    """All of ``disk-reserve-bytes``: needed to add data."""
 
     HALF = 2
     """Half of the floor, 32 MiB at most: needed to make room, or to keep clients served."""
@@ -139,7 +139,7 @@ class DiskRoom:
     Free space is measured now and then, and what was proposed since is subtracted.
 
     :ivar free_bytes: free space at the last check; None before the first one.
-    :ivar is_low: true if less than ``disk-floor-bytes`` was free at the last check.
+    :ivar is_low: true if less than ``disk-reserve-bytes`` was free at the last check.
     """
 
     def __init__(self, floor_bytes: int) -> None:
@@ -153,7 +153,7 @@ class DiskRoom:
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:
             _log.error(
-                "{free} bytes are free, less than disk-floor-bytes ({floor}): "
+                "{free} bytes are free, less than disk-reserve-bytes ({floor}): "
                 "writes are refused until there is room again",
                 free=free_bytes,
                 floor=self._floor_bytes,
@@ -167,7 +167,7 @@ class DiskRoom:
         """
         True if there is room for a snapshot of ``size`` bytes.
 
-        It must leave ``disk-floor-bytes`` free. Where less is free already, a snapshot may
+        It must leave ``disk-reserve-bytes`` free. Where less is free already, a snapshot may
         use most of the reserve, which the log that it replaces would fill otherwise.
         """
         least = self._floor_bytes

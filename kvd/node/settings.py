@@ -7,7 +7,7 @@ from typing import Final
 import attrs
 
 RESERVE_BYTES: Final = 64 << 20
-"""Maximum part of ``disk-floor-bytes`` that is kept for the requests that are most needed."""
+"""Maximum part of ``disk-reserve-bytes`` that is kept for the requests that are most needed."""
 
 
 def least_free_bytes(floor_bytes: int, divisor: int) -> int:

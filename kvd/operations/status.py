@@ -25,6 +25,8 @@ from kvd.operations.served_member import ServedMember
 from kvd.operations.versions import SERVER_VERSION, cluster_version
 
 _READ_SECONDS: Final = 1.0
+# Deprecated names of checks, still accepted in the path and in ?exclude=.
+_DEPRECATED_CHECKS: Final = {"room": "disk_space"}
 _NO_LEADER: Final = "there is no leader"
 _READ: Final = "linearizable_read"
 ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
@@ -110,7 +112,7 @@ def ready(member: ServedMember, request: Request) -> Response | Deferred[Respons
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (not status.ready_to_serve, "the cluster does not know it yet"),
-        "room": (status.out_of_space, "less than disk-floor-bytes is free"),
+        "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
         "data_corruption": (differs, "a member's data differ from the others'"),
         "non_learner": (learns, "this member has no vote yet"),
         "serializable_read": (False, ""),
@@ -145,10 +147,13 @@ def _answer(name: str, checks: Mapping[str, str], request: Request) -> Response:
     options = all_values(request.query)
     single = request.path.removeprefix(f"/{name}").removeprefix("/")
     if single:
+        single = _DEPRECATED_CHECKS.get(single, single)
         if single not in checks:
             return common_responses.NOT_FOUND
         name, checks = single, {single: checks[single]}
-    excluded = options.get("exclude", ())
+    excluded = {
+        _DEPRECATED_CHECKS.get(check, check) for check in options.get("exclude", ())
+    }
     lines = []
     passed = True
     for check, problem in checks.items():

@@ -19,7 +19,7 @@ from kvd.options.checks import founding_problems, relation_problems
 from kvd.options.document import read_document
 from kvd.options.schemes import scheme_warnings
 from kvd.options.setting import Setting, problem, shown
-from kvd.options.table import BY_NAME, OLD_NAMES, OPTIONS
+from kvd.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
 from kvd.options.unsupported_options import NO_PART, UNHONOURED_BY_NAME, Unhonoured
 from kvd.options.values import Milliseconds, UnfitError, ValueType, Whole
 
@@ -148,7 +148,7 @@ class _Gathered:
             ):
                 continue
             name = rest.lower().replace("_", "-")
-            option = BY_NAME.get(name)
+            option = BY_NAME.get(name_of_today(name))
             where = f"environment variable {variable}"
             if option is not None and option.ours and prefix == "ETCD":
                 self.warnings.append(
@@ -176,6 +176,11 @@ class _Gathered:
             self.warnings.append(f"accepted, but {NO_PART}: {names}")
 
     def _add(self, name: str, given: Setting) -> None:
+        if name in DEPRECATED_NAMES:
+            self.warnings.append(
+                f"option {name} is deprecated and will be removed in kvd 2.0; use "
+                f"{DEPRECATED_NAMES[name]} instead ({given.where})"
+            )
         name = name_of_today(name)
         if name in BY_NAME:
             before = self.given.get(name)
@@ -279,7 +284,7 @@ def name_of_today(name: str) -> str:
 
     An unknown name stays as it is.
     """
-    name = OLD_NAMES.get(name, name)
+    name = DEPRECATED_NAMES.get(name) or OLD_NAMES.get(name, name)
     plain = name.removeprefix(_EXPERIMENTAL)
     option = BY_NAME.get(plain)
     is_known = plain in UNHONOURED_BY_NAME or (option is not None and not option.ours)

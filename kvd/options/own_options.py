@@ -41,12 +41,12 @@ OWN: Final = (
         "size at which a log segment is closed and the next one begins",
     ),
     own(
-        "segment-ahead-bytes",
+        "segment-preallocate-bytes",
         in_bytes(0, _GIBIBYTE),
         "disk space allocated ahead in the log, which makes syncs cheaper; 0: none",
     ),
     own(
-        "disk-floor-bytes",
+        "disk-reserve-bytes",
         in_bytes(0, 1 << 50),
         "free disk space below which writes are refused; reads go on",
     ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvd.config import DEPRECATED_FIELDS
 from kvd.options.discovery_types import DiscoveryUrl, Domain, ProxyUrl, SrvSuffix
 from kvd.options.option import Option, in_bytes, in_milliseconds
 from kvd.options.own_options import OWN
@@ -358,3 +359,8 @@ OPTIONS: Final = (
 BY_NAME: Final = {option.name: option for option in OPTIONS}
 # An older name of etcd's -> today's.
 OLD_NAMES: Final = {old: option.name for option in OPTIONS for old in option.old_names}
+# Deprecated names of kvd's own options -> the current name. Using one logs a warning.
+DEPRECATED_NAMES: Final = {
+    old.replace("_", "-"): current.replace("_", "-")
+    for old, current in DEPRECATED_FIELDS.items()
+}

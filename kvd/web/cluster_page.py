@@ -167,7 +167,7 @@ class ClusterPage:
         But not of a slow disk: it is judged by all syncs since a member started, and the
         cluster works all the same.
         """
-        verdict = judge(seen.situation(self._member.config.disk_floor_bytes))
+        verdict = judge(seen.situation(self._member.config.disk_reserve_bytes))
         problems = [
             each
             for each in self._findings()

@@ -15,10 +15,10 @@ from conditions import (
 )
 
 TURNS = """\
-kvd_event_loop_turn_seconds_bucket{le="0.05"} %d
-kvd_event_loop_turn_seconds_bucket{le="0.1"} %d
-kvd_event_loop_turn_seconds_bucket{le="+Inf"} %d
-kvd_event_loop_turn_seconds_sum 0.5
+kvd_event_loop_iteration_seconds_bucket{le="0.05"} %d
+kvd_event_loop_iteration_seconds_bucket{le="0.1"} %d
+kvd_event_loop_iteration_seconds_bucket{le="+Inf"} %d
+kvd_event_loop_iteration_seconds_sum 0.5
 """
 # user, nice, system, idle, iowait, irq, softirq, steal, guest, guest_nice
 BEFORE = "cpu  1000 0 500 8000 500 0 0 0 0 0\n"

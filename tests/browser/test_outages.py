@@ -104,7 +104,7 @@ def test_a_full_disk_is_told_with_its_figures(visit, make_members):
     """No disk has as much free as the member is told to leave."""
     (member,) = make_members(1)
     member.stop()
-    member.options["disk-floor-bytes"] = 10**15
+    member.options["disk-reserve-bytes"] = 10**15
     start_without_health(member)
     page = visit(member.url, "#/cluster").page
     expect(page.locator("main#cluster")).to_contain_text("Writes are refused")

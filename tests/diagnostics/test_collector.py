@@ -53,11 +53,11 @@ def test_certificates_and_pauses_are_told_where_there_are_any():
     house.stop()
     for name in (
         "kvd_certificate_days_left",
-        "kvd_event_loop_turn_seconds",
+        "kvd_event_loop_iteration_seconds",
         "kvd_gc_pause_seconds",
     ):
         assert name not in pages[0]
-    assert "\nkvd_event_loop_turn_seconds_sum 0.5\n" in pages[1]
+    assert "\nkvd_event_loop_iteration_seconds_sum 0.5\n" in pages[1]
     assert '\nkvd_certificate_days_left{file="/etc/kvd.pem"} 12.5\n' in pages[1]
     assert '\nkvd_gc_pause_seconds_sum{generation="0"} 0.5\n' in pages[1]
 

@@ -7,7 +7,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
 from kvd.diagnostics.exposition import Exposition, ProcessFigures, Sample, families
-from kvd.diagnostics.table import ETCD, OWN, PROCESS, MetricDescription
+from kvd.diagnostics.table import (
+    DEPRECATED_NAMES,
+    ETCD,
+    OWN,
+    PROCESS,
+    MetricDescription,
+)
 from kvd.errors import InvariantViolated
 from kvd.histogram import Histogram
 
@@ -119,3 +125,18 @@ def test_some_values_by_name_and_labels():
     exposition = Exposition(Clock())
     exposition.add(Collected(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1)))
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
+
+
+@pytest.mark.parametrize(("current", "old"), DEPRECATED_NAMES.items())
+def test_renamed_metric_is_also_exported_under_its_deprecated_name(current, old):
+    (kind,) = (metric.kind for metric in OWN if metric.name == current)
+    histogram = Histogram((1.0,))
+    histogram.observe(0.5)
+    sample = Sample(current, histogram if kind == "histogram" else 7)
+    family, alias = families(OWN, [sample])
+    assert (alias.name, alias.type) == (old, kind)
+    assert alias.documentation == f"Deprecated: use {current} instead."
+    assert alias.samples == [
+        sample._replace(name=sample.name.replace(current, old))
+        for sample in family.samples
+    ]

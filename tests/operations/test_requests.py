@@ -133,7 +133,7 @@ def test_health_excludes_whatever_is_named_among_others(port, query):
 ALIVE = "[+]loop ok\n[+]disk ok\n[+]serializable_read ok\nlivez check passed\n"
 OTHERS = "[+]data_corruption ok\n[+]non_learner ok\n[+]serializable_read ok\n"
 READY = (
-    f"[+]leader ok\n[+]published ok\n[+]room ok\n{OTHERS}[+]linearizable_read ok\n"
+    f"[+]leader ok\n[+]published ok\n[+]disk_space ok\n{OTHERS}[+]linearizable_read ok\n"
     "readyz check passed\n"
 )
 
@@ -169,7 +169,7 @@ def test_without_a_leader_it_is_alive_but_not_ready(port):
     answer = port.request("GET", "/readyz")
     assert answer.status == 503
     assert answer.body.decode() == (
-        f"[-]leader failed: there is no leader\n[+]published ok\n[+]room ok\n{OTHERS}"
+        f"[-]leader failed: there is no leader\n[+]published ok\n[+]disk_space ok\n{OTHERS}"
         "[-]linearizable_read failed: there is no leader\nreadyz check failed\n"
     )
     assert port.request("GET", "/livez").status == 200
@@ -187,8 +187,8 @@ def test_each_check_has_a_path_of_its_own(port):
         "[-]linearizable_read failed: there is no leader\n"
         "linearizable_read check failed\n"
     )
-    assert port.request("GET", "/readyz/room?verbose").body == (
-        b"[+]room ok\nroom check passed\n"
+    assert port.request("GET", "/readyz/disk_space?verbose").body == (
+        b"[+]disk_space ok\ndisk_space check passed\n"
     )
     assert port.request("GET", "/readyz/x").status == 404
 
@@ -203,7 +203,11 @@ def test_a_learner_is_not_ready(port):
     ("name", "value", "line"),
     [
         ("ready", False, "[-]published failed: the cluster does not know it yet"),
-        ("out_of_space", True, "[-]room failed: less than disk-floor-bytes is free"),
+        (
+            "out_of_space",
+            True,
+            "[-]disk_space failed: less than disk-reserve-bytes is free",
+        ),
     ],
 )
 def test_each_check_of_readiness_counts(port, name, value, line):
@@ -410,3 +414,10 @@ def test_the_port_of_its_own_has_connections_of_its_own(metrics_port):
     client = metrics_port.connect()
     assert client.said.startswith(b"HTTP/1.1 503 ")
     assert isinstance(metrics_port.clock, Clock)
+
+
+def test_disk_space_check_is_still_known_as_room(port):
+    single = port.request("GET", "/readyz/room?verbose")
+    assert single.body == b"[+]disk_space ok\ndisk_space check passed\n"
+    excluded = port.request("GET", "/readyz?verbose&exclude=room")
+    assert b"[+]disk_space excluded: ok" in excluded.body

@@ -155,7 +155,7 @@ class Host:
             ),
             heartbeat_interval=_HEARTBEAT_MS,
             segment_bytes=1 << 20,
-            segment_ahead_bytes=1 << 10,
+            segment_preallocate_bytes=1 << 10,
             bcrypt_cost=_BCRYPT_COST,
             ui="off",
         )
