@@ -6,6 +6,7 @@ package may change between releases.
 """
 
 from kvd.config import Config
+from kvd.deprecation import renamed_in_module
 from kvd.errors import (
     ConfigError,
     InvariantViolated,
@@ -14,7 +15,7 @@ from kvd.errors import (
 )
 from kvd.options.load import Loaded, load
 from kvd.process.clock import use_monotonic_clock
-from kvd.process.host import Embedded, OwnProcess
+from kvd.process.host import Embedded, Standalone
 from kvd.proxy.service import ProxyService
 from kvd.server.service import KvdService
 
@@ -26,9 +27,11 @@ __all__ = [
     "KvdError",
     "KvdService",
     "Loaded",
-    "OwnProcess",
+    "Standalone",
     "ProxyService",
     "StorageError",
     "load",
     "use_monotonic_clock",
 ]
+
+renamed_in_module(__name__, OwnProcess="Standalone")

@@ -55,6 +55,6 @@ def main() -> None:
 
 
 def _end_by_signal(status: int) -> None:
-    """Until :class:`kvd.process.host.OwnProcess` takes the signals; nothing is begun yet."""
+    """Until :class:`kvd.process.host.Standalone` takes the signals; nothing is begun yet."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: os._exit(status))

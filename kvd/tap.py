@@ -182,7 +182,7 @@ def makeService(options: Options) -> IService:
     from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
 
     from kvd.ports.tls import handshakes_max  # noqa: PLC0415 -- the same
-    from kvd.process.host import OwnProcess  # noqa: PLC0415 -- the same
+    from kvd.process.host import Standalone  # noqa: PLC0415 -- the same
     from kvd.server.role import Daemon  # noqa: PLC0415 -- the same
 
     if options.loaded is None:
@@ -193,7 +193,7 @@ def makeService(options: Options) -> IService:
     return Daemon(
         reactor=reactor,
         config=config,
-        process=OwnProcess(
+        process=Standalone(
             reactor,
             logs=Logs(
                 level="debug" if config.debug else config.log_level,

@@ -217,7 +217,7 @@ class FakeDiagnosis:
     def disk_problem(self) -> str:
         return self.problem
 
-    def log_from(self, level: str) -> bool:
+    def set_log_level(self, level: str) -> bool:
         self.levels.append(level)
         return self.owns_log
 

@@ -29,8 +29,8 @@ from kvd.client import (
     KeyExists,
     KeyNotFound,
     Limits,
-    NoAnswer,
-    Unknown,
+    NoResponse,
+    OutcomeUnknown,
     use_monotonic_clock,
 )
 from kvd.client.recipes import Election, ServiceRegistry
@@ -76,7 +76,7 @@ class Worker:
         while True:
             try:
                 await turn()
-            except (NoAnswer, Unknown):
+            except (NoResponse, OutcomeUnknown):
                 await deferLater(self._reactor, AGAIN_SECONDS)
 
     # -- work ---------------------------------------------------------------------------

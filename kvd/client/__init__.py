@@ -9,7 +9,7 @@ What is named here may be relied on; the modules below may change between releas
 from kvd.client.client import Client
 from kvd.client.errors import (
     Attempt,
-    BadAnswer,
+    BadResponse,
     ClientError,
     Closed,
     CompareFailed,
@@ -20,16 +20,16 @@ from kvd.client.errors import (
     KeyExists,
     KeyNotFound,
     KeysError,
-    NoAnswer,
+    LimitExceeded,
+    NoResponse,
     NotADirectory,
     NotAFile,
-    Refused,
+    OutcomeUnknown,
+    RequestRejected,
     RootReadOnly,
-    TooMany,
     TtlRequired,
-    Unanswered,
+    Unacknowledged,
     Unauthorized,
-    Unknown,
     WatcherCleared,
 )
 from kvd.client.limits import Limits
@@ -37,12 +37,13 @@ from kvd.client.tls import TLS
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 from kvd.client.watch import Change, Relisted, Watch
 from kvd.client.wire import Request
+from kvd.deprecation import renamed_in_module
 from kvd.process.clock import use_monotonic_clock
 
 __all__ = [
     "TLS",
     "Attempt",
-    "BadAnswer",
+    "BadResponse",
     "Change",
     "Client",
     "ClientError",
@@ -58,24 +59,34 @@ __all__ = [
     "KeysError",
     "Limits",
     "Member",
-    "NoAnswer",
+    "NoResponse",
     "Node",
     "NotADirectory",
     "NotAFile",
-    "Refused",
+    "RequestRejected",
     "Relisted",
     "Request",
     "Response",
     "Role",
     "RootReadOnly",
-    "TooMany",
+    "LimitExceeded",
     "TtlRequired",
-    "Unanswered",
+    "Unacknowledged",
     "Unauthorized",
-    "Unknown",
+    "OutcomeUnknown",
     "User",
     "Version",
     "Watch",
     "WatcherCleared",
     "use_monotonic_clock",
 ]
+
+renamed_in_module(
+    __name__,
+    BadAnswer="BadResponse",
+    NoAnswer="NoResponse",
+    Refused="RequestRejected",
+    TooMany="LimitExceeded",
+    Unanswered="Unacknowledged",
+    Unknown="OutcomeUnknown",
+)

@@ -16,7 +16,7 @@ from kvd.client.documents import (
     user_of,
     users_of,
 )
-from kvd.client.errors import Refused
+from kvd.client.errors import RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.values import Role, User
 from kvd.client.wire import Request, json_request
@@ -27,7 +27,7 @@ _SWITCH = "/v2/auth/enable"
 class Auth:
     """
     Manages users, roles and authentication: ``client.auth``; each method raises
-    :class:`Refused` with the server's words.
+    :class:`RequestRejected` with the server's words.
 
     .. versionadded:: 1.0
     """
@@ -129,8 +129,10 @@ class Auth:
         if await _exists(found) == there:
             return await self._put_user(name, password=password)
         if there:
-            raise Refused(HTTPStatus.NOT_FOUND, f"auth: User {name} does not exist.")
-        raise Refused(HTTPStatus.CONFLICT, f"auth: User {name} already exists.")
+            raise RequestRejected(
+                HTTPStatus.NOT_FOUND, f"auth: User {name} does not exist."
+            )
+        raise RequestRejected(HTTPStatus.CONFLICT, f"auth: User {name} already exists.")
 
     def _put_user(self, name: str, **given: object) -> Deferred[User]:
         target = _place("users", name)
@@ -150,7 +152,7 @@ async def _exists(found: Deferred[User]) -> bool:
     """A user with a role that does not exist is answered with 404, too."""
     try:
         await found
-    except Refused as refused:
+    except RequestRejected as refused:
         if refused.status != HTTPStatus.NOT_FOUND:
             raise
         return refused.message.startswith("auth: Role ")

@@ -37,7 +37,7 @@ class Client(ClusterClient):
     Every method that sends a request returns a Deferred, which can be awaited.
     Cancelling it only stops the waiting: a write may be carried out all the same. Each
     raises :class:`ClientError`, of which :class:`KeysError` is the server's own
-    refusal, :class:`NoAnswer` means that nothing was changed, and :class:`Unknown` that
+    refusal, :class:`NoResponse` means that nothing was changed, and :class:`OutcomeUnknown` that
     a write may or may not have been carried out; it is never sent twice.
 
     :param reactor: connections and time; not imported, so any one will do.
@@ -278,7 +278,7 @@ class Client(ClusterClient):
             recursive=recursive,
             index=after_index,
             relists=relist,
-            silent_seconds=self._limits.silent_seconds,
+            watch_idle_seconds=self._limits.watch_idle_seconds,
             backoff=Backoff(self.retries),
         )
 
@@ -293,7 +293,7 @@ class Client(ClusterClient):
         """
         True if a member says that it can serve writes.
 
-        :raises NoAnswer: it cannot be asked.
+        :raises NoResponse: it cannot be asked.
         """
         request = Request("GET", "/health", final=frozenset({503}))
         return self._failover.read(request, healthy_of, _only(endpoint))
@@ -305,7 +305,7 @@ class Client(ClusterClient):
         The statistics of a member.
 
         :param what: ``self``, ``store``, or ``leader``.
-        :raises Refused: ``leader``, of one that does not lead.
+        :raises RequestRejected: ``leader``, of one that does not lead.
         """
         if what not in {"self", "store", "leader"}:
             raise ValueError(f"there are no statistics {what!r}")
@@ -341,7 +341,7 @@ def _compared(prev_value: Text | None, prev_index: int | None) -> dict[str, Any]
 class Members:
     """
     Lists and changes the cluster's members: ``client.members``; each method raises
-    :class:`Refused` with the server's words.
+    :class:`RequestRejected` with the server's words.
 
     .. versionadded:: 1.0
     """
@@ -357,7 +357,7 @@ class Members:
         """
         The leader.
 
-        :raises NoAnswer: there is none, as far as the members know.
+        :raises NoResponse: there is none, as far as the members know.
         """
         return self._failover.read(Request("GET", f"{_MEMBERS}/leader"), member_of)
 

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from kvd.client.errors import BadAnswer, KeysError, Refused, keys_error
+from kvd.client.errors import BadResponse, KeysError, RequestRejected, keys_error
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 from kvd.client.wire import Answer
 
@@ -19,7 +19,7 @@ def response_of(answer: Answer) -> Response:
     Parse the answer to a request about a key.
 
     :raises KeysError: what the server says instead.
-    :raises BadAnswer:
+    :raises BadResponse:
     """
     if answer.status not in {200, 201}:
         raise _refusal(answer)
@@ -43,10 +43,10 @@ def accepted(answer: Answer) -> Answer:
     """
     Check that an answer of the APIs beside the keys is no refusal, and return it.
 
-    :raises Refused:
+    :raises RequestRejected:
     """
     if answer.status // 100 != 2:
-        raise Refused(answer.status, _message(answer))
+        raise RequestRejected(answer.status, _message(answer))
     return answer
 
 
@@ -54,7 +54,7 @@ def done(answer: Answer) -> None:
     """
     Check that a change was made.
 
-    :raises Refused:
+    :raises RequestRejected:
     """
     accepted(answer)
 
@@ -68,10 +68,10 @@ def _read(answer: Answer, take: Callable[[_Document], T]) -> T:
     try:
         return take(json.loads(answer.body))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise BadAnswer(answer.endpoint, "an answer of no v2 server") from None
+        raise BadResponse(answer.endpoint, "an answer of no v2 server") from None
 
 
-def _refusal(answer: Answer) -> KeysError | Refused:
+def _refusal(answer: Answer) -> KeysError | RequestRejected:
     try:
         found = json.loads(answer.body)
         return keys_error(
@@ -81,7 +81,7 @@ def _refusal(answer: Answer) -> KeysError | Refused:
             int(found["index"]),
         )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        return Refused(answer.status, _message(answer))
+        return RequestRejected(answer.status, _message(answer))
 
 
 def _message(answer: Answer) -> str:

@@ -41,7 +41,7 @@ class _Tried(KvdError):
         self.attempts = tuple(attempts)
 
 
-class NoAnswer(_Tried, ClientError):
+class NoResponse(_Tried, ClientError):
     """
     No endpoint answered; nothing was changed by it.
 
@@ -51,7 +51,7 @@ class NoAnswer(_Tried, ClientError):
     """
 
 
-class Unknown(_Tried, ClientError):
+class OutcomeUnknown(_Tried, ClientError):
     """
     A write was sent and its outcome is unknown: done, not done, or done later.
 
@@ -63,15 +63,15 @@ class Unknown(_Tried, ClientError):
     """
 
 
-class Unanswered(Unknown):
+class Unacknowledged(OutcomeUnknown):
     """
-    The kind of :class:`Unknown` against which waiting helps: no member answered.
+    The kind of :class:`OutcomeUnknown` against which waiting helps: no member answered.
 
     .. versionadded:: 1.0
     """
 
 
-class BadAnswer(Unknown):
+class BadResponse(OutcomeUnknown):
     """
     An answer that no v2 server gives, or a longer one than the client takes.
 
@@ -90,7 +90,7 @@ class Closed(ClientError):
     """
 
 
-class TooMany(ClientError):
+class LimitExceeded(ClientError):
     """
     A limit of the client itself was reached; nothing was sent.
 
@@ -98,7 +98,7 @@ class TooMany(ClientError):
     """
 
 
-class Refused(ClientError):
+class RequestRejected(ClientError):
     """
     The server refuses a request of the APIs beside the keys.
 

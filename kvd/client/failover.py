@@ -11,11 +11,11 @@ from twisted.internet.defer import Deferred
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import (
     Attempt,
-    BadAnswer,
+    BadResponse,
     Closed,
-    NoAnswer,
-    TooMany,
-    Unanswered,
+    LimitExceeded,
+    NoResponse,
+    Unacknowledged,
 )
 from kvd.client.hold import closing
 from kvd.client.limits import Limits
@@ -34,9 +34,9 @@ class Failover:
 
         what came of it             a read          a write
         not sent                    next endpoint   next endpoint
-        no answer, or half of one   next endpoint   Unknown
-        status 500 and up           next endpoint   Unknown
-        longer than is taken        BadAnswer       BadAnswer
+        no answer, or half of one   next endpoint   OutcomeUnknown
+        status 500 and up           next endpoint   OutcomeUnknown
+        longer than is taken        BadResponse       BadResponse
         any other answer            the answer      the answer
 
     :param observe: called with endpoint and request before each try.
@@ -55,13 +55,13 @@ class Failover:
         Send a request; fires with the first answer.
 
         :param only: these endpoints instead of all.
-        :raises NoAnswer: nothing was changed.
-        :raises Unknown: something may have been.
-        :raises TooMany: too many are under way already.
+        :raises NoResponse: nothing was changed.
+        :raises OutcomeUnknown: something may have been.
+        :raises LimitExceeded: too many are under way already.
         :raises Closed:
         """
         if self._pending >= self._limits.pending_max:
-            raise TooMany(f"{self._pending} requests are under way already")
+            raise LimitExceeded(f"{self._pending} requests are under way already")
         self._pending += 1
         try:
             return await self._try_endpoints(request, only)
@@ -79,10 +79,10 @@ class Failover:
         Send a request to one endpoint, whose answer may come at any time; ends with the
         client.
 
-        :raises TooMany: too many wait already.
+        :raises LimitExceeded: too many wait already.
         """
         if len(self._long_polls) >= self._limits.watches_max:
-            raise TooMany(f"{len(self._long_polls)} watches wait already")
+            raise LimitExceeded(f"{len(self._long_polls)} watches wait already")
         answer = Deferred.fromCoroutine(self._try_endpoints(request, (endpoint,)))
         self._long_polls.add(answer)
         return closing(lambda: self._long_polls.discard(answer), answer)
@@ -108,7 +108,7 @@ class Failover:
                 attempts.append(Attempt(endpoint, str(problem)))
                 continue
             except TooLong as problem:
-                raise BadAnswer(endpoint, str(problem)) from None
+                raise BadResponse(endpoint, str(problem)) from None
             except Lost as problem:
                 self.endpoints.failed(endpoint)
                 attempts.append(Attempt(endpoint, str(problem)))
@@ -126,6 +126,6 @@ class Failover:
                 if is_final:
                     break
             may_be_done = request.changes
-            if not request.repeatable:
-                raise Unanswered(attempts)
-        raise (Unanswered if may_be_done else NoAnswer)(attempts)
+            if not request.idempotent:
+                raise Unacknowledged(attempts)
+        raise (Unacknowledged if may_be_done else NoResponse)(attempts)

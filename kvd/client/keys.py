@@ -35,7 +35,7 @@ def get_request(key: Text, **fields: Field) -> Request:
 def watch_request(key: Text, *, recursive: bool, index: int) -> Request:
     """Build a GET that waits for the first event from an index on."""
     target = _target_with_query(key, wait=True, waitIndex=index, recursive=recursive)
-    return Request("GET", target, patient=True)
+    return Request("GET", target, long_poll=True)
 
 
 def delete_request(key: Text, **fields: Field) -> Request:

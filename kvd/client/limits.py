@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import attrs
 
+from kvd.deprecation import renamed
 
+
+@renamed(silent_seconds="watch_idle_seconds")
 @attrs.frozen
 class Limits:
     """
@@ -13,7 +16,7 @@ class Limits:
     :ivar connect_seconds: time limit for a connection; then the next endpoint is tried.
     :ivar request_seconds: time limit for the whole answer of one endpoint; a server takes up to
         7 s before it says that there is no quorum.
-    :ivar silent_seconds: time after which a watch that hears nothing asks whether the member
+    :ivar watch_idle_seconds: time after which a watch that hears nothing asks whether the member
         is still there.
     :ivar body_bytes_max: maximum size of one answer.
     :ivar pending_max: requests under way, the watches' not counted.
@@ -29,7 +32,7 @@ class Limits:
 
     connect_seconds: float = 2.0
     request_seconds: float = 10.0
-    silent_seconds: float = 30.0
+    watch_idle_seconds: float = 30.0
     body_bytes_max: int = 64 << 20
     pending_max: int = 1000
     watches_max: int = 1000

@@ -8,7 +8,7 @@ from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.client.errors import Attempt, NoAnswer, TooMany
+from kvd.client.errors import Attempt, LimitExceeded, NoResponse
 from kvd.client.failover import Failover
 from kvd.client.wire import Request
 
@@ -57,9 +57,9 @@ class QuorumProbe:
         self._probed_seconds = begun_seconds = self._clock.seconds()
         try:
             answer = await self._failover.ask(_PROBE, (endpoint,))
-        except TooMany:
+        except LimitExceeded:
             return ()  # the client has much to do; so it is asked later
-        except NoAnswer as problem:
+        except NoResponse as problem:
             return problem.attempts
         if answer.status == 503:
             self._failover.endpoints.failed(endpoint)  # it answers, but cannot serve

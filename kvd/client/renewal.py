@@ -17,7 +17,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
-from kvd.client.errors import ClientError, Closed, NoAnswer, TooMany, Unknown
+from kvd.client.errors import (
+    ClientError,
+    Closed,
+    LimitExceeded,
+    NoResponse,
+    OutcomeUnknown,
+)
 from kvd.client.retries import AGAIN_SECONDS, Retries
 
 _NOT_RENEWED = "it could not be kept alive"
@@ -163,6 +169,8 @@ async def remove(
     with suppress(ClientError):
         await retries.until_answered(
             ask,
-            again=lambda problem: isinstance(problem, NoAnswer | Unknown | TooMany),
+            again=lambda problem: isinstance(
+                problem, NoResponse | OutcomeUnknown | LimitExceeded
+            ),
             until_seconds=retries.clock.seconds() + ttl,
         )

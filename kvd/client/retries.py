@@ -11,7 +11,13 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.client.errors import ClientError, KeysError, NoAnswer, Refused, Unanswered
+from kvd.client.errors import (
+    ClientError,
+    KeysError,
+    NoResponse,
+    RequestRejected,
+    Unacknowledged,
+)
 
 T = TypeVar("T")
 AGAIN_SECONDS: Final = 0.2
@@ -22,7 +28,7 @@ _LOG_SECONDS: Final = 600.0
 
 def is_unanswered(problem: ClientError) -> bool:
     """True if no member answered, so that waiting helps."""
-    return isinstance(problem, NoAnswer | Unanswered)
+    return isinstance(problem, NoResponse | Unacknowledged)
 
 
 class Retries:
@@ -54,7 +60,7 @@ class Retries:
 
         :param again: returns True for an error after which it is asked again.
         :param until_seconds: time on the client's clock from which on it is not.
-        :raises Unanswered: as the last one of several requests, if one may have been carried
+        :raises Unacknowledged: as the last one of several requests, if one may have been carried
             out.
         """
         doubt: ClientError | None = None
@@ -62,9 +68,9 @@ class Retries:
             try:
                 result = await ask()
             except ClientError as problem:
-                if isinstance(problem, Unanswered):
+                if isinstance(problem, Unacknowledged):
                     doubt = problem
-                if isinstance(problem, KeysError | Refused):
+                if isinstance(problem, KeysError | RequestRejected):
                     self.answered()
                 if not again(problem) or self.clock.seconds() >= until_seconds:
                     if doubt is None or not is_unanswered(problem):

@@ -23,22 +23,24 @@ from twisted.internet.ssl import (
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
+from kvd.deprecation import renamed
 from kvd.http_client import HostCheck
 
 
+@renamed(authorities="ca_certificates")
 @attrs.frozen
 class TLS:
     """
     Certificates and keys, as PEM texts, for endpoints that are https.
 
-    :ivar authorities: certificates to trust; the system's when there are none.
+    :ivar ca_certificates: certificates to trust; the system's when there are none.
     :ivar certificate: the client's own, followed by those between it and an authority.
     :ivar key: private key of the certificate.
 
     .. versionadded:: 1.0
     """
 
-    authorities: bytes = b""
+    ca_certificates: bytes = b""
     certificate: bytes = b""
     key: bytes = attrs.field(default=b"", repr=False)
 
@@ -67,7 +69,7 @@ class Policy:
         if bool(tls.certificate) != bool(tls.key):
             raise ValueError("a client's certificate and its key go together")
         try:
-            self._trust = _trust(tls.authorities)
+            self._trust = _trust(tls.ca_certificates)
             self._own = _own(tls) if tls.key else None
         except (ValueError, TypeError, UnsupportedAlgorithm, Error) as problem:
             raise ValueError(
@@ -95,11 +97,11 @@ def _own(tls: TLS) -> dict[str, Any]:
     return {"certificate": first, "privateKey": key, "extraCertChain": others}
 
 
-def _trust(authorities: bytes) -> Any:  # noqa: ANN401 -- a private type of Twisted's
-    if not authorities:
+def _trust(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private type of Twisted's
+    if not ca_certificates:
         return platformTrust()
-    found = load_pem_x509_certificates(authorities)
-    if len(found) < authorities.count(b"-----BEGIN CERTIFICATE"):
+    found = load_pem_x509_certificates(ca_certificates)
+    if len(found) < ca_certificates.count(b"-----BEGIN CERTIFICATE"):
         raise ValueError("a certificate in it is cut off")
     return trustRootFromCertificates(
         [Certificate(X509.from_cryptography(each)) for each in found]

@@ -21,8 +21,8 @@ from kvd.client.errors import (
     ClientError,
     EventIndexCleared,
     KeyNotFound,
-    NoAnswer,
-    Unanswered,
+    NoResponse,
+    Unacknowledged,
     WatcherCleared,
 )
 from kvd.client.failover import Failover
@@ -97,12 +97,12 @@ class Watch(Stream[Change]):
     """
     # True: nodes are read anew when history was lost; False: that is an error.
     _relists: bool
-    _silent_seconds: float
+    _watch_idle_seconds: float
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
     The time at which nothing newer than ``index`` was last known to have happened,
     by the client's clock; None: never yet. While all is well a request waits at a
-    member and that is at most twice ``silent_seconds`` ago.
+    member and that is at most twice ``watch_idle_seconds`` ago.
     """
     _waiting: Deferred[Change] | None = attrs.field(default=None, init=False)
     _backoff: Backoff
@@ -128,7 +128,7 @@ class Watch(Stream[Change]):
 
         :raises Closed: the watch or its client was closed.
         :raises KeysError: the server refuses.
-        :raises TooMany: more watches wait than the client's limit.
+        :raises LimitExceeded: more watches wait than the client's limit.
         """
         if self._waiting is not None and not self._waiting.called:
             raise RuntimeError("another call waits for the next change already")
@@ -143,7 +143,7 @@ class Watch(Stream[Change]):
             self._check_open()
             try:
                 _, self.index = await self._listed(quorum=False)
-            except (NoAnswer, Unanswered) as problem:
+            except (NoResponse, Unacknowledged) as problem:
                 await self._backoff.wait(problem)
         return self.index
 
@@ -166,7 +166,7 @@ class Watch(Stream[Change]):
             if not self._relists:
                 raise
             return await self._relisted()
-        except (NoAnswer, Unanswered, WatcherCleared) as problem:
+        except (NoResponse, Unacknowledged, WatcherCleared) as problem:
             event, trouble = None, problem
             self._quorum_probe.reset()
         if event is None or event.index <= index:
@@ -184,7 +184,7 @@ class Watch(Stream[Change]):
         before_seconds = self.current_seconds
         try:
             node, index = await self._listed(quorum=True)
-        except (NoAnswer, Unanswered) as problem:
+        except (NoResponse, Unacknowledged) as problem:
             await self._backoff.wait(problem)
             return None
         self._backoff.reset()
@@ -220,17 +220,17 @@ class Watch(Stream[Change]):
         and then whether it could serve a write.
         """
         gone: list[Attempt] = []
-        if self._quorum_probe.is_due(self._silent_seconds / 2):
+        if self._quorum_probe.is_due(self._watch_idle_seconds / 2):
             # A watch with frequent events is never silent, but must probe all the same.
             gone.extend(await self._quorum_probe.probe(endpoint))
         if gone:
-            raise NoAnswer(gone)
+            raise NoResponse(gone)
         asked = self._failover.long_poll(request, endpoint)
 
         async def look() -> None:
             probes = 0
             while not gone:
-                await deferLater(self._clock, self._silent_seconds)
+                await deferLater(self._clock, self._watch_idle_seconds)
                 gone.extend(await self._quorum_probe.probe(endpoint))
                 self._is_known_to(endpoint)
                 probes += 1
@@ -244,7 +244,7 @@ class Watch(Stream[Change]):
             return await closing(looking.cancel, asked)
         except CancelledError:
             if gone:
-                raise NoAnswer(gone) from None
+                raise NoResponse(gone) from None
             raise
 
     def _is_known_to(self, endpoint: str) -> None:

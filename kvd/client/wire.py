@@ -24,6 +24,7 @@ from twisted.web.iweb import IPolicyForHTTPS, IResponse
 
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS, Policy
+from kvd.deprecation import renamed
 from kvd.http_client import Body, answered, collect_body, connection_pool
 from kvd.reactor import Reactor
 
@@ -31,20 +32,23 @@ FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 
 
+@renamed(
+    answer_seconds="response_seconds", patient="long_poll", repeatable="idempotent"
+)
 @attrs.frozen
 class Request:
     """
     An HTTP request, for whichever endpoint.
 
     :ivar target: path and query, escaped.
-    :ivar patient: the body of its answer may come at any time, or never.
+    :ivar long_poll: the body of its answer may come at any time, or never.
     :ivar final: statuses from 500 up that are an answer, and not the lack of one.
-    :ivar repeatable: True if it does no harm when it is carried out twice; a GET never
+    :ivar idempotent: True if it does no harm when it is carried out twice; a GET never
         does.
-    :ivar changes: True if it changes something although it is repeatable: once it was sent,
+    :ivar changes: True if it changes something although it is idempotent: once it was sent,
         nobody knows whether it did.
     :ivar authorization: header that replaces the client's own; empty: that one is sent.
-    :ivar answer_seconds: time limit for one endpoint, if the client's is longer.
+    :ivar response_seconds: time limit for one endpoint, if the client's is longer.
     :ivar read_body: reader of an answer of status 200, for a body that is taken as it
         comes; None: it is collected. An error of the client from it is the request's.
     """
@@ -53,17 +57,17 @@ class Request:
     target: str
     body: bytes = attrs.field(default=b"", repr=False)
     content_type: str = ""
-    patient: bool = False
+    long_poll: bool = False
     final: frozenset[int] = frozenset()
-    repeatable: bool = attrs.field()
+    idempotent: bool = attrs.field()
     changes: bool = False
     authorization: str = attrs.field(default="", repr=False)
-    answer_seconds: float = inf
+    response_seconds: float = inf
     read_body: Callable[[IResponse], Deferred[bytes]] | None = attrs.field(
         default=None, repr=False
     )
 
-    @repeatable.default
+    @idempotent.default
     def _changes_nothing(self) -> bool:
         return self.method == "GET"
 
@@ -158,7 +162,7 @@ class Wire:
         :raises Lost: also an answer that is cut off, too late, or too long.
         """
         clock = self._clock
-        seconds = min(request.answer_seconds, self._limits.request_seconds)
+        seconds = min(request.response_seconds, self._limits.request_seconds)
         begun_seconds = clock.seconds()
         headers = dict(self._headers)
         if request.content_type:
@@ -180,7 +184,7 @@ class Wire:
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
         # The body of a stream may take for ever; the body of a stream's refusal may not.
-        is_endless = request.patient and (
+        is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
         )
         body = await answered(

@@ -27,7 +27,7 @@ def local_client(
     Make a client for a member that runs, or will run, in this process.
 
     Nothing goes over a socket. Requests wait until the member serves, for as long as
-    ``limits`` let them; :class:`kvd.client.NoAnswer` says that the member does not serve
+    ``limits`` let them; :class:`kvd.client.NoResponse` says that the member does not serve
     yet, or has stopped.
 
     :param user: the user whose rights the client has while authentication is on,

@@ -103,9 +103,9 @@ def settings(context: Context) -> Settings:
     :raises Failed: files of TLS that cannot be used.
     """
     total = context.seconds("total-timeout")
-    bytes_max = context.number("answer-bytes-max")
+    bytes_max = context.number("response-bytes-max")
     if bytes_max < 1:
-        raise Failed("--answer-bytes-max: expected a number above 0")
+        raise Failed("--response-bytes-max: expected a number above 0")
     files = files_of(context)
     files.check()
     return Settings(

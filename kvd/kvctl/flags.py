@@ -21,6 +21,8 @@ Value = bool | str | int | float | tuple[str, ...]
 
 
 _NUMBERS: Final = frozenset({"bytes", "days", "index", "number", "seconds"})
+_OLD_NAMES: Final = {"response-bytes-max": ("answer-bytes-max",)}
+"""Deprecated flag names, which are accepted but not shown in help or completion."""
 _DECLARED: Final = re.compile(
     r"(-[^\s,]+(?:, -[^\s,]+)*)(?: ([^\s=]+)(?:=(\S+))?)?  +(\S.*)"
 )
@@ -46,6 +48,11 @@ class Flag(NamedTuple):
     @property
     def name(self) -> str:
         return self.names[0]
+
+    @property
+    def accepted(self) -> tuple[str, ...]:
+        """The names, including deprecated ones."""
+        return (*self.names, *_OLD_NAMES.get(self.name, ()))
 
     @property
     def typed(self) -> tuple[str, ...]:
@@ -101,7 +108,7 @@ def parse(
     :param before: values of flags that were given before other words.
     :raises Failed: they cannot be read.
     """
-    known = {name: flag for flag in flags for name in flag.names}
+    known = {name: flag for flag in flags for name in flag.accepted}
     values = {flag.name: flag.unset for flag in flags} | dict(before or {})
     rest = list(words)
 
@@ -139,8 +146,10 @@ def reordered(
     :param strictly: True for the rules of etcdctl 3: a switch takes no word along, and what
         looks like a flag is one, even if there is none of that name.
     """
-    names = {name for flag in flags for name in flag.names}
-    switches = {name for flag in flags if not flag.placeholder for name in flag.names}
+    names = {name for flag in flags for name in flag.accepted}
+    switches = {
+        name for flag in flags if not flag.placeholder for name in flag.accepted
+    }
     moved: list[str] = []
     stay: list[str] = []
     may_be_text = False

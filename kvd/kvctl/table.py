@@ -40,7 +40,7 @@ GLOBAL_FLAGS: Final = flags_of(
 --username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
 --timeout duration=2s       time limit for the answer of an endpoint
 --total-timeout, --command-timeout duration=5s  time limit for the whole command, except a watch
---answer-bytes-max bytes=1073741824  size limit of an answer""".splitlines()
+--response-bytes-max bytes=1073741824  size limit of an answer""".splitlines()
 )
 HELP_FLAG, VERSION_FLAG = flags_of(
     ("--help, -h  show this help", "--version, -v  show the version")

@@ -354,7 +354,7 @@ class Wire:
 
 def _too_long(most: int) -> BadAnswer:
     return BadAnswer(
-        f"client: an answer of more than {most} bytes (--answer-bytes-max allows more)"
+        f"client: an answer of more than {most} bytes (--response-bytes-max allows more)"
     )
 
 

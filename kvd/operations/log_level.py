@@ -32,4 +32,4 @@ def put_log_level(member: ServedMember, request: Request) -> Response:
     level = ETCD_LEVELS.get(shown.upper())
     if level is None:
         return common_responses.message(400, f"Invalid log level {shown}")
-    return _DONE if member.diagnosis.log_from(level) else _NOT_OURS
+    return _DONE if member.diagnosis.set_log_level(level) else _NOT_OURS

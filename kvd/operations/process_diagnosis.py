@@ -22,14 +22,14 @@ class ProcessDiagnosis:
     Figures of the process: metrics, memory, disk, log level.
 
     :ivar metrics: returns all metrics in the text format of Prometheus.
-    :ivar log_from: sets the least severe level that is logged, by a value of the option
+    :ivar set_log_level: sets the least severe level that is logged, by a value of the option
         ``log-level``; returns false if the log is not this member's to change.
     :ivar stuck_seconds: time after which a job for the disk is taken for stuck.
     :ivar pauses: pauses of the garbage collector, by generation; empty if not measured.
     """
 
     metrics: Callable[[], bytes]
-    log_from: Callable[[str], bool]
+    set_log_level: Callable[[str], bool]
     busyness: WorkerLoad
     stuck_seconds: float
     pauses: Sequence[Histogram] = ()

@@ -23,6 +23,7 @@ import attrs
 from twisted.internet.error import ReactorNotRunning
 from twisted.logger import Logger
 
+from kvd.deprecation import renamed
 from kvd.errors import ConfigError
 from kvd.histogram import Histogram, Peak, doubling
 from kvd.process import main_loop
@@ -89,7 +90,7 @@ class Process(Protocol):
         :param status: ``NOT_AGAIN`` if a supervisor must not start it again.
         """
 
-    def log_from(self, level: str) -> bool:
+    def set_log_level(self, level: str) -> bool:
         """
         Log nothing less severe than this word of ``log-level`` from now on.
 
@@ -107,6 +108,7 @@ class Process(Protocol):
         """Processor time of the event loop's turns; None if it is not measured."""
 
 
+@renamed(log_from="set_log_level")
 @attrs.define(eq=False, repr=False)
 class Embedded:
     """
@@ -114,7 +116,7 @@ class Embedded:
 
     :param ended: called with an exit status: ``NOT_AGAIN``, 78, if the member was removed and must
         not be started again, else 1.
-    :param log_from: changes what is logged, when a client asks a member for it; without
+    :param set_log_level: changes what is logged, when a client asks a member for it; without
         one the client learns that the log belongs to the embedding program.
     """
 
@@ -122,15 +124,15 @@ class Embedded:
     turns: ClassVar[Histogram | None] = None
 
     end: Callable[[int], None] = attrs.field(alias="ended")
-    _log_from: Callable[[str], None] | None = None
+    _set_log_level: Callable[[str], None] | None = None
 
-    def log_from(self, level: str) -> bool:
+    def set_log_level(self, level: str) -> bool:
         """
         Pass the level to the embedding program; false if it does not support that.
         """
-        if self._log_from is None:
+        if self._set_log_level is None:
             return False
-        self._log_from(level)
+        self._set_log_level(level)
         return True
 
     def prepare(self, *, sockets_each: int = 1) -> None:
@@ -152,8 +154,9 @@ class Embedded:
         """Do nothing: the program has the service's ``serving``."""
 
 
+@renamed(log_from="set_log_level")
 @attrs.define(eq=False, slots=False)
-class OwnProcess:
+class Standalone:
     """
     The process of a member or proxy alone, as under ``twistd kvd``.
 
@@ -247,7 +250,7 @@ class OwnProcess:
                 "cannot tell the supervisor how this member is: {why}", why=problem
             )
 
-    def log_from(self, level: str) -> bool:
+    def set_log_level(self, level: str) -> bool:
         self._logs.set_level(level)
         return True
 

@@ -349,7 +349,7 @@ class Parts:
             cluster=self.cluster,
             diagnosis=ProcessDiagnosis(
                 metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- made when it is read
-                log_from=self.process.log_from,
+                set_log_level=self.process.set_log_level,
                 busyness=self.storage.busyness,
                 stuck_seconds=self.settings.request_timeout_seconds,
                 pauses=self.process.gc_pauses,

@@ -17,10 +17,16 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from kvd.deprecation import renamed_in_module
+
 if TYPE_CHECKING:
     from kvd.testing.cases import KvdTestMixin
     from kvd.testing.memory.cluster import InMemoryCluster, InMemoryMember
-    from kvd.testing.memory.errors import LeftoverWarning, StillWaiting, TooManyTurns
+    from kvd.testing.memory.errors import (
+        LeftoverWarning,
+        TooManyIterations,
+        WaitTimeout,
+    )
     from kvd.testing.memory.member import Member
     from kvd.testing.memory.net import MemoryReactor
     from kvd.testing.process import MemberProcess
@@ -35,8 +41,8 @@ __all__ = [
     "MemberProcess",
     "MemoryReactor",
     "ServerFailed",
-    "StillWaiting",
-    "TooManyTurns",
+    "WaitTimeout",
+    "TooManyIterations",
 ]
 
 _MODULES = {
@@ -48,8 +54,8 @@ _MODULES = {
     "MemberProcess": "kvd.testing.process",
     "MemoryReactor": "kvd.testing.memory.net",
     "ServerFailed": "kvd.testing.servers",
-    "StillWaiting": "kvd.testing.memory.errors",
-    "TooManyTurns": "kvd.testing.memory.errors",
+    "WaitTimeout": "kvd.testing.memory.errors",
+    "TooManyIterations": "kvd.testing.memory.errors",
 }
 
 
@@ -62,3 +68,8 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+renamed_in_module(
+    __name__, StillWaiting="WaitTimeout", TooManyTurns="TooManyIterations"
+)

@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 import attrs
 
+from kvd.deprecation import renamed
 from kvd.testing.servers import (
     HOST,
     Server,
@@ -31,6 +32,7 @@ _KEYS = "/v2/keys/"
 _ZERO = "AA=="  # a zero byte in base64; from it to itself are all keys
 
 
+@renamed(folder="directory")
 @attrs.define(eq=False, repr=False)
 class MemberProcess:
     """
@@ -45,13 +47,13 @@ class MemberProcess:
     it is closed, or at the latest when the program ends.
 
     :param options: options of the configuration file, beside those that it needs itself.
-    :param folder: folder in which it works, instead of one that is made, and removed again.
+    :param directory: directory in which it works, instead of one that is made, and removed again.
 
     .. versionadded:: 1.0
     """
 
     _options: Mapping[str, object] | None = None
-    _folder: Path | None = attrs.field(default=None, kw_only=True)
+    _directory: Path | None = attrs.field(default=None, kw_only=True)
     _server: Server | None = attrs.field(default=None, init=False)
     _end: weakref.finalize[..., MemberProcess] | None = attrs.field(
         default=None, init=False
@@ -112,7 +114,7 @@ class MemberProcess:
         return self
 
     def _begin(self) -> None:
-        folder = self._folder or Path(tempfile.mkdtemp(prefix="kvd-testing-"))
+        folder = self._directory or Path(tempfile.mkdtemp(prefix="kvd-testing-"))
         client_port, peer_port = free_ports(2)
         # A unique name, so that another server's answers are not taken for its own.
         name = f"testing-{secrets.token_hex(8)}"
@@ -130,7 +132,7 @@ class MemberProcess:
                 **(self._options or {}),
             },
         )
-        removed = folder if self._folder is None else None
+        removed = folder if self._directory is None else None
         self._end = weakref.finalize(self, _end, server, removed, os.getpid())
         self._server = server
         try:
@@ -220,7 +222,7 @@ class MemberProcess:
             self.start()
             self.clear()
         except ServerFailed:
-            if self._folder is not None:
+            if self._directory is not None:
                 raise
             self.close()
             self.start()

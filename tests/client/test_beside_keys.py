@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvd.client import Member, NoAnswer, Refused, Role, User, Version
+from kvd.client import Member, NoResponse, RequestRejected, Role, User, Version
 from tests.client.cluster import A, B, C, result
 
 MEMBER = {
@@ -165,7 +165,7 @@ def test_a_user_that_exists_is_not_created_again_but_has_the_password_changed(
     auth = cluster.client().auth
     created = auth.create_user("ann", "pw")
     cluster.last.answer(status, found)
-    with pytest.raises(Refused, match="409: auth: User ann already exists"):
+    with pytest.raises(RequestRejected, match="409: auth: User ann already exists"):
         result(created)
     changed = auth.change_password("ann", "pw")
     cluster.last.answer(status, found)
@@ -180,7 +180,7 @@ def test_a_user_that_does_not_exist_is_created_but_has_no_password_to_change(clu
     auth = cluster.client().auth
     changed = auth.change_password("ann", "pw")
     cluster.last.answer(404, NO_ANN)
-    with pytest.raises(Refused, match="404: auth: User ann does not exist"):
+    with pytest.raises(RequestRejected, match="404: auth: User ann does not exist"):
         result(changed)
     created = auth.create_user("ann", "pw")
     cluster.last.answer(404, NO_ANN)
@@ -195,7 +195,7 @@ def test_a_user_that_may_not_be_looked_for_is_not_written(cluster):
     for ask in (auth.create_user, auth.change_password):
         outcome = ask("ann", "pw")
         cluster.last.answer(401, {"message": "Insufficient credentials"})
-        with pytest.raises(Refused, match="401: Insufficient credentials"):
+        with pytest.raises(RequestRejected, match="401: Insufficient credentials"):
             result(outcome)
     assert [each.method for each in cluster.asked] == ["GET", "GET"]
 
@@ -203,11 +203,11 @@ def test_a_user_that_may_not_be_looked_for_is_not_written(cluster):
 def test_a_refusal_has_the_servers_words(cluster):
     added = cluster.client().members.add(["http://p"])
     cluster.last.answer(409, b'{"message":"membership: peerURL exists"}')
-    with pytest.raises(Refused, match="409: membership: peerURL exists"):
+    with pytest.raises(RequestRejected, match="409: membership: peerURL exists"):
         result(added)
     asked = cluster.client().stats("leader")
     cluster.last.answer(403, b'{"message":"not current leader"}')
-    with pytest.raises(Refused, match="403: not current leader"):
+    with pytest.raises(RequestRejected, match="403: not current leader"):
         result(asked)
 
 
@@ -219,7 +219,7 @@ def test_one_member_can_be_asked_for_its_health(cluster):
     assert result(asked) is False
     asked = client.health(B)
     cluster.last.refuse()
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         result(asked)
     assert cluster.endpoints == [C, B]
 
@@ -228,7 +228,7 @@ def test_an_unknown_leader_is_asked_of_all_endpoints(cluster):
     asked = cluster.client().members.leader()
     for _ in range(3):
         cluster.last.answer(503, b'{"message":"During election"}')
-    with pytest.raises(NoAnswer, match="During election"):
+    with pytest.raises(NoResponse, match="During election"):
         result(asked)
     assert cluster.endpoints == [A, B, C]
 

@@ -9,14 +9,14 @@ from twisted.web.client import ResponseNeverReceived
 
 import kvd.client
 from kvd.client import (
-    BadAnswer,
+    BadResponse,
     ClientError,
     Closed,
     KeyNotFound,
+    LimitExceeded,
     Limits,
-    NoAnswer,
-    TooMany,
-    Unknown,
+    NoResponse,
+    OutcomeUnknown,
 )
 from tests.client.cluster import A, B, C, event, refusal, result, waiting
 
@@ -48,7 +48,7 @@ def test_a_write_that_was_not_sent_goes_to_the_next_endpoint(cluster, write):
 def test_a_write_whose_answer_is_lost_is_not_sent_again(cluster, write):
     written = write(cluster.client())
     cluster.last.break_off()
-    with pytest.raises(Unknown) as said:
+    with pytest.raises(OutcomeUnknown) as said:
         result(written)
     assert cluster.endpoints == [A]
     assert [each.endpoint for each in said.value.attempts] == [A]
@@ -58,7 +58,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again(cluster, write):
 def test_a_write_that_a_server_fails_at_is_unknown(cluster, write):
     written = write(cluster.client())
     cluster.last.answer(500, refusal(300, "Raft Internal Error", "timed out", 0))
-    with pytest.raises(Unknown, match=r"status 500.*timed out"):
+    with pytest.raises(OutcomeUnknown, match=r"status 500.*timed out"):
         result(written)
     assert cluster.endpoints == [A]
 
@@ -68,7 +68,7 @@ def test_a_write_that_half_an_answer_came_to_is_unknown(cluster):
     response = cluster.last.begin(200)
     response.piece(b'{"act')
     response.end(ConnectionLost())
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(written)
     assert cluster.endpoints == [A]
 
@@ -79,7 +79,7 @@ def test_a_read_is_tried_once_at_each_endpoint(cluster):
     cluster.last.break_off()
     cluster.last.answer(500, b"no")
     assert cluster.endpoints == [A, B, C]
-    with pytest.raises(NoAnswer) as said:
+    with pytest.raises(NoResponse) as said:
         result(read)
     assert [each.endpoint for each in said.value.attempts] == [A, B, C]
     assert [each.problem for each in said.value.attempts][2] == "status 500: no"
@@ -141,7 +141,7 @@ def test_an_endless_answer_is_dropped(cluster):
         response.piece(b"x")
         assert response.dropped
         # No other member's would be shorter.
-        with pytest.raises(BadAnswer, match="more than 10 bytes"):
+        with pytest.raises(BadResponse, match="more than 10 bytes"):
             result(asked)
 
 
@@ -149,7 +149,7 @@ def test_an_answer_of_something_else_is_not_believed(cluster):
     for document in (b"<html>", b"[]", b'{"action": 1}', b"[" * 100_000):
         read = cluster.client().get("/k")
         cluster.last.answer(200, document)
-        with pytest.raises(BadAnswer):
+        with pytest.raises(BadResponse):
             result(read)
 
 
@@ -175,7 +175,7 @@ def test_a_handshake_that_failed_sent_nothing(cluster):
     rejected = ResponseNeverReceived([Failure(OpenSslError(reason))])
     cluster.last.outcome.errback(rejected)
     cluster.last.outcome.errback(rejected)
-    with pytest.raises(NoAnswer, match="TLS: certificate verify failed"):
+    with pytest.raises(NoResponse, match="TLS: certificate verify failed"):
         result(written)
     assert cluster.endpoints == ["https://a:443", "https://b:443"]
 
@@ -185,7 +185,7 @@ def test_a_connection_that_broke_inside_tls_may_have_sent_it(cluster):
         written = cluster.client().set("/k", "v")
         failure = Failure(OpenSslError(*args))
         cluster.last.outcome.errback(ResponseNeverReceived([failure]))
-        with pytest.raises(Unknown, match="TLS"):
+        with pytest.raises(OutcomeUnknown, match="TLS"):
             result(written)
 
 
@@ -193,7 +193,7 @@ def test_requests_under_way_have_a_limit(cluster):
     client = cluster.client(limits=Limits(pending_max=2))
     first = client.get("/a")
     client.get("/b")
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(client.get("/c"))
     cluster.asked[0].answer(200, event("get"))
     result(first)

@@ -21,7 +21,7 @@ from kvd.client import (
     Node,
     NotADirectory,
     NotAFile,
-    Refused,
+    RequestRejected,
     RootReadOnly,
     TtlRequired,
     Unauthorized,
@@ -205,7 +205,7 @@ def test_a_refusal_of_no_etcd_is_shown_as_it_is(cluster):
     for status, body in ((421, b"not this host"), (301, b""), (404, b"[]")):
         read = cluster.client().get("/k")
         cluster.last.answer(status, body)
-        with pytest.raises(Refused) as said:
+        with pytest.raises(RequestRejected) as said:
             result(read)
         assert (said.value.status, said.value.message.encode()) == (status, body)
 

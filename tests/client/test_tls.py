@@ -29,10 +29,12 @@ def test_files_are_read_as_they_are(folder):
         cert_file=str(folder / "client-ann.pem"),
         key_file=str(folder / "client-ann.key"),
     )
-    assert tls.authorities == (folder / "ca.pem").read_bytes()
+    assert tls.ca_certificates == (folder / "ca.pem").read_bytes()
     assert client(tls).endpoints == ("https://kvd:443",)
     assert "PRIVATE" not in repr(tls)
-    chained = TLS(tls.authorities * 2, tls.certificate + tls.authorities, tls.key)
+    chained = TLS(
+        tls.ca_certificates * 2, tls.certificate + tls.ca_certificates, tls.key
+    )
     client(chained)
 
 
@@ -41,9 +43,9 @@ def test_half_a_pair_and_what_is_no_certificate_are_told(folder):
     with pytest.raises(ValueError, match="go together"):
         client(TLS(certificate=certificate))
     with pytest.raises(ValueError, match="PEM"):
-        client(TLS(authorities=b"nonsense"))
+        client(TLS(ca_certificates=b"nonsense"))
     with pytest.raises(ValueError, match="cut off"):
-        client(TLS(authorities=certificate + certificate[:-30]))
+        client(TLS(ca_certificates=certificate + certificate[:-30]))
     with pytest.raises(ValueError, match="PEM"):
         client(TLS(certificate=certificate, key=b"nonsense"))
     with pytest.raises(ValueError, match="another certificate's"):

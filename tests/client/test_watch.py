@@ -7,13 +7,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionLost
 
 from kvd.client import (
-    BadAnswer,
+    BadResponse,
     Closed,
     Event,
     EventIndexCleared,
+    LimitExceeded,
     Limits,
     Relisted,
-    TooMany,
     Unauthorized,
 )
 from tests.client.cluster import A, B, event, refusal, result, waiting
@@ -164,7 +164,7 @@ def test_a_hidden_key_that_is_watched_itself_is_told_of(cluster):
 
 
 def test_a_silent_member_is_asked_whether_it_is_there(cluster):
-    client = cluster.client(A, B, limits=Limits(silent_seconds=30))
+    client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
     poll.begin(200)
@@ -188,7 +188,7 @@ def test_a_silent_member_is_asked_whether_it_is_there(cluster):
 
 def test_a_busy_client_asks_a_silent_member_later(cluster):
     """One question that could not be asked is not the last one."""
-    client = cluster.client(A, limits=Limits(silent_seconds=30, pending_max=1))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
     client.watch("/k", after_index=4).next()
     cluster.last.begin(200)
     cluster.clock.advance(25)
@@ -202,7 +202,7 @@ def test_a_busy_client_asks_a_silent_member_later(cluster):
 
 
 def test_a_member_without_a_quorum_is_left(cluster):
-    client = cluster.client(A, B, limits=Limits(silent_seconds=30))
+    client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     cluster.last.begin(200)
     cluster.clock.advance(30)
@@ -220,7 +220,7 @@ def test_a_member_without_a_quorum_is_left(cluster):
 
 def test_a_silent_watch_is_asked_anew_now_and_then(cluster):
     """The other end of its connection may have forgotten it."""
-    client = cluster.client(A, limits=Limits(silent_seconds=30))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
     response = poll.begin(200)
@@ -241,7 +241,7 @@ def test_a_silent_watch_is_asked_anew_now_and_then(cluster):
 def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
     """An event out of history does not: there may be more of them."""
     clock = cluster.clock
-    client = cluster.client(A, limits=Limits(silent_seconds=30))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch("/k", after_index=4)
     assert watch.current_seconds is None
     watch.next()
@@ -278,7 +278,7 @@ def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
 def test_a_busy_watch_looks_now_and_then_whether_its_member_lags_behind(cluster):
     """An answer after that check includes all that had happened until then."""
     clock = cluster.clock
-    client = cluster.client(A, limits=Limits(silent_seconds=30))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch("/k", after_index=0)
     looks = 0
     for index in range(1, 100):
@@ -295,7 +295,7 @@ def test_a_busy_watch_looks_now_and_then_whether_its_member_lags_behind(cluster)
 
 
 def test_a_busy_watch_leaves_a_member_that_lags_behind(cluster):
-    client = cluster.client(A, B, limits=Limits(silent_seconds=10))
+    client = cluster.client(A, B, limits=Limits(watch_idle_seconds=10))
     watch = client.watch("/k", after_index=4)
     watch.next()
     cluster.clock.advance(6)
@@ -319,7 +319,7 @@ def test_a_missing_permission_to_watch_is_reported(cluster):
         result(change)
     change = cluster.client().watch("/k", after_index=4).next()
     cluster.last.answer(200, b"<html>")
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(change)
 
 
@@ -396,7 +396,7 @@ def test_a_cancelled_wait_misses_nothing(cluster):
 def test_watches_that_wait_have_a_limit(cluster):
     client = cluster.client(limits=Limits(watches_max=1))
     client.watch("/a", after_index=4).next()
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(client.watch("/b", after_index=4).next())
 
 

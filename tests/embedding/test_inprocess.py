@@ -11,17 +11,17 @@ from twisted.internet.protocol import Protocol
 from twisted.web.client import ResponseDone
 
 from kvd.client import (
-    BadAnswer,
+    BadResponse,
     Client,
     Event,
     KeyNotFound,
     KeysError,
+    LimitExceeded,
     Limits,
-    NoAnswer,
-    Refused,
-    TooMany,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
     Unauthorized,
-    Unknown,
 )
 from kvd.client.recipes import Lock
 from kvd.embedding import InProcess
@@ -176,7 +176,7 @@ def test_a_request_that_waited_too_long_has_changed_nothing():
     inside = Inside(is_open=False)
     late = inside.client(limits=Limits(request_seconds=3)).set("/a", "1")
     inside.clock.advance(3)
-    with pytest.raises(NoAnswer, match="does not serve yet"):
+    with pytest.raises(NoResponse, match="does not serve yet"):
         result(late)
     assert not inside.site.calls
     inside.site.start_answering()
@@ -187,7 +187,7 @@ def test_a_late_answer_is_unknown_and_not_waited_for(inside):
     client = inside.client(limits=Limits(request_seconds=3))
     late = client.set("/a", "1")
     inside.clock.advance(3)
-    with pytest.raises(Unknown, match="no answer within 3 s"):
+    with pytest.raises(OutcomeUnknown, match="no answer within 3 s"):
         result(late)
     assert inside.member.cancelled == 1
     assert not inside.site.calls
@@ -196,7 +196,7 @@ def test_a_late_answer_is_unknown_and_not_waited_for(inside):
 def test_a_write_that_the_member_gives_up_is_unknown(inside):
     late = inside.client().set("/a", "1")
     inside.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    with pytest.raises(Unknown, match="status 500"):
+    with pytest.raises(OutcomeUnknown, match="status 500"):
         inside.settle(late)
 
 
@@ -263,7 +263,7 @@ def test_a_stopping_member_ends_watches_and_answers_what_is_under_way(inside):
     assert drained.called
     assert inside.site.watches.open_now == 0
     assert waiting(watch), "it goes on with whoever answers next"
-    with pytest.raises(NoAnswer, match="the member is stopping"):
+    with pytest.raises(NoResponse, match="the member is stopping"):
         inside.settle(client.set("/a", "2"))
     assert not inside.member.proposals
 
@@ -272,7 +272,7 @@ def test_a_stopping_member_refuses_waiting_requests():
     inside = Inside(is_open=False)
     write = inside.client().set("/a", "1")
     assert inside.site.drain(5).called
-    with pytest.raises(NoAnswer, match="the member is stopping"):
+    with pytest.raises(NoResponse, match="the member is stopping"):
         inside.settle(write)
 
 
@@ -282,7 +282,7 @@ def test_what_takes_longer_than_the_drain_is_cut_off(inside):
     drained = inside.site.drain(5)
     inside.clock.advance(5)
     assert drained.called
-    with pytest.raises(Unknown, match="the member has stopped"):
+    with pytest.raises(OutcomeUnknown, match="the member has stopped"):
         result(write)
 
 
@@ -291,7 +291,7 @@ def test_a_queue_keeps_requests_until_there_is_a_member(inside):
     client = inside.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
     inside.clock.advance(0)
-    with pytest.raises(NoAnswer, match="2 requests wait already"):
+    with pytest.raises(NoResponse, match="2 requests wait already"):
         result(third)
     first.addErrback(lambda failure: None)
     first.cancel()
@@ -307,11 +307,11 @@ def test_a_closed_queue_says_why(inside):
     client = inside.client(calls=queue)
     first = client.set("/a", "")
     queue.close()
-    with pytest.raises(NoAnswer, match="the member is stopping"):
+    with pytest.raises(NoResponse, match="the member is stopping"):
         inside.settle(first)
     queue.close("the member has stopped")
     queue.connect(inside.site)
-    with pytest.raises(NoAnswer, match="the member has stopped"):
+    with pytest.raises(NoResponse, match="the member has stopped"):
         inside.settle(client.set("/a", ""))
     assert not inside.member.proposals
 
@@ -321,7 +321,7 @@ def test_no_more_are_under_way_than_connections_may_be():
     client = inside.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
     inside.clock.advance(0)
-    with pytest.raises(NoAnswer, match="2 requests are under way already"):
+    with pytest.raises(NoResponse, match="2 requests are under way already"):
         result(writes[2])
     assert [each.node.key for each in inside.settle(*writes[:2])] == ["/0", "/1"]
 
@@ -338,10 +338,10 @@ def test_limits_of_members_and_clients_hold():
         inside.settle(client.set("/a", "x" * 200))
     for number in range(8):
         inside.settle(client.set(f"/{number}", ""))
-    with pytest.raises(BadAnswer, match="an answer of more than 300 bytes"):
+    with pytest.raises(BadResponse, match="an answer of more than 300 bytes"):
         inside.settle(client.get("/"))
     first = client.get("/0")
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(client.get("/0"))
     inside.settle(first)
     watches = [client.watch("/a", after_index=99).next() for _ in range(2)]
@@ -355,7 +355,7 @@ def test_only_this_member_is_asked(inside):
         inside.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=inside.http()
     )
     assert inside.settle(client.get("/")).node.dir
-    with pytest.raises(NoAnswer, match="only the member in this process"):
+    with pytest.raises(NoResponse, match="only the member in this process"):
         inside.settle(client.version("http://10.0.0.2:2379"))
 
 
@@ -372,7 +372,7 @@ def test_a_client_may_act_as_another_user(inside):
     client = inside.client(user="ann")
     with pytest.raises(Unauthorized):
         inside.settle(client.set("/a", "1"))
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRejected):
         inside.settle(client.auth.users())
 
 
@@ -381,7 +381,7 @@ def test_a_user_that_there_is_not_is_a_guest(inside, user):
     inside.users()
     client = inside.client(user=user)
     assert inside.settle(client.set("/a", "1")).node.value == "1"
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRejected):
         inside.settle(client.auth.users())
     inside.settle(inside.client().auth.revoke_permissions("guest", write=["/*"]))
     with pytest.raises(Unauthorized):
@@ -413,12 +413,12 @@ def test_a_bug_in_a_handler_is_logged_and_answered(
         raise ZeroDivisionError
 
     monkeypatch.setattr(inside.port.v2, "get", broken)
-    with pytest.raises(NoAnswer, match="status 500"):
+    with pytest.raises(NoResponse, match="status 500"):
         inside.settle(inside.client().get("/"))
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     inside.member.read_index = partial(_failed, ZeroDivisionError())
-    with pytest.raises(NoAnswer, match="status 500"):
+    with pytest.raises(NoResponse, match="status 500"):
         inside.settle(inside.client().get("/", quorum=True))
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from kvd.client import Limits, NoAnswer, Unknown
+from kvd.client import Limits, NoResponse, OutcomeUnknown
 from kvd.client.recipes import Lock
 from kvd.client.v3 import Put, owned
 from kvd.embedding import local_client, v3_client
@@ -88,7 +88,7 @@ def test_a_request_too_late_for_a_member_is_told_so(house):
     house.stop()
     for late in (client.set("/a", "1"), client.get("/a")):
         house.run(0.1)
-        with pytest.raises(NoAnswer, match="the member is stopping"):
+        with pytest.raises(NoResponse, match="the member is stopping"):
             result(late)
     closed = client.close()
     house.run(0.1)
@@ -100,7 +100,7 @@ def test_a_member_without_a_leader_answers_no_request(house):
     service = house.start(THREE)
     late = local_client(service, limits=Limits(request_seconds=3)).set("/a", "1")
     house.run(4)
-    with pytest.raises(NoAnswer, match="does not serve yet"):
+    with pytest.raises(NoResponse, match="does not serve yet"):
         result(late)
     house.stop()
 
@@ -110,7 +110,7 @@ def test_a_member_that_cannot_start_refuses_waiting_requests(house):
     reactor.taken = {2379}
     late = local_client(house.start(reactor=reactor)).set("/a", "1")
     house.run(0.1)
-    with pytest.raises(NoAnswer, match="the member has stopped"):
+    with pytest.raises(NoResponse, match="the member has stopped"):
         result(late)
     assert house.process.said == ["prepare", 1]
 
@@ -125,12 +125,12 @@ def test_a_member_that_ends_by_itself_leaves_a_write_unknown(house):
     service._fatal(StorageError("gone"))
     late = client.set("/b", "1")
     house.run(0.1)
-    with pytest.raises(NoAnswer, match="the member has stopped"):
+    with pytest.raises(NoResponse, match="the member has stopped"):
         result(late)
     assert waiting(write)
     stopped = service.stopService()
     house.run(0.1)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(write)
     house.worker.held = False
     house.worker.release()

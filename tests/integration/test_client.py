@@ -14,14 +14,14 @@ from kvd.client import (
     KeyExists,
     KeyNotFound,
     Limits,
-    NoAnswer,
+    NoResponse,
     NotADirectory,
     NotAFile,
-    Refused,
+    OutcomeUnknown,
     Relisted,
+    RequestRejected,
     RootReadOnly,
     Unauthorized,
-    Unknown,
 )
 from tests.integration.conftest import require
 from tests.integration.reacting import react
@@ -150,7 +150,7 @@ async def what_the_server_says_of_itself(reactor, url):
     (member,) = await client.members.list()
     assert member == await client.members.leader()
     assert member.name == "alone"
-    await fails(Refused, client.members.remove("1234"))
+    await fails(RequestRejected, client.members.remove("1234"))
     assert await client.health()
     assert (await client.version()).server
     assert (await client.stats())["name"] == "alone"
@@ -169,9 +169,9 @@ async def users_that_exist_already(reactor, url):
     await auth.create_user("root", "first")
     await auth.create_user("bob", "first", ["not-there"])
     for name in ("root", "bob"):
-        problem = await fails(Refused, auth.create_user(name, "second"))
+        problem = await fails(RequestRejected, auth.create_user(name, "second"))
         assert (problem.status, "exists" in problem.message) == (409, True)
-    problem = await fails(Refused, auth.change_password("nobody", "second"))
+    problem = await fails(RequestRejected, auth.change_password("nobody", "second"))
     assert (problem.status, "exist" in problem.message) == (404, True)
     await auth.change_password("bob", "second")
     await auth.enable()
@@ -204,7 +204,7 @@ def test_without_a_connection_nothing_was_changed():
 
     async def ask(reactor):
         client = Client(reactor, [f"http://{HOST}:{port}"])
-        problem = await fails(NoAnswer, client.set("/k", "v"))
+        problem = await fails(NoResponse, client.set("/k", "v"))
         assert "refused" in str(problem)
         await client.close()
 
@@ -212,11 +212,11 @@ def test_without_a_connection_nothing_was_changed():
 
 
 async def write_until_it_counts(reactor, client, key, value):
-    """Handle Unknown as a program should: read, and write again if necessary."""
+    """Handle OutcomeUnknown as a program should: read, and write again if necessary."""
     while True:
         try:
             return await client.create(key, value)
-        except (Unknown, NoAnswer):
+        except (OutcomeUnknown, NoResponse):
             await pause(reactor, 0.2)
         except KeyExists:
             return await client.get(key, quorum=True)
@@ -327,7 +327,7 @@ def test_a_certificate_and_a_password(make, tmp_path):
         await anna.set("/tls", "1")
         assert await anna.sync() == (url,)
         for stranger in (client(reactor), client(reactor, "anna", ca="peer.pem")):
-            problem = await fails(NoAnswer, stranger.set("/tls", "2"))
+            problem = await fails(NoResponse, stranger.set("/tls", "2"))
             assert "TLS" in str(problem)
             await stranger.close()
         await anna.auth.create_user("root", "pw")
@@ -342,7 +342,7 @@ def test_a_certificate_and_a_password(make, tmp_path):
         await fails(Unauthorized, ann.set("/tls", "2"))
         await fails(Unauthorized, anna.get("/tls"))
         await fails(Unauthorized, ann.watch("/other", after_index=1).next())
-        await fails(Refused, ann.auth.users())
+        await fails(RequestRejected, ann.auth.users())
         users = await root.auth.users()
         assert [(each.name, each.roles) for each in users] == [
             ("ann", ("reader",)),

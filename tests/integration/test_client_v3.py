@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 
-from kvd.client import CompareFailed, Limits, NoAnswer, Unknown
+from kvd.client import CompareFailed, Limits, NoResponse, OutcomeUnknown
 from kvd.client.recipes import Lock
 from kvd.client.v3 import (
     AuthenticationFailed,
@@ -214,7 +214,7 @@ async def write_until_it_counts(reactor, client, number):
         try:
             puts = [Put(key, "x") for key in keys]
             await client.txn(when=[absent(keys[0])], then=puts)
-        except (Unknown, NoAnswer):
+        except (OutcomeUnknown, NoResponse):
             await deferLater(reactor, 0.2)
         else:
             return

@@ -37,7 +37,7 @@ def test_data_of_an_earlier_release_are_all_there(tmp_path, release):
     unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
 
-    with MemberProcess(folder=tmp_path) as member:
+    with MemberProcess(directory=tmp_path) as member:
         motto = ask(member, "/v2/keys/motto")["node"]
         assert (motto["value"], motto["createdIndex"]) == ("after", 12)
         assert [user["user"] for user in ask(member, "/v2/auth/users")["users"]] == [

@@ -210,20 +210,20 @@ def test_keys_may_be_bytes_that_are_no_utf8(program, server, key):
 
 def test_an_answer_that_is_too_long_is_an_error_and_no_more(server, key):
     put(server, key, "x" * 2000)
-    done = run(PROGRAMS["kvctl"], server, "--answer-bytes-max", "1000", "get", key)
+    done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", "1000", "get", key)
     assert done.returncode == 4
     assert done.stdout == b""
     assert done.stderr.decode() == (
         "Error:  client: an answer of more than 1000 bytes "
-        "(--answer-bytes-max allows more)\n"
+        "(--response-bytes-max allows more)\n"
     )
 
 
 def test_a_limit_that_no_answer_could_keep_is_refused(server):
     for number in ("0", "-5"):
-        done = run(PROGRAMS["kvctl"], server, "--answer-bytes-max", number, "ls")
+        done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", number, "ls")
         assert done.returncode == 1
-        assert b"--answer-bytes-max: expected a number above 0" in done.stderr
+        assert b"--response-bytes-max: expected a number above 0" in done.stderr
 
 
 def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):

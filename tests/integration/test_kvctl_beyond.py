@@ -453,7 +453,7 @@ def test_a_bench_goes_over_tls(sealed):
         check=False,
     )
     assert done.returncode == 0, done
-    assert "answered  50 in" in done.stdout
+    assert "completed   50 requests in" in done.stdout
     assert "errors    0" in done.stdout
 
 

@@ -14,11 +14,11 @@ from twisted.internet.threads import deferToThread
 from kvd.client import Client
 from kvd.client.recipes import (
     Barrier,
+    ClaimLost,
     Counter,
     DoubleBarrier,
     Election,
     Lock,
-    Overtaken,
     Queue,
 )
 from kvd.client.v3 import Client as V3Client
@@ -137,7 +137,7 @@ def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
         await third.release()
         last = await queue.take()
         assert last.item.text == "c\n"
-        with pytest.raises(Overtaken):
+        with pytest.raises(ClaimLost):
             await third.done()
         await last.done()
         assert not await queue.items()

@@ -17,7 +17,7 @@ from twisted.web.server import Site
 from kvd.client import Client, Limits
 from kvd.client.recipes import (
     ConfigWatcher,
-    LeastUsed,
+    LeastRequests,
     Message,
     Missed,
     Replaced,
@@ -29,7 +29,7 @@ from tests.integration.conftest import require
 from tests.integration.reacting import react
 from tests.servers import HOST, Make, kill_all, lone_member, missing_tools
 
-LIMITS = Limits(request_seconds=60, connect_seconds=20, silent_seconds=0.5)
+LIMITS = Limits(request_seconds=60, connect_seconds=20, watch_idle_seconds=0.5)
 TTL = 5
 
 
@@ -80,7 +80,7 @@ def test_a_list_comes_back_after_the_server_and_tells_its_age(server):
         again = await registry.register("web", "web-1", "10.0.0.3:80")
         await until(reactor, lambda: instances.now[0].address == "10.0.0.3:80")
         with pytest.raises(Replaced):
-            await until(reactor, lambda: first.is_over)
+            await until(reactor, lambda: first.is_finished)
             await first.when_registered()
         await again.stop()
         await until(reactor, lambda: ids(instances) == ["web-2"])
@@ -121,7 +121,7 @@ def test_requests_go_to_running_instances(server):
             await registry.register("web", name, address)
         pool = HTTPConnectionPool(reactor)
         pool.retryAutomatically = False
-        agent = ServiceAgent(registry, Agent(reactor, pool=pool), picker=LeastUsed)
+        agent = ServiceAgent(registry, Agent(reactor, pool=pool), picker=LeastRequests)
         http = HTTPClient(agent)
 
         async def say(text):

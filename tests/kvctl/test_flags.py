@@ -6,6 +6,7 @@ import pytest
 
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.flags import flags_of, parse, reordered
+from kvd.kvctl.table import GLOBAL_FLAGS
 
 FLAGS = flags_of(
     """\
@@ -122,3 +123,8 @@ def test_a_commands_flags_are_moved_before_its_arguments(line, moved):
 )
 def test_flags_of_the_v3_commands_are_moved_as_etcdctl_3_takes_them(line, moved):
     assert reordered(FLAGS, line.split(), strictly=True) == moved.split()
+
+
+def test_deprecated_flag_name_sets_the_renamed_flag():
+    values, _ = parse(GLOBAL_FLAGS, ["--answer-bytes-max", "7"])
+    assert values["response-bytes-max"] == 7

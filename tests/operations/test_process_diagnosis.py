@@ -13,7 +13,7 @@ from kvd.storage.worker import WorkerLoad
 def host(busyness=None, **others):
     return ProcessDiagnosis(
         metrics=bytes,
-        log_from=lambda level: True,
+        set_log_level=lambda level: True,
         busyness=busyness or WorkerLoad(lambda: 0.0),
         stuck_seconds=7.0,
         **others,

@@ -15,7 +15,7 @@ from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
 
 from kvd.errors import ConfigError
 from kvd.process.descriptors import ConnectionLimits, Limits
-from kvd.process.host import Embedded, OwnProcess, StallWatchdog
+from kvd.process.host import Embedded, StallWatchdog, Standalone
 from kvd.process.logs import Logs, Outputs
 from kvd.process.systemd import NOT_AGAIN
 from tests.process.test_descriptors import Descriptors
@@ -46,12 +46,12 @@ def test_loop_stall_watchdog():
 
 def test_the_supervisor_is_told_that_clients_are_answered():
     said = []
-    process = OwnProcess(FakeReactor(), notify=said.append)
+    process = Standalone(FakeReactor(), notify=said.append)
     process.waiting("kvd2")
     process.serving()
     expected = ["STATUS=waiting for kvd2", "READY=1\nSTATUS=answering clients"]
     assert said == expected
-    for silent in (OwnProcess(FakeReactor()), Embedded(said.append)):
+    for silent in (Standalone(FakeReactor()), Embedded(said.append)):
         silent.waiting("kvd2")
         silent.serving()
     assert said == expected
@@ -64,7 +64,7 @@ def test_a_supervisor_that_is_gone_is_no_reason_to_stop():
     lines = []
     globalLogPublisher.addObserver(lines.append)
     try:
-        OwnProcess(FakeReactor(), notify=gone).serving()
+        Standalone(FakeReactor(), notify=gone).serving()
     finally:
         globalLogPublisher.removeObserver(lines.append)
     (line,) = lines
@@ -72,7 +72,7 @@ def test_a_supervisor_that_is_gone_is_no_reason_to_stop():
 
 
 class FakeReactor(Clock):
-    """The part of a reactor that OwnProcess needs."""
+    """The part of a reactor that Standalone needs."""
 
     def __init__(self, *, running=True):
         super().__init__()
@@ -97,7 +97,7 @@ class FakeReactor(Clock):
 
 @pytest.fixture
 def restored():
-    """Undo afterwards what OwnProcess changes in the process."""
+    """Undo afterwards what Standalone changes in the process."""
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
     observers = list(globalLogPublisher._observers)
     callbacks = list(gc.callbacks)
@@ -119,7 +119,7 @@ def restored():
 @pytest.mark.usefixtures("restored")
 def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
     reactor = FakeReactor()
-    process = OwnProcess(reactor)
+    process = Standalone(reactor)
     process.prepare()
     atexit.unregister(process._set_exit_status)
     os.kill(os.getpid(), signal.SIGTERM)
@@ -142,7 +142,7 @@ def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
 @pytest.mark.usefixtures("restored")
 def test_a_signal_before_the_reactor_runs_stops_it_when_it_does():
     reactor = FakeReactor(running=False)
-    process = OwnProcess(reactor)
+    process = Standalone(reactor)
     process.prepare()
     atexit.unregister(process._set_exit_status)
     os.kill(os.getpid(), signal.SIGTERM)
@@ -158,7 +158,7 @@ def test_a_signal_before_the_reactor_runs_stops_it_when_it_does():
 def test_a_hangup_opens_log_files_again_and_asks_for_a_look_at_others():
     logs, looked = Logs(publisher=LogPublisher()), []
     logs.reopen = lambda: looked.append("log")
-    process = OwnProcess(FakeReactor(), logs=logs)
+    process = Standalone(FakeReactor(), logs=logs)
     process.prepare()
     atexit.unregister(process._set_exit_status)
     process.on_hangup(lambda: looked.append("certificates"))
@@ -171,7 +171,7 @@ def test_a_member_that_becomes_a_proxy_only_needs_more_descriptors():
     reactor = FakeReactor()
     soft = []
     limits = Limits(get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0]))
-    process = OwnProcess(reactor, connections_max=1000, limits=limits)
+    process = Standalone(reactor, connections_max=1000, limits=limits)
     assert process.prepare() is None
     observers = list(globalLogPublisher._observers)
     assert process.prepare(sockets_each=2) is None
@@ -192,7 +192,7 @@ def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
         available=Outputs(streams={}, open=refuse),
         publisher=LogPublisher(),
     )
-    process = OwnProcess(FakeReactor(), logs=logs)
+    process = Standalone(FakeReactor(), logs=logs)
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
     atexit.unregister(process._set_exit_status)
@@ -202,7 +202,7 @@ def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
 @pytest.mark.usefixtures("restored")
 def test_an_end_before_the_reactor_runs_stops_it_when_it_does(monkeypatch):
     reactor = FakeReactor(running=False)
-    process = OwnProcess(reactor)
+    process = Standalone(reactor)
     process.end(1)
     process.end(0)
     assert reactor.stops == 0
@@ -221,14 +221,14 @@ def test_a_supervisor_is_told_that_the_process_need_not_be_started_again(
 ):
     left = []
     monkeypatch.setattr(os, "_exit", left.append)
-    process = OwnProcess(FakeReactor(), notify=supervisor)
+    process = Standalone(FakeReactor(), notify=supervisor)
     process.end(NOT_AGAIN)
     process._set_exit_status()
     assert left == [status]
 
 
 def test_a_process_that_ended_well_leaves_as_it_likes(monkeypatch):
-    process = OwnProcess(FakeReactor())
+    process = Standalone(FakeReactor())
     monkeypatch.setattr(os, "_exit", pytest.fail)
     process.end(0)
     process._set_exit_status()
@@ -236,7 +236,7 @@ def test_a_process_that_ended_well_leaves_as_it_likes(monkeypatch):
 
 @pytest.mark.usefixtures("restored")
 def test_what_was_recovered_is_out_of_the_collectors_sight():
-    OwnProcess(FakeReactor()).recovered()
+    Standalone(FakeReactor()).recovered()
     assert gc.get_freeze_count() > 0
 
 
@@ -259,7 +259,7 @@ def test_what_was_recovered_is_out_of_the_collectors_sight():
 def test_too_few_descriptors_for_the_clients_are_one_line(descriptors, room, line):
     events = []
     globalLogPublisher.addObserver(events.append)
-    process = OwnProcess(
+    process = Standalone(
         FakeReactor(),
         connections_max=10_000,
         handshakes_max=100,
@@ -290,20 +290,20 @@ def test_what_is_logged_can_be_changed_while_the_member_runs():
     publisher = LogPublisher(seen.append)
     logs = Logs(publisher=publisher)
     logs.begin()
-    process = OwnProcess(FakeReactor(), logs=logs)
+    process = Standalone(FakeReactor(), logs=logs)
     log = Logger(namespace="kvd.x", observer=publisher)
     log.debug("1")
-    assert process.log_from("debug")
+    assert process.set_log_level("debug")
     log.debug("2")
-    assert process.log_from("fatal")
+    assert process.set_log_level("fatal")
     log.error("3")
     assert [event["log_format"] for event in seen] == ["2"]
 
 
 def test_the_log_of_an_embedding_program_is_not_changed():
-    assert not Embedded(lambda status: None).log_from("debug")
+    assert not Embedded(lambda status: None).set_log_level("debug")
     levels = []
-    assert Embedded(lambda status: None, levels.append).log_from("debug")
+    assert Embedded(lambda status: None, levels.append).set_log_level("debug")
     assert levels == ["debug"]
     assert Embedded(lambda status: None).gc_pauses == ()
     assert Embedded(lambda status: None).turns is None
@@ -311,7 +311,7 @@ def test_the_log_of_an_embedding_program_is_not_changed():
 
 @pytest.mark.usefixtures("restored")
 def test_no_collection_looks_at_many_containers_but_a_full_one():
-    OwnProcess(FakeReactor()).prepare()
+    Standalone(FakeReactor()).prepare()
     gc.freeze()
     looked_at = []
 

@@ -163,7 +163,7 @@ class Process:
         self.said = []
         self.room = room
 
-    def log_from(self, level):
+    def set_log_level(self, level):
         self.said.append(level)
         return True
 

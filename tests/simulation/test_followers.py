@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvd.client import Closed, Limits, NoAnswer, Unknown
+from kvd.client import Closed, Limits, NoResponse, OutcomeUnknown
 from kvd.client.recipes import (
     ConfigWatcher,
     Message,
@@ -26,7 +26,7 @@ from kvd.client.recipes import (
 from kvd.client.recipes.subscription import Retention
 from kvd.testing import InMemoryCluster
 
-LIMITS = Limits(silent_seconds=5, request_seconds=3)
+LIMITS = Limits(watch_idle_seconds=5, request_seconds=3)
 RETAIN_SECONDS = 60
 SECONDS = 300
 SEEDS = range(int(os.environ.get("KVD_FOLLOWERS_SEEDS", "2")))
@@ -45,7 +45,7 @@ def test_a_list_leaves_a_member_that_is_cut_off(cluster):
     instances = ServiceRegistry(client, ttl=30).instances("web")
     cluster.result_of(instances.start())
     other = ServiceRegistry(cluster.client(*cluster.members[1:]), ttl=30)
-    near.cut_off()
+    near.isolate()
     cluster.advance(3)
     registration = cluster.result_of(other.register("web", "w1", "10.0.0.1:80"))
     cluster.advance(1)
@@ -53,7 +53,9 @@ def test_a_list_leaves_a_member_that_is_cut_off(cluster):
     cluster.advance(10)
     assert [each.id for each in instances.now] == ["w1"]
     cluster.advance(60)
-    assert instances.age_seconds < 2 * LIMITS.silent_seconds + LIMITS.request_seconds
+    assert (
+        instances.age_seconds < 2 * LIMITS.watch_idle_seconds + LIMITS.request_seconds
+    )
     assert registration.is_registered
     cluster.result_of(registration.stop())
     instances.close()
@@ -91,7 +93,7 @@ def test_a_configuration_is_that_of_the_cluster_after_history_is_lost(cluster):
     cluster.result_of(client.set("/config/a", "1"))
     cluster.settle()
     for member in cluster.members:
-        member.cut_off(members=False, clients=True)
+        member.isolate(members=False, clients=True)
     for member in cluster.members[1:]:
         member.heal()
     other = cluster.client(*cluster.members[1:])
@@ -123,7 +125,7 @@ class Said:
         """One message; whether it is known that it was."""
         try:
             offset = await self.chance.choice(self.topics).publish("x")
-        except (NoAnswer, Unknown):
+        except (NoResponse, OutcomeUnknown):
             return
         self.at.append(offset)
 
@@ -192,9 +194,9 @@ def harm(cluster, chance):
         case "leader":
             cluster.drop_leader().restart()
         case "cut":
-            chance.choice(cluster.members).cut_off(clients=chance.random() < 0.5)
+            chance.choice(cluster.members).isolate(clients=chance.random() < 0.5)
         case "answer":
-            cluster.lose_next_answer(method="POST")
+            cluster.lose_next_response(method="POST")
             lost = 1
         case "pause":
             chance.choice(cluster.members).pause()
@@ -268,7 +270,7 @@ def test_a_member_that_comes_back_does_not_hide_what_ran_out(cluster):
     assert cluster.result_of(listening.next()).text == "heard"
     heard = listening.next()
     cluster.settle()
-    far.cut_off()
+    far.isolate()
     cluster.result_of(published.publish("first"))
     cluster.result_of(published.publish("never heard"))
     cluster.advance(RETAIN_SECONDS + 10)

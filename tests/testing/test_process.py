@@ -147,14 +147,14 @@ def test_its_folder_is_gone_when_it_is_closed():
 
 
 def test_a_folder_that_was_given_stays(tmp_path):
-    with MemberProcess(folder=tmp_path) as member:
+    with MemberProcess(directory=tmp_path) as member:
         ask(member, "keys/a", "PUT", b"value=1")
 
     assert (tmp_path / "data").is_dir()
 
 
 def test_what_is_wrong_with_its_options_is_told(tmp_path):
-    member = MemberProcess({"snapshot-count": "many"}, folder=tmp_path)
+    member = MemberProcess({"snapshot-count": "many"}, directory=tmp_path)
 
     with pytest.raises(ServerFailed, match="snapshot-count"):
         member.start()

@@ -7,14 +7,20 @@ more.
 
 from kvd.client.hold import Held
 from kvd.client.recipes.agent import NoInstance, ServiceAgent
-from kvd.client.recipes.balancing import LeastUsed, Load, Outliers, Picker, RoundRobin
+from kvd.client.recipes.balancing import (
+    LeastRequests,
+    Load,
+    Outliers,
+    Picker,
+    RoundRobin,
+)
 from kvd.client.recipes.barrier import Barrier, DoubleBarrier, Entered
 from kvd.client.recipes.configuration import Absent, Changed, ConfigWatcher, Settings
 from kvd.client.recipes.counter import Counter, NotANumber
 from kvd.client.recipes.election import Election, Leader, Observer
 from kvd.client.recipes.lock import Lock
-from kvd.client.recipes.queue import Claim, Full, Item, Overtaken, Queue
-from kvd.client.recipes.register import Unclear
+from kvd.client.recipes.queue import Claim, ClaimLost, Full, Item, Queue
+from kvd.client.recipes.register import AmbiguousWrite
 from kvd.client.recipes.registry import (
     Instance,
     Instances,
@@ -23,14 +29,15 @@ from kvd.client.recipes.registry import (
     ServiceRegistry,
 )
 from kvd.client.recipes.subscription import (
+    Delivery,
     DurableSubscription,
-    Heard,
     Message,
     Missed,
     PositionLost,
     Subscription,
 )
 from kvd.client.recipes.topic import Topic
+from kvd.deprecation import renamed_in_module
 
 __all__ = [
     "Absent",
@@ -44,13 +51,13 @@ __all__ = [
     "Election",
     "Entered",
     "Full",
-    "Heard",
+    "Delivery",
     "Held",
     "Instance",
     "Instances",
     "Item",
     "Leader",
-    "LeastUsed",
+    "LeastRequests",
     "Load",
     "Lock",
     "Message",
@@ -59,7 +66,7 @@ __all__ = [
     "NotANumber",
     "Observer",
     "Outliers",
-    "Overtaken",
+    "ClaimLost",
     "Picker",
     "PositionLost",
     "Queue",
@@ -71,5 +78,13 @@ __all__ = [
     "Settings",
     "Subscription",
     "Topic",
-    "Unclear",
+    "AmbiguousWrite",
 ]
+
+renamed_in_module(
+    __name__,
+    Heard="Delivery",
+    LeastUsed="LeastRequests",
+    Overtaken="ClaimLost",
+    Unclear="AmbiguousWrite",
+)

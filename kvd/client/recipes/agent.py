@@ -25,10 +25,11 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
-from kvd.client.errors import ClientError, TooMany
+from kvd.client.errors import ClientError, LimitExceeded
 from kvd.client.hold import Listeners
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
 from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
+from kvd.deprecation import renamed
 from kvd.http_client import cancellable, not_sent
 
 T = TypeVar("T")
@@ -46,6 +47,7 @@ class NoInstance(ClientError):
     """
 
 
+@renamed(answer_seconds="response_seconds")
 @implementer(IAgent)
 @attrs.define(eq=False, repr=False)
 class ServiceAgent:
@@ -55,7 +57,7 @@ class ServiceAgent:
 
     ::
 
-        agent = ServiceAgent(registry, Agent(reactor), picker=LeastUsed)
+        agent = ServiceAgent(registry, Agent(reactor), picker=LeastRequests)
         treq.client.HTTPClient(agent).get("service://web/users/3")
 
     Guarantees:
@@ -71,10 +73,10 @@ class ServiceAgent:
 
     :param agent: agent that sends the requests. Its pool should not send again by itself
         (``HTTPConnectionPool.retryAutomatically``), which would be to the same one.
-    :param picker: makes one for each name: :class:`RoundRobin`, :class:`LeastUsed`.
+    :param picker: makes one for each name: :class:`RoundRobin`, :class:`LeastRequests`.
     :param outliers: rule by which a failing instance is left alone.
     :param failing: statuses that count as failures, too; the caller gets them.
-    :param answer_seconds: time limit until an answer begins; then it fails with
+    :param response_seconds: time limit until an answer begins; then it fails with
         :class:`twisted.internet.defer.TimeoutError`. None: the caller's matter.
     :param ready_seconds: time that a request waits for the first list of its service.
     :param tries_max: instances that are tried for one request.
@@ -89,7 +91,7 @@ class ServiceAgent:
     _picker: Callable[[], Picker] = attrs.field(default=RoundRobin, kw_only=True)
     _outliers: Outliers | None = attrs.field(default=None, kw_only=True)
     _failing: frozenset[int] = attrs.field(default=FAILING, kw_only=True)
-    _answer_seconds: float | None = attrs.field(default=None, kw_only=True)
+    _response_seconds: float | None = attrs.field(default=None, kw_only=True)
     _ready_seconds: float = attrs.field(default=5.0, kw_only=True)
     _tries_max: int = attrs.field(default=3, kw_only=True)
     _services_max: int = attrs.field(default=100, kw_only=True)
@@ -108,13 +110,15 @@ class ServiceAgent:
         Send a request; fires when the answer begins.
 
         :raises NoInstance:
-        :raises TooMany: requests, or names.
+        :raises LimitExceeded: requests, or names.
         :raises Exception: what the agent says of the last instance that was tried.
         """
         if not uri.startswith(SCHEME + b"://"):
             return self._agent.request(method, uri, headers, bodyProducer)
         if self._pending >= self._pending_max:
-            return fail(TooMany(f"{self._pending} requests are under way already"))
+            return fail(
+                LimitExceeded(f"{self._pending} requests are under way already")
+            )
         self._pending += 1
         asked = self._in_turn(method, uri, headers, bodyProducer)
         return Deferred.fromCoroutine(asked).addBoth(self._over)
@@ -171,8 +175,10 @@ class ServiceAgent:
         load.begin()
         try:
             asked = cancellable(self._agent.request(method, url, headers, body))
-            if self._answer_seconds is not None:
-                asked.addTimeout(self._answer_seconds, self._registry.clock, _too_late)
+            if self._response_seconds is not None:
+                asked.addTimeout(
+                    self._response_seconds, self._registry.clock, _too_late
+                )
             response = await asked
         except Exception as problem:
             load.end()
@@ -190,7 +196,9 @@ class ServiceAgent:
         service = self._services.get(name)
         if service is None:
             if len(self._services) >= self._services_max:
-                raise TooMany(f"{len(self._services)} services are followed already")
+                raise LimitExceeded(
+                    f"{len(self._services)} services are followed already"
+                )
             clock, outliers = self._registry.clock, self._outliers or Outliers()
             instances = self._registry.instances(name)
             balancer = Balancer(lambda: instances.now, self._picker(), outliers, clock)

@@ -12,30 +12,35 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.client.recipes.registry import Instance
+from kvd.deprecation import renamed
 
 
+@renamed(first_seconds="ejection_seconds", most_seconds="ejection_seconds_max")
 @attrs.frozen
 class Outliers:
     """
     The rule by which a failing instance is left out, and for how long.
 
-    After that many failures in a row it is not asked for ``first_seconds``; then one
+    After that many failures in a row it is not asked for ``ejection_seconds``; then one
     request at a time is tried on it. If that fails, too, it is left alone for twice as
     long, and so on; one success makes it as good as any other.
 
     :ivar failures_max: number of failures in a row, from 1 on.
-    :ivar most_seconds: longest time for which it is left alone.
+    :ivar ejection_seconds_max: longest time for which it is left alone.
     :raises ValueError: numbers that make no sense.
 
     .. versionadded:: 1.0
     """
 
     failures_max: int = 1
-    first_seconds: float = 1.0
-    most_seconds: float = 60.0
+    ejection_seconds: float = 1.0
+    ejection_seconds_max: float = 60.0
 
     def __attrs_post_init__(self) -> None:
-        if self.failures_max < 1 or not 0 < self.first_seconds <= self.most_seconds:
+        if (
+            self.failures_max < 1
+            or not 0 < self.ejection_seconds <= self.ejection_seconds_max
+        ):
             raise ValueError("outliers need a failure, and a time to be left alone")
 
     def seconds(self, failures: int) -> float:
@@ -45,9 +50,12 @@ class Outliers:
         beyond = failures - self.failures_max
         if beyond < 0:
             return 0.0
-        return min(self.first_seconds * 2.0 ** min(beyond, 64), self.most_seconds)
+        return min(
+            self.ejection_seconds * 2.0 ** min(beyond, 64), self.ejection_seconds_max
+        )
 
 
+@renamed(is_left_alone="is_ejected")
 @attrs.define(eq=False)
 class Load:
     """
@@ -67,7 +75,7 @@ class Load:
     in_flight: int = attrs.field(default=0, init=False)
 
     @property
-    def is_left_alone(self) -> bool:
+    def is_ejected(self) -> bool:
         """
         True if the instance is left out after failures, or is being tried after that.
         """
@@ -129,7 +137,7 @@ class RoundRobin:
         return picked
 
 
-class LeastUsed:
+class LeastRequests:
     """
     Chooses the instance with the fewest unfinished requests; among equals, one after
     the other.
@@ -167,7 +175,7 @@ class Balancer:
         If all are left out, all are used: one of them may work again.
         """
         loads = [each for each in self._current() if each not in tried]
-        fit = [each for each in loads if not each.is_left_alone]
+        fit = [each for each in loads if not each.is_ejected]
         return self._picker.pick(fit or loads) if loads else None
 
     def _current(self) -> list[Load]:

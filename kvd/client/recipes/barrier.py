@@ -12,7 +12,7 @@ from kvd.client.hold import Held, closing
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, first_change, tree_of
 from kvd.client.recipes.lock import Ticket, TicketedDirectory
-from kvd.client.recipes.register import ABSENT, Register, Seen, Unclear
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
 from kvd.client.recipes.renewed_key import Gone, unique_text
 from kvd.client.values import Node
 
@@ -80,7 +80,7 @@ class Barrier:
             seen = await self._register.read()
             try:
                 made = await self._register.change(seen, f"{wanted} {self._unique()}")
-            except Unclear:
+            except AmbiguousWrite:
                 continue  # another client came after it, and may have changed it back
             if made is not None:
                 return
@@ -177,7 +177,7 @@ class DoubleBarrier(TicketedDirectory):
         Enter, and wait for the others; cancelling gives the place up.
 
         :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`TooMany`, :class:`Closed`.
+            :class:`LimitExceeded`, :class:`Closed`.
         """
         folder = f"{self._path}/present"
         return self._queue(folder, self._unique, self._met, self._entered)
@@ -222,7 +222,7 @@ class DoubleBarrier(TicketedDirectory):
         register = Register(self._client, f"{self._path}/round")
         try:
             await register.change(seen, " ".join([self._unique(), *names]))
-        except Unclear:
+        except AmbiguousWrite:
             return  # another client did; what it wrote is read next
 
     async def _left(self, passing: frozenset[str]) -> None:

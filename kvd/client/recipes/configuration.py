@@ -16,6 +16,7 @@ from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_list
 from kvd.client.recipes.keys import LastEvent, Rooted
 from kvd.client.values import Event, Node
 from kvd.client.watch import Change
+from kvd.deprecation import renamed
 
 T = TypeVar("T")
 
@@ -58,6 +59,7 @@ class Settings(Generic[T]):
     index: int
 
 
+@renamed(refused="rejected")
 class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     """
     Follows the values below a directory, by name: ``/config/web/pool/size`` is
@@ -69,7 +71,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
       other; none is skipped unless history was lost, then the present state follows. No
       index is smaller than the one before. ``settings`` holds all values of one index.
     * A value that cannot be decoded, or that is not valid, changes nothing: the last
-      good one, or the default, stays; it is reported, and is in ``refused`` until
+      good one, or the default, stays; it is reported, and is in ``rejected`` until
       another one comes or the key is gone.
     * While the cluster cannot be reached the values stay as they were, and
       ``age_seconds`` is the time since they were known to be up to date.
@@ -88,7 +90,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     :param validate: called with name and value of each new one.
     :param changed: called with all settings, and what changed in them; the first time
         with what differs from the defaults. What it raises is logged.
-    :param refused: called with a name and the reason; None: the name is logged.
+    :param rejected: called with a name and the reason; None: the name is logged.
     :param keys_max: maximum number of keys; more are not followed.
     :ivar settings: snapshot of the present values.
 
@@ -106,7 +108,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         defaults: Mapping[str, T] | None = None,
         validate: Callable[[str, T], object] | None = None,
         changed: Callable[[Settings[T], tuple[Changed[T], ...]], object] | None = None,
-        refused: Callable[[str, str], object] | None = None,
+        rejected: Callable[[str, str], object] | None = None,
         keys_max: int = 10_000,
     ) -> None:
         super().__init__(client, path, deep=True, nodes_max=keys_max)
@@ -115,10 +117,10 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         self._defaults = dict(defaults or {})
         self._validate = validate
         self._changed = changed
-        self._on_refused = refused
+        self._on_rejected = rejected
         self._nodes: dict[str, Node] = {}
         self._good: dict[str, T] = {}
-        self._refused: dict[str, str] = {}
+        self._rejected: dict[str, str] = {}
         self.settings = Settings(MappingProxyType(dict(self._defaults)), 0)
 
     # The mapping interface; it shows the defaults until the first state is known.
@@ -138,9 +140,9 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         return self.settings.index
 
     @property
-    def refused(self) -> Mapping[str, str]:
+    def rejected(self) -> Mapping[str, str]:
         """Names whose present value is not used, with the reason."""
-        return MappingProxyType(self._refused)
+        return MappingProxyType(self._rejected)
 
     def _take(self, followed: DirectoryView, change: Change | None) -> None:
         """
@@ -159,11 +161,11 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
             self._take_value(names[-1], node)
         self._publish(names, followed.index)
         for name in names:
-            if name in self._refused:
+            if name in self._rejected:
                 self._report(name)
 
     def _take_value(self, name: str, node: Node | None) -> None:
-        self._refused.pop(name, None)
+        self._rejected.pop(name, None)
         if node is None:
             self._good.pop(name, None)
             return
@@ -172,7 +174,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
             if self._validate is not None:
                 self._validate(name, value)
         except Exception as problem:  # noqa: BLE001 -- whatever they mean by it: no
-            self._refused[name] = f"{type(problem).__name__}: {problem}"
+            self._rejected[name] = f"{type(problem).__name__}: {problem}"
         else:
             self._good[name] = value
 
@@ -193,8 +195,8 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         return self._good.get(name, self._defaults.get(name, Absent.ABSENT))
 
     def _report(self, name: str) -> None:
-        if self._on_refused is not None:
-            call_listener(self._on_refused, name, self._refused[name])
+        if self._on_rejected is not None:
+            call_listener(self._on_rejected, name, self._rejected[name])
         else:
             self._log.warn(
                 "the value of {name} below {path} cannot be used",

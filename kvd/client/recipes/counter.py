@@ -9,8 +9,9 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.errors import ClientError
 from kvd.client.recipes.keys import Tree, tree_of
-from kvd.client.recipes.register import Register, Unclear
+from kvd.client.recipes.register import AmbiguousWrite, Register
 from kvd.client.recipes.renewed_key import unique_text
+from kvd.deprecation import renamed
 
 
 class NotANumber(ClientError):
@@ -21,6 +22,7 @@ class NotANumber(ClientError):
     """
 
 
+@renamed(patience_seconds="retry_seconds", remembered_max="history_max")
 @attrs.define(eq=False, repr=False)
 class Counter:
     """
@@ -30,21 +32,21 @@ class Counter:
 
     * An addition that fires was made once, and what it fires with is the number just
       after it. So no two additions fire with the same number, unless clients subtract.
-    * One that fails with :class:`NoAnswer` was not made, and will not be. One that
-      fails with :class:`Unknown` was made once, or was not, or will be once: to be
+    * One that fails with :class:`NoResponse` was not made, and will not be. One that
+      fails with :class:`OutcomeUnknown` was made once, or was not, or will be once: to be
       sure, give each operation a name, and repeat it with the same one. It fails so if
-      no member answers for ``patience_seconds``, or if more than ``remembered_max``
+      no member answers for ``retry_seconds``, or if more than ``history_max``
       others were made while its answer was lost; never because of a lost answer alone.
     * The same operation repeated, by any client, is not made a second time as long as
-      not more than ``remembered_max`` others were made since.
+      not more than ``history_max`` others were made since.
 
     That holds as long as no client removes the key, or writes to it in another way
     during an addition. If the key has a plain number, the counter begins there.
 
     :param key: a key of the counter's own.
-    :param remembered_max: additions whose names the key's value keeps, each in some
+    :param history_max: additions whose names the key's value keeps, each in some
         33 bytes.
-    :param patience_seconds: time for which an addition, or a look, is tried.
+    :param retry_seconds: time for which an addition, or a look, is tried.
     :param unique: makes unique texts without spaces.
     :raises ValueError: fewer than one to be remembered.
 
@@ -53,13 +55,13 @@ class Counter:
 
     _client: Tree = attrs.field(converter=tree_of)
     _key: str
-    _remembered_max: int = attrs.field(default=32, kw_only=True)
-    _patience_seconds: float = attrs.field(default=10.0, kw_only=True)
+    _history_max: int = attrs.field(default=32, kw_only=True)
+    _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
     _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
     _register: Register = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        if self._remembered_max < 1:
+        if self._history_max < 1:
             raise ValueError("at least one addition has to be remembered")
         self._register = Register(self._client, self._key)
 
@@ -67,7 +69,7 @@ class Counter:
         """
         Read the number, no older than the newest addition that any client was told of.
 
-        :raises NoAnswer: no member answers.
+        :raises NoResponse: no member answers.
         :raises NotANumber: there is something else.
         """
         return Deferred.fromCoroutine(self._value())
@@ -80,8 +82,8 @@ class Counter:
         :param operation: a name that this addition has, and no other one, without a
             space: of an order, for instance. If it is remembered, nothing is added, and
             the number is what it is now.
-        :raises NoAnswer: nothing was added.
-        :raises Unknown: it may have been added.
+        :raises NoResponse: nothing was added.
+        :raises OutcomeUnknown: it may have been added.
         :raises NotANumber: there is something else; nothing was added.
         :raises ValueError: an operation that cannot be written down.
         """
@@ -92,22 +94,22 @@ class Counter:
         return Deferred.fromCoroutine(self._add(amount, operation or self._unique()))
 
     async def _value(self) -> int:
-        until = self._client.clock.seconds() + self._patience_seconds
+        until = self._client.clock.seconds() + self._retry_seconds
         return _Count.read((await self._register.read(until)).value).number
 
     async def _add(self, amount: int, operation: str) -> int:
-        until = self._client.clock.seconds() + self._patience_seconds
+        until = self._client.clock.seconds() + self._retry_seconds
         while True:
             seen = await self._register.read(until)
             before = _Count.read(seen.value)
             if operation in before.operations:
                 return before.number
-            after = before.added(amount, operation, self._remembered_max)
+            after = before.added(amount, operation, self._history_max)
             try:
                 made = await self._register.change(
                     seen, after.text, until_seconds=until
                 )
-            except Unclear as doubt:
+            except AmbiguousWrite as doubt:
                 try:
                     now = _Count.read((await self._register.read(until)).value)
                 except ClientError as problem:
@@ -149,8 +151,8 @@ class _Count:
     def text(self) -> str:
         return " ".join((str(self.number), str(self.serial), *self.operations))
 
-    def added(self, amount: int, operation: str, remembered_max: int) -> _Count:
-        kept = (*self.operations, operation)[-remembered_max:]
+    def added(self, amount: int, operation: str, history_max: int) -> _Count:
+        kept = (*self.operations, operation)[-history_max:]
         return _Count(self.number + amount, self.serial + 1, kept)
 
     def remembers_all_since(self, before: _Count) -> bool:

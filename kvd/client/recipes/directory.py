@@ -17,7 +17,7 @@ from kvd.client.errors import (
     ClientError,
     Closed,
     KeyNotFound,
-    TooMany,
+    LimitExceeded,
 )
 from kvd.client.hold import closing
 from kvd.client.recipes.keys import LastEvent, Tree, TreeWatch, folder_of, tree_of
@@ -80,7 +80,7 @@ class DirectoryView:
         of.
 
         :raises Closed: it or its client was closed.
-        :raises TooMany: keys.
+        :raises LimitExceeded: keys.
         """
         folder = f"{self._path}/"
 
@@ -106,7 +106,7 @@ class DirectoryView:
         Apply the next change, then fire with it; one call at a time.
 
         :raises Closed: it or its client was closed.
-        :raises TooMany: keys; it is of no use any more.
+        :raises LimitExceeded: keys; it is of no use any more.
         """
         if self._watch is None:
             raise RuntimeError("it has not begun")
@@ -172,7 +172,7 @@ class DirectoryView:
 
     def _check(self) -> None:
         if len(self.nodes) > self._nodes_max:
-            raise TooMany(f"there are more than {self._nodes_max} keys")
+            raise LimitExceeded(f"there are more than {self._nodes_max} keys")
 
     def _is_seen(self, node: Node) -> bool:
         return self._deep or node.key.rpartition("/")[0] == self._path
@@ -221,7 +221,7 @@ class LiveDirectory:
         """
         Seconds since the cluster was last known to have nothing newer; at first, inf.
 
-        While all is well it is at most twice the client's ``silent_seconds``, and what it
+        While all is well it is at most twice the client's ``watch_idle_seconds``, and what it
         needs for a request.
         """
         if self._current_seconds is None:

@@ -86,7 +86,7 @@ async def read(
 
     :param until_seconds: time on the client's clock until which it is tried again.
     :raises KeyNotFound: nothing.
-    :raises NoAnswer: no member answered until then.
+    :raises NoResponse: no member answered until then.
     """
     return await tree.retries.until_answered(
         lambda: tree.get(key, recursive=recursive, quorum=True),

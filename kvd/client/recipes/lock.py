@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from kvd.client.errors import ClientError, KeyNotFound, NoAnswer, Unanswered
+from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
 from kvd.client.hold import Held, run_to_end
 from kvd.client.recipes.keys import first_change, marked, read
 from kvd.client.recipes.renewed_key import (
@@ -69,7 +69,7 @@ class Ticket(RenewedKey):
                 self._folder, self._value, ttl=self._times.ttl
             )
             node: Node | None = made.node
-        except Unanswered:
+        except Unacknowledged:
             node = await self._own()
         if node is None:
             raise Gone("it is unknown whether it was created")
@@ -160,7 +160,7 @@ class TicketedDirectory(RenewedDirectory):
         """
         queueing = self._client.retries.until_answered(
             lambda: self._once(folder, value(), wait, hold),
-            again=lambda problem: isinstance(problem, NoAnswer | Gone),
+            again=lambda problem: isinstance(problem, NoResponse | Gone),
         )
         return Deferred.fromCoroutine(queueing)
 
@@ -181,7 +181,7 @@ class TicketedDirectory(RenewedDirectory):
             ticket.check()
             if ticket.why:
                 raise Gone(ticket.why)
-        except NoAnswer:  # nothing was created
+        except NoResponse:  # nothing was created
             raise
         except CancelledError:
             self._giving_up = giving_up = run_to_end(ticket.withdraw())
@@ -259,7 +259,7 @@ class Lock(FairLock):
         up.
 
         :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`TooMany`, :class:`Closed`.
+            :class:`LimitExceeded`, :class:`Closed`.
         """
         return self._acquire()
 

@@ -20,16 +20,17 @@ from kvd.client.errors import (
     ClientError,
     CompareFailed,
     KeyNotFound,
-    NoAnswer,
-    Unanswered,
+    NoResponse,
+    Unacknowledged,
 )
 from kvd.client.hold import Held
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, forget, keys_in, read
-from kvd.client.recipes.register import ABSENT, Register, Seen, Unclear
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
 from kvd.client.recipes.renewed_key import Gone, RenewedDirectory, RenewedKey
 from kvd.client.retries import is_unanswered
 from kvd.client.values import Node
+from kvd.deprecation import renamed
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
 
@@ -42,7 +43,7 @@ class Full(ClientError):
     """
 
 
-class Overtaken(ClientError):
+class ClaimLost(ClientError):
     """
     The claim was lost, and another client has claimed the item since.
 
@@ -121,17 +122,17 @@ class Claim(Held):
 
         Tried as long as the claim is held, and once if it is not.
 
-        :raises Overtaken: the claim was lost; another client works on it, too.
-        :raises Unknown: the outcome is unknown, and the claim was lost; it may come
+        :raises ClaimLost: the claim was lost; another client works on it, too.
+        :raises OutcomeUnknown: the outcome is unknown, and the claim was lost; it may come
             again.
-        :raises NoAnswer: the claim was lost; it will come again.
+        :raises NoResponse: the claim was lost; it will come again.
         """
         return Deferred.fromCoroutine(self._done())
 
     async def _done(self) -> None:
         try:
             await self._remove(lambda: self.is_held)
-        except Overtaken:
+        except ClaimLost:
             self.end("another client claimed it")
             raise
         else:
@@ -222,7 +223,7 @@ class Claiming:
             after = attrs.evolve(before, attempts=attempts, token=token)
             try:
                 made = await register.change(seen, after.value)
-            except Unclear:
+            except AmbiguousWrite:
                 made = None
             self._renewed_key.check()
             if self._renewed_key.why:
@@ -244,7 +245,7 @@ class Claiming:
         try:
             await register.change(ABSENT, entry.value)
             await self._removed(index, lambda: not self._renewed_key.why)
-        except (Overtaken, NoAnswer, Unanswered, Unclear):
+        except (ClaimLost, NoResponse, Unacknowledged, AmbiguousWrite):
             raise Gone("it was lost while it was set aside") from None
         await self._renewed_key.withdraw()
 
@@ -260,7 +261,7 @@ class Claiming:
         except KeyNotFound:
             return
         except CompareFailed:
-            raise Overtaken("another client has claimed it since") from None
+            raise ClaimLost("another client has claimed it since") from None
 
 
 def _is_limit(_: object, __: object, limit: int | None) -> None:
@@ -268,6 +269,7 @@ def _is_limit(_: object, __: object, limit: int | None) -> None:
         raise ValueError("a limit has to be at least one")
 
 
+@renamed(patience_seconds="retry_seconds")
 @attrs.define(eq=False, repr=False)
 class Queue(RenewedDirectory):
     """
@@ -282,14 +284,14 @@ class Queue(RenewedDirectory):
     * No other client can claim an item while its claim is held; a worker that runs is
       told before its claim is lost. As with a :class:`Lock`, members' clocks may differ
       by less than ``margin_seconds``, and a suspended worker cannot be told in time:
-      then its ``done()`` fails with :class:`Overtaken` if another one has claimed the
+      then its ``done()`` fails with :class:`ClaimLost` if another one has claimed the
       item. A resource that the work changes can compare ``claim.token``.
     * First in, first out: in the order of the cluster's log no item is claimed before
       all that were put earlier have been. One that comes again, because its claim was
       released or ran out, is taken before all that were put later, by every worker that
       has learned of it.
-    * A put that fails with :class:`NoAnswer` or :class:`Full` put nothing; one with
-      :class:`Unknown` may have, and putting again may put it twice.
+    * A put that fails with :class:`NoResponse` or :class:`Full` put nothing; one with
+      :class:`OutcomeUnknown` may have, and putting again may put it twice.
 
     ::
 
@@ -304,7 +306,7 @@ class Queue(RenewedDirectory):
     :param size_max: items, those set aside among them; a put looks before it puts, so
         there can be as many more as put at one time. None: no limit, and no check.
     :param attempts_max: claims of one item, after which it is set aside. None: no limit.
-    :param patience_seconds: time for which a put whose answer was lost is looked for.
+    :param retry_seconds: time for which a put whose answer was lost is looked for.
     :param unique: makes unique texts without spaces.
     :raises ValueError: times that leave nothing to hold, or limits below one.
 
@@ -315,15 +317,15 @@ class Queue(RenewedDirectory):
     _attempts_max: int | None = attrs.field(
         default=None, kw_only=True, validator=_is_limit
     )
-    _patience_seconds: float = attrs.field(default=10.0, kw_only=True)
+    _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
 
     def put(self, text: str) -> Deferred[str]:
         """
         Put an item at the end; fires with its name.
 
         :raises Full: there are ``size_max`` already.
-        :raises NoAnswer: no member answers; nothing was put.
-        :raises Unknown: it is not in the queue now: it was not put, or will be yet, or it
+        :raises NoResponse: no member answers; nothing was put.
+        :raises OutcomeUnknown: it is not in the queue now: it was not put, or will be yet, or it
             was done already.
         """
         return Deferred.fromCoroutine(self._put(text))
@@ -333,7 +335,7 @@ class Queue(RenewedDirectory):
         Wait for an item and claim it, through failures; cancelling gives it up.
 
         :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`TooMany`, :class:`Closed`.
+            :class:`LimitExceeded`, :class:`Closed`.
         """
         return Deferred.fromCoroutine(self._take())
 
@@ -351,7 +353,7 @@ class Queue(RenewedDirectory):
         """
         Remove an item that was set aside; fires when it is gone.
 
-        :raises Unknown: it may be.
+        :raises OutcomeUnknown: it may be.
         """
         key = f"{self._in('failed')}/{item.name}"
         return Deferred.fromCoroutine(forget(self._client, key))
@@ -362,7 +364,7 @@ class Queue(RenewedDirectory):
         entry = Entry(0, 0, self._unique(), text)
         try:
             made = await self._client.create_in_order(self._in("items"), entry.value)
-        except Unanswered:
+        except Unacknowledged:
             name = await self._found(entry.mark)
             if name is None:
                 raise
@@ -376,7 +378,7 @@ class Queue(RenewedDirectory):
 
     async def _found(self, mark: str) -> str | None:
         """The name of the item that was put so, if it is there."""
-        until = self._client.clock.seconds() + self._patience_seconds
+        until = self._client.clock.seconds() + self._retry_seconds
         try:
             listed = await read(
                 self._client, self._in(""), recursive=True, until_seconds=until

@@ -8,19 +8,19 @@ from typing import Final
 import attrs
 
 from kvd.client.errors import (
-    BadAnswer,
+    BadResponse,
     ClientError,
     CompareFailed,
     KeyExists,
     KeyNotFound,
-    NoAnswer,
-    Unknown,
+    NoResponse,
+    OutcomeUnknown,
 )
 from kvd.client.recipes.keys import Tree, read
 from kvd.client.values import Node, Response
 
 
-class Unclear(Unknown):
+class AmbiguousWrite(OutcomeUnknown):
     """
     Another client changed the key since: before the change was made, or after it.
 
@@ -78,7 +78,7 @@ class Register:
         Read the key, no older than the newest change that any client was told of.
 
         :param until_seconds: time on the client's clock until which it is tried again.
-        :raises NoAnswer: no member answered until then.
+        :raises NoResponse: no member answered until then.
         """
         try:
             found = await read(self._client, self._key, until_seconds=until_seconds)
@@ -98,12 +98,12 @@ class Register:
         Change the value if the key still is as it was seen; None: it is not.
 
         :param value: a unique one.
-        :raises Unclear: it may have been made; it will not be made any more.
-        :raises NoAnswer: no member answered until then; it was not made.
-        :raises Unknown: no member answered until then, or what would show it was refused;
+        :raises AmbiguousWrite: it may have been made; it will not be made any more.
+        :raises NoResponse: no member answered until then; it was not made.
+        :raises OutcomeUnknown: no member answered until then, or what would show it was refused;
             it may have been made, or be made.
         """
-        doubt: Unknown | None = None
+        doubt: OutcomeUnknown | None = None
 
         async def ask() -> Response:
             if doubt is None:
@@ -114,16 +114,16 @@ class Register:
             try:
                 made = await self._client.retries.until_answered(
                     ask,
-                    again=lambda problem: isinstance(problem, NoAnswer),
+                    again=lambda problem: isinstance(problem, NoResponse),
                     until_seconds=until_seconds,
                 )
                 return Seen.of(made.node, made.etcd_index)
             except (CompareFailed, KeyExists, KeyNotFound):
                 if doubt is None:
                     return None
-            except BadAnswer:
+            except BadResponse:
                 raise
-            except Unknown as problem:
+            except OutcomeUnknown as problem:
                 doubt = problem
             except ClientError as problem:
                 # This attempt changed nothing, but an earlier one may have.
@@ -136,7 +136,7 @@ class Register:
             if now.index != seen.index:
                 if now.value == value:
                     return now
-                raise Unclear(doubt.attempts)
+                raise AmbiguousWrite(doubt.attempts)
             if self._client.clock.seconds() >= until_seconds:
                 raise doubt
             self.asked_seconds = read_seconds

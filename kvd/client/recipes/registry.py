@@ -28,6 +28,7 @@ from kvd.client.recipes.renewed_key import RenewedDirectory, RenewedKey
 from kvd.client.renewal import Times
 from kvd.client.values import Node
 from kvd.client.watch import Change
+from kvd.deprecation import renamed
 
 
 def _texts(found: Mapping[str, str]) -> dict[str, str]:
@@ -149,6 +150,7 @@ class Replaced(ClientError):
     """
 
 
+@renamed(is_over="is_finished")
 @attrs.define(eq=False, repr=False)
 class Registration:
     """
@@ -185,7 +187,7 @@ class Registration:
         self._renewed_key = self._another()
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """True if it was stopped or replaced, and will not be registered again."""
         return self._over is not None
 
@@ -354,7 +356,7 @@ class ServiceRegistry(RenewedDirectory):
         :param address: host and port, or a URL.
         :raises ValueError: what cannot be a key or an address.
         :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`TooMany`, :class:`Closed`.
+            :class:`LimitExceeded`, :class:`Closed`.
         """
         key = f"{self._folder(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})

@@ -11,7 +11,7 @@ import attrs
 
 from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
 from kvd.client.recipes.keys import Tree, folder_of, tree_of
-from kvd.client.recipes.register import ABSENT, Register, Seen, Unclear
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
 from kvd.client.renewal import Renewal, Times
 
 
@@ -79,7 +79,7 @@ class RenewedKey(Renewal):
         register = Register(self.tree, key)
         try:
             made = await register.change(seen, self._value, ttl=self._times.ttl)
-        except Unclear:
+        except AmbiguousWrite:
             return None
         if made is not None:
             self.created(key, made.index, register.asked_seconds)

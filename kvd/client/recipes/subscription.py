@@ -19,8 +19,8 @@ from kvd.client.errors import (
     CompareFailed,
     KeyExists,
     KeyNotFound,
-    NoAnswer,
-    Unanswered,
+    NoResponse,
+    Unacknowledged,
 )
 from kvd.client.recipes.keys import read
 from kvd.client.stream import Stream
@@ -163,7 +163,7 @@ async def listed(client: Client, path: str) -> tuple[Node | None, int]:
     return found.node, found.etcd_index
 
 
-Heard: TypeAlias = Message | Missed
+Delivery: TypeAlias = Message | Missed
 
 
 class PositionLost(ClientError):
@@ -176,7 +176,7 @@ class PositionLost(ClientError):
 
 
 @attrs.define(eq=False, repr=False)
-class Subscription(Stream[Heard]):
+class Subscription(Stream[Delivery]):
     """
     The messages of a topic from some point on; made by :meth:`Topic.subscribe`.
 
@@ -203,7 +203,7 @@ class Subscription(Stream[Heard]):
     _watch: Watch | None = attrs.field(default=None, init=False)
     _seen: int = attrs.field(default=0, init=False)
     _delivered: int = attrs.field(default=0, init=False)
-    _ready: deque[Heard] = attrs.field(factory=deque, init=False)
+    _ready: deque[Delivery] = attrs.field(factory=deque, init=False)
 
     @property
     def position(self) -> int:
@@ -220,7 +220,7 @@ class Subscription(Stream[Heard]):
         """
         return self._alone(self._start())
 
-    def next(self) -> Deferred[Heard]:
+    def next(self) -> Deferred[Delivery]:
         """
         Wait for the next message, or the report that some were missed; one call at a
         time.
@@ -242,7 +242,7 @@ class Subscription(Stream[Heard]):
             raise RuntimeError("another call waits for the subscription already")
         return self._until_closed(asked)
 
-    async def _next(self) -> Heard:
+    async def _next(self) -> Delivery:
         self._check_open()
         watch = self._watch or await self._begun()
         while not self._ready:
@@ -329,7 +329,7 @@ class DurableSubscription(Subscription):
     """The offset up to which all messages are done, as the cluster knows."""
     _saving: DeferredLock = attrs.field(factory=DeferredLock, init=False)
 
-    def done(self, item: Heard) -> Deferred[None]:
+    def done(self, item: Delivery) -> Deferred[None]:
         """
         Save that this message and all before it need not come again, through failures.
 
@@ -367,7 +367,7 @@ class DurableSubscription(Subscription):
             await self._client.create(self._key, str(position))
         except KeyExists:
             return False
-        except (NoAnswer, Unanswered) as problem:
+        except (NoResponse, Unacknowledged) as problem:
             await self._client.retries.wait(problem)
             return False
         return True

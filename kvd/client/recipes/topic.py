@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredLock
 
 from kvd.client.client import Client
-from kvd.client.errors import ClientError, Unanswered
+from kvd.client.errors import ClientError, Unacknowledged
 from kvd.client.recipes.keys import folder_of, forget, keys_in
 from kvd.client.recipes.registry import name_of
 from kvd.client.recipes.renewed_key import unique_text
@@ -34,7 +34,7 @@ class Topic:
     Guarantees:
 
     * A message whose ``publish`` has fired is in the topic once, after all that were in
-      it before, until its retention is over. If ``publish`` raises :class:`Unknown`, it
+      it before, until its retention is over. If ``publish`` raises :class:`OutcomeUnknown`, it
       is there once, or will be, or never.
     * A subscription delivers messages in the order of their offsets, none twice, and
       none is left out that is still retained when the subscription gets to it, whichever
@@ -98,8 +98,8 @@ class Topic:
         To publish several in order, wait for each before the next. If too many are
         retained, it fires when the oldest are gone, too.
 
-        :raises NoAnswer: nothing was published.
-        :raises Unknown: it is not there, and may yet come; to publish it again may make
+        :raises NoResponse: nothing was published.
+        :raises OutcomeUnknown: it is not there, and may yet come; to publish it again may make
             two of it.
         :raises ClientError: what the server or a limit refuses.
         """
@@ -153,7 +153,7 @@ class Topic:
             made = await self._client.create_in_order(
                 self._path, value, ttl=self._retention.seconds
             )
-        except Unanswered:
+        except Unacknowledged:
             offset = await self._found(value)
             if offset is None:
                 raise

@@ -19,19 +19,20 @@ from kvd.client.v3.lease import Lease
 from kvd.client.v3.messages import (
     Compare,
     Delete,
-    Done,
     Get,
     Interval,
     KeyValue,
     Listing,
     Put,
     Txn,
+    TxnResult,
     absent,
     owned,
     prefix,
     unchanged,
 )
 from kvd.client.v3.watch import Change, Changes, Event, Relisted, Watch
+from kvd.deprecation import renamed_in_module
 
 __all__ = [
     "AuthenticationFailed",
@@ -41,7 +42,7 @@ __all__ = [
     "Compacted",
     "Compare",
     "Delete",
-    "Done",
+    "TxnResult",
     "Event",
     "Get",
     "Interval",
@@ -60,3 +61,5 @@ __all__ = [
     "prefix",
     "unchanged",
 ]
+
+renamed_in_module(__name__, Done="TxnResult")

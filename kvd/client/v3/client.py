@@ -17,7 +17,6 @@ from kvd.client.v3.lease import Lease, grant_lease
 from kvd.client.v3.messages import (
     Compare,
     Delete,
-    Done,
     Get,
     Interval,
     Keys,
@@ -27,6 +26,7 @@ from kvd.client.v3.messages import (
     Operation,
     Put,
     Txn,
+    TxnResult,
     first_of,
     only_key,
 )
@@ -45,9 +45,9 @@ class Client(ClusterClient):
 
     Every method that sends a request returns a Deferred, which can be awaited.
     Cancelling it only stops the waiting: a write may be carried out all the same. Each
-    raises :class:`~kvd.client.ClientError`, of which :class:`~kvd.client.Refused` is the
-    server's own refusal, :class:`~kvd.client.NoAnswer` means that nothing was changed,
-    and :class:`~kvd.client.Unknown` that a write may or may not have been carried out.
+    raises :class:`~kvd.client.ClientError`, of which :class:`~kvd.client.RequestRejected` is the
+    server's own refusal, :class:`~kvd.client.NoResponse` means that nothing was changed,
+    and :class:`~kvd.client.OutcomeUnknown` that a write may or may not have been carried out.
 
     Keys and values are text, which is UTF-8 there, or bytes; they come back as bytes.
 
@@ -121,7 +121,7 @@ class Client(ClusterClient):
             "kv/range",
             message,
             lambda found: self._keyspace.listing(found, revision),
-            repeatable=True,
+            idempotent=True,
         )
 
     async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[KeyValue]:
@@ -169,7 +169,7 @@ class Client(ClusterClient):
         then: Sequence[Operation] = (),
         otherwise: Sequence[Operation] = (),
         idempotent: bool = False,
-    ) -> Deferred[Done]:
+    ) -> Deferred[TxnResult]:
         """
         Carry out some operations if all conditions hold, else others, at one revision.
 
@@ -182,7 +182,7 @@ class Client(ClusterClient):
             "kv/txn",
             self._keyspace.transaction(txn),
             lambda found: self._keyspace.done(txn, found),
-            repeatable=idempotent or reads,
+            idempotent=idempotent or reads,
             changes=not reads,
         )
 
@@ -246,7 +246,7 @@ class Client(ClusterClient):
 
     def members(self) -> Deferred[tuple[Member, ...]]:
         """List the cluster's members."""
-        return self._ask("cluster/member/list", {}, _members, repeatable=True)
+        return self._ask("cluster/member/list", {}, _members, idempotent=True)
 
     def call(
         self, method: str, message: Mapping[str, Any], *, reads: bool = False
@@ -262,7 +262,7 @@ class Client(ClusterClient):
         :return: the response as JSON has it: numbers of 64 bits are text, bytes are base64,
             and what is zero, false or empty is left out.
         """
-        return self._ask(method, message, dict, repeatable=reads)
+        return self._ask(method, message, dict, idempotent=reads)
 
     # -- inside ---------------------------------------------------------------------------
 
@@ -284,7 +284,7 @@ class Client(ClusterClient):
     def _write(
         self, operation: Put | Delete, keys: Keys, when: Sequence[Compare]
     ) -> Deferred[int]:
-        def result(done: Done) -> int:
+        def result(done: TxnResult) -> int:
             if not done.succeeded:
                 code, message = CompareFailed.CODE, "Compare failed"
                 name = first_of(keys).decode(errors="replace")
@@ -306,7 +306,7 @@ class Client(ClusterClient):
 
     async def _list_members(self) -> Sequence[Member]:
         return await self._gateway.call(
-            "cluster/member/list", {}, _members, repeatable=True
+            "cluster/member/list", {}, _members, idempotent=True
         )
 
 

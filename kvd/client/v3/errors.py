@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from kvd.client.errors import Refused
+from kvd.client.errors import RequestRejected
 from kvd.client.wire import Answer
 
 
-class Compacted(Refused):
+class Compacted(RequestRejected):
     """
     The requested revision is older than the history that the cluster keeps.
 
@@ -17,7 +17,7 @@ class Compacted(Refused):
     """
 
 
-class LeaseNotFound(Refused):
+class LeaseNotFound(RequestRejected):
     """
     There is no such lease, or no longer.
 
@@ -25,7 +25,7 @@ class LeaseNotFound(Refused):
     """
 
 
-class PermissionDenied(Refused):
+class PermissionDenied(RequestRejected):
     """
     The user has no right to do this.
 
@@ -33,7 +33,7 @@ class PermissionDenied(Refused):
     """
 
 
-class NoSpace(Refused):
+class NoSpace(RequestRejected):
     """
     The cluster's quota is used up: it takes no writes until its alarm is cleared.
 
@@ -41,7 +41,7 @@ class NoSpace(Refused):
     """
 
 
-class AuthenticationFailed(Refused):
+class AuthenticationFailed(RequestRejected):
     """
     The client's user does not exist, or has another password.
 
@@ -70,13 +70,13 @@ _HINTS: Final = {
 """Advice for answers that are plain text: no JSON gateway has seen the request."""
 
 
-def refusal(status: int, message: str, code: int = 0) -> Refused:
+def refusal(status: int, message: str, code: int = 0) -> RequestRejected:
     """Make the error of a refusal: of its own class, if its text has one."""
     kinds = (kind for text, kind in _KINDS.items() if text in message)
-    return next(kinds, Refused)(status, message, code)
+    return next(kinds, RequestRejected)(status, message, code)
 
 
-def refusal_of(answer: Answer) -> Refused:
+def refusal_of(answer: Answer) -> RequestRejected:
     """Parse a refusal; a stream's is one level deeper, and other answers are plain text."""
     try:
         found = json.loads(answer.body)
@@ -87,17 +87,17 @@ def refusal_of(answer: Answer) -> Refused:
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         message = answer.body[:200].decode(errors="replace").strip()
     hints = [f" ({hint})" for text, hint in _HINTS.items() if text in message]
-    return Refused(answer.status, message + "".join(hints))
+    return RequestRejected(answer.status, message + "".join(hints))
 
 
-def is_for_token(problem: Refused) -> bool:
+def is_for_token(problem: RequestRejected) -> bool:
     """True if a new token may help: the request was not carried out."""
     return problem.code == _UNAUTHENTICATED or any(
         text in problem.message for text in _TOKEN_REFUSALS
     )
 
 
-def is_for_streams_token(problem: Refused) -> bool:
+def is_for_streams_token(problem: RequestRejected) -> bool:
     """
     True if a new token may help a stream that is refused at its beginning.
 

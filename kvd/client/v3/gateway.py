@@ -15,7 +15,7 @@ from typing import Any, TypeAlias, TypeVar
 import attrs
 from twisted.internet.defer import DeferredLock
 
-from kvd.client.errors import Attempt, BadAnswer, NoAnswer, Refused
+from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.v3.errors import is_for_streams_token, is_for_token, refusal_of
 from kvd.client.v3.streams import Responses, Streams
@@ -54,7 +54,7 @@ class Tokens:
             if self._token == refused:
                 try:
                     self._token = await self._authenticate()
-                except Refused as problem:
+                except RequestRejected as problem:
                     if _NO_USERS not in problem.message:
                         raise
                     self._token = ""
@@ -92,7 +92,7 @@ class Gateway:
         Call a method; return what ``read`` makes of its response.
 
         :param method: its path below ``/v3/``.
-        :param options: attributes of :class:`Request`, such as ``repeatable``: the request goes
+        :param options: attributes of :class:`Request`, such as ``idempotent``: the request goes
             on to the next endpoint when an answer is lost.
         :raises ClientError:
         """
@@ -117,7 +117,7 @@ class Gateway:
             it raises ends the stream.
         :param confirmed: called now and then with a time at which the member knew all that
             had happened.
-        :raises NoAnswer: the connection was lost, or the member is of no use.
+        :raises NoResponse: the connection was lost, or the member is of no use.
         :raises ClientError:
         """
         has_begun = False
@@ -137,23 +137,23 @@ class Gateway:
             )
             try:
                 answer = await self._failover.long_poll(request, endpoint)
-            except Refused as problem:
+            except RequestRejected as problem:
                 if not has_begun or not is_for_token(problem):
                     raise
                 # The request is as old as the stream, so it is not sent again: the caller must make
                 # a new one for what follows.
                 await self._tokens.get(refused=request.authorization)
-                raise NoAnswer([Attempt(endpoint, str(problem))]) from None
+                raise NoResponse([Attempt(endpoint, str(problem))]) from None
             raise refusal_of(answer)
 
-        request = _request(method, message, patient=True, repeatable=True)
+        request = _request(method, message, long_poll=True, idempotent=True)
         await self._authorized(request, ask, is_for_streams_token)
 
     async def _authorized(
         self,
         request: Request,
         ask: Callable[[Request], Awaitable[T]],
-        may_renew: Callable[[Refused], bool] = is_for_token,
+        may_renew: Callable[[RequestRejected], bool] = is_for_token,
     ) -> T:
         """Send a request, and once more if it was refused for its token."""
         if self._auth is None:
@@ -161,7 +161,7 @@ class Gateway:
         token = await self._tokens.get()
         try:
             return await ask(attrs.evolve(request, authorization=token))
-        except Refused as problem:
+        except RequestRejected as problem:
             if not may_renew(problem):
                 raise
         token = await self._tokens.get(refused=token)
@@ -170,7 +170,7 @@ class Gateway:
     async def _authenticate(self) -> str:
         name, password = self._auth or ("", "")
         message = {"name": name, "password": password}
-        request = _request("auth/authenticate", message, repeatable=True)
+        request = _request("auth/authenticate", message, idempotent=True)
         answer = await self._failover.ask(request)
         return _read(answer, lambda found: str(found["token"]))
 
@@ -190,4 +190,4 @@ def _read(answer: Answer, read: Callable[[Message], T]) -> T:
         found = json.loads(answer.body)
         return read(found.get("result", found))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise BadAnswer(answer.endpoint, "an answer of no v3 server") from None
+        raise BadResponse(answer.endpoint, "an answer of no v3 server") from None

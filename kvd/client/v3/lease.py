@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 from twisted.internet.defer import CancelledError
 
-from kvd.client.errors import Refused
+from kvd.client.errors import RequestRejected
 from kvd.client.hold import Tenure, run_to_end
 from kvd.client.renewal import Renewal, Times, remove
 from kvd.client.retries import Retries
@@ -92,10 +92,10 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
             "lease/grant",
             {"ID": lease_id, "TTL": ttl},
             lambda found: int(found["TTL"]),
-            repeatable=True,
-            answer_seconds=ttl / _TRIES,
+            idempotent=True,
+            response_seconds=ttl / _TRIES,
         )
-    except Refused as problem:
+    except RequestRejected as problem:
         if "lease already exists" not in problem.message:
             raise
         return ttl  # or more: the answer to an earlier try was lost
@@ -111,8 +111,8 @@ async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
         "lease/keepalive",
         {"ID": lease_id},
         lambda found: "TTL" in found,
-        repeatable=True,
-        answer_seconds=ttl / _TRIES,
+        idempotent=True,
+        response_seconds=ttl / _TRIES,
     )
 
 
@@ -123,4 +123,4 @@ async def revoke(gateway: Gateway, lease_id: int) -> None:
     :raises LeaseNotFound: it has ended.
     """
     message = {"ID": lease_id}
-    await gateway.call("lease/revoke", message, lambda _: None, repeatable=True)
+    await gateway.call("lease/revoke", message, lambda _: None, idempotent=True)

@@ -242,7 +242,7 @@ class Delete:
 class Txn:
     """
     Carries out some operations if all conditions hold, else others; its result is
-    :class:`Done`.
+    :class:`TxnResult`.
 
     .. versionadded:: 1.0
     """
@@ -256,7 +256,7 @@ Operation: TypeAlias = Put | Get | Delete | Txn
 
 
 @attrs.frozen
-class Done:
+class TxnResult:
     """
     The outcome of a transaction.
 
@@ -327,7 +327,7 @@ class Keyspace:
             bool(found.get("more")),
         )
 
-    def done(self, txn: Txn, found: Message, revision: int = 0) -> Done:
+    def done(self, txn: Txn, found: Message, revision: int = 0) -> TxnResult:
         """Parse the response to a transaction; within another, it has that revision."""
         revision = revision or int(found["header"]["revision"])
         succeeded = bool(found.get("succeeded"))
@@ -338,7 +338,7 @@ class Keyspace:
                 operations, found.get("responses", ()), strict=True
             )
         )
-        return Done(succeeded, results, revision)
+        return TxnResult(succeeded, results, revision)
 
     def key_value(self, found: Message) -> KeyValue:
         """Parse a key with its value; of a removed one there is only the revision."""

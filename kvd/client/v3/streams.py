@@ -21,7 +21,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.iweb import IResponse
 
-from kvd.client.errors import BadAnswer, ClientError
+from kvd.client.errors import BadResponse, ClientError
 from kvd.client.failover import Failover
 from kvd.client.limits import Limits
 from kvd.client.quorum_probe import QuorumProbe
@@ -62,7 +62,7 @@ class Responses(Protocol):
             self._take(line)
         if len(self._rest) > self._bytes_max:
             problem = f"a response of more than {self._bytes_max} bytes"
-            self.end(BadAnswer(self.endpoint, problem))
+            self.end(BadResponse(self.endpoint, problem))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self.over.called:
@@ -95,7 +95,7 @@ class Responses(Protocol):
         except KvdError as problem:
             self.end(problem)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-            self.end(BadAnswer(self.endpoint, "a response of no v3 server"))
+            self.end(BadResponse(self.endpoint, "a response of no v3 server"))
 
     def _drop(self) -> None:
         if self.transport is not None:
@@ -152,7 +152,7 @@ class Streams:
         return responses.over
 
     def _probe_later(self) -> None:
-        seconds = self._limits.silent_seconds
+        seconds = self._limits.watch_idle_seconds
         self._probing = self._clock.callLater(seconds, self._probe_all)
 
     def _probe_all(self) -> None:

@@ -16,7 +16,7 @@ from kvd.client.errors import (
     KeyExists,
     KeyNotFound,
     KeysError,
-    NoAnswer,
+    NoResponse,
 )
 from kvd.client.recipes.keys import LastEvent
 from kvd.client.retries import Retries
@@ -167,7 +167,7 @@ class Tree:
             return await self._change(condition, put, refusal)
         except LeaseNotFound:
             late = Attempt(self._client.endpoints[0], "it came after the lease's end")
-            raise NoAnswer([late]) from None
+            raise NoResponse([late]) from None
         except KeysError:
             await self._end_lease()  # it has no key
             raise

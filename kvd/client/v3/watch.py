@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, DeferredQueue
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.client.errors import NoAnswer, Unanswered
+from kvd.client.errors import NoResponse, Unacknowledged
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.v3.errors import Compacted, refusal
@@ -129,7 +129,7 @@ class Watch(Stream[Change]):
     """
     The time at which nothing newer than ``revision`` was last known to have happened, by
     the client's clock; None: never yet. While all is well that is at most twice
-    ``silent_seconds`` ago.
+    ``watch_idle_seconds`` ago.
     """
     _following: Deferred[None] | None = attrs.field(default=None, init=False)
     _responses: Responses | None = attrs.field(default=None, init=False)
@@ -151,7 +151,7 @@ class Watch(Stream[Change]):
 
         A watch that was given no revision begins here, or with the first change asked for.
 
-        :raises Refused: the server refuses, :class:`PermissionDenied` for instance.
+        :raises RequestRejected: the server refuses, :class:`PermissionDenied` for instance.
         :raises Closed: the watch or its client was closed.
         """
         return self._until_closed(self._start())
@@ -161,9 +161,9 @@ class Watch(Stream[Change]):
         Wait for the next change.
 
         :raises Closed: the watch or its client was closed.
-        :raises Refused: the server refuses; the next call tries again.
+        :raises RequestRejected: the server refuses; the next call tries again.
         :raises Compacted: history was lost, and the watch was made not to list keys anew.
-        :raises TooMany: more watches wait than the client's limit.
+        :raises LimitExceeded: more watches wait than the client's limit.
         """
         return self._until_closed(self._next())
 
@@ -175,7 +175,7 @@ class Watch(Stream[Change]):
             self._check_open()
             try:
                 listing = await anext(self._pages(self._keys, 1))
-            except (NoAnswer, Unanswered) as problem:
+            except (NoResponse, Unacknowledged) as problem:
                 await self._backoff.wait(problem)
             else:
                 # Another call may have set the revision meanwhile.
@@ -209,7 +209,7 @@ class Watch(Stream[Change]):
             self._check_open()
             try:
                 await self._open()
-            except (NoAnswer, Unanswered, Compacted) as problem:
+            except (NoResponse, Unacknowledged, Compacted) as problem:
                 if isinstance(problem, Compacted) and not self._relists:
                     raise
                 await self._backoff.wait(problem)

@@ -22,15 +22,18 @@ def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
     latencies, seconds = result.latencies, result.taken_seconds
     count = latencies.total()
     sum_seconds = sum(each * times for each, times in latencies.items())
+    slowest = max(latencies, default=0.0)
     return {
         **setting,
-        "answered": count,
+        "completed": count,
+        "answered": count,  # deprecated name of "completed"
         "seconds": seconds,
         "rate": count / seconds if seconds else 0.0,
         "latencySeconds": {
             "average": sum_seconds / max(1, count),
             **{f"{p:g}%": percentile_of(latencies, p) for p in PERCENTS},
-            "longest": max(latencies, default=0.0),
+            "max": slowest,
+            "longest": slowest,  # deprecated name of "max"
         },
         "errors": dict(result.errors.most_common()),
     }
@@ -38,18 +41,21 @@ def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
 
 def as_text(figures: Mapping[str, Any]) -> list[str]:
     """The report as lines of text."""
-    head = "{kind}: {clients} clients, {keys} keys, {sizeBytes} bytes a value, {endpoints} endpoints"
+    head = "{kind}: {clients} clients, {keys} keys, {sizeBytes}-byte values, {endpoints} endpoints"
     lines = [
         head.format(**figures),
-        f"answered  {figures['answered']} in {figures['seconds']:.2f} s",
-        f"rate      {figures['rate']:.1f} a second",
+        f"completed   {figures['completed']} requests in {figures['seconds']:.2f} s",
+        f"throughput  {figures['rate']:.1f} requests/s",
     ]
-    if figures["answered"]:
-        latencies = figures["latencySeconds"].items()
-        shown = (f"{name} {seconds * 1000:.2f} ms" for name, seconds in latencies)
-        lines.append(f"latency   {', '.join(shown)}")
+    if figures["completed"]:
+        shown = (
+            f"{name} {seconds * 1000:.2f} ms"
+            for name, seconds in figures["latencySeconds"].items()
+            if name != "longest"
+        )
+        lines.append(f"latency     {', '.join(shown)}")
     errors = figures["errors"]
-    lines.append(f"errors    {sum(errors.values())}")
+    lines.append(f"errors      {sum(errors.values())}")
     return [*lines, *(f"  {count} x {why}" for why, count in errors.items())]
 
 

@@ -77,5 +77,16 @@ def as_text(findings: Sequence[Finding]) -> list[str]:
 
 def as_json(findings: Sequence[Finding]) -> str:
     """The findings as one line of JSON."""
-    documents = [{**attrs.asdict(each), "level": each.level.value} for each in findings]
+    documents = [
+        {
+            "level": finding.level.value,
+            "check": finding.about,
+            "message": finding.seen,
+            "advice": finding.advice,
+            # Deprecated names of "check" and "message".
+            "about": finding.about,
+            "seen": finding.seen,
+        }
+        for finding in findings
+    ]
     return json.dumps(documents, separators=(",", ":"))

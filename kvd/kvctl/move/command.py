@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet.threads import blockingCallFromThread
 
-from kvd.client import TLS, Client, ClientError, Limits, NoAnswer, Refused, Unknown
+from kvd.client import (
+    TLS,
+    Client,
+    ClientError,
+    Limits,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
 from kvd.client.v3 import Client as V3Client
 from kvd.kvctl.cluster_access import auth_of, given_endpoints, settings
 from kvd.kvctl.errors import SERVER_ERROR, Failed, failed
@@ -182,7 +190,7 @@ async def reach(flag: str, side: Side) -> None:
     ask = partial(side.v3.range, MARKER, serializable=True)  # without a leader, too
     try:
         await retries.until_answered(ask, until_seconds=until)
-    except (NoAnswer, Unknown) as problem:
+    except (NoResponse, OutcomeUnknown) as problem:
         line, _, _ = str(problem).partition("\n")  # a web server sends a page
         raise Failed(f"move: --{flag}: {line}", SERVER_ERROR) from None
     except ClientError:  # what is refused was answered
@@ -223,7 +231,7 @@ async def _stores(
 async def _has_api(store: Store) -> bool:
     try:
         await store.marked()
-    except Refused as refused:
+    except RequestRejected as refused:
         if refused.status != HTTPStatus.NOT_FOUND:
             raise
         return False

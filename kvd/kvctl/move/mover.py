@@ -12,7 +12,14 @@ from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from kvd.client import ClientError, Closed, KeysError, Refused, Unauthorized, Watch
+from kvd.client import (
+    ClientError,
+    Closed,
+    KeysError,
+    RequestRejected,
+    Unauthorized,
+    Watch,
+)
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 from kvd.kvctl.errors import SERVER_ERROR, Failed
@@ -331,7 +338,7 @@ class Mover:
             await self.target.write(records)
         except _DENIED:
             raise
-        except (KeysError, Refused) as problem:
+        except (KeysError, RequestRejected) as problem:
             if len(records) == 1:
                 self.comparison.refused.add(records[0].key, str(problem))
                 return

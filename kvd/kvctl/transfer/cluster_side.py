@@ -89,7 +89,7 @@ class ClusterSide(Side):
         """:raises ClusterError: no endpoint answers, or not as a member does."""
         try:
             return await request(*args, **named)
-        except client.BadAnswer:
+        except client.BadResponse:
             raise BadAnswer(NOT_JSON) from None
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
 
-from kvd.client import Client, ClientError, Refused
+from kvd.client import Client, ClientError, RequestRejected
 from kvd.client.retries import is_unanswered
 from kvd.client.v3 import Client as V3Client
 
@@ -60,7 +60,7 @@ class Side:
         return await self.ask(self.v3.call, method, message, reads=True)
 
     def _may_pass(self, problem: ClientError) -> bool:
-        said = problem.message if isinstance(problem, Refused) else ""
+        said = problem.message if isinstance(problem, RequestRejected) else ""
         if not any(each in said for each in _PASSING) and not is_unanswered(problem):
             return False
         now = self.v3.clock.seconds()
@@ -74,7 +74,7 @@ async def created(asked: Awaitable[object]) -> bool:
     """Await a request that creates something; False: it exists, as after a lost answer."""
     try:
         await asked
-    except Refused as problem:
+    except RequestRejected as problem:
         if "already exists" not in problem.message:
             raise
         return False

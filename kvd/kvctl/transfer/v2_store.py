@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from kvd.client import (
-    BadAnswer,
+    BadResponse,
     CompareFailed,
     Event,
     EventIndexCleared,
@@ -125,7 +125,7 @@ class V2Store:
             found = await self._side.ask(get, key, quorum=True, recursive=is_whole)
         except KeyNotFound:
             return None
-        except BadAnswer:  # longer than the client takes
+        except BadResponse:  # longer than the client takes
             if not is_whole:
                 raise
             return await self._read(key, is_whole=False)

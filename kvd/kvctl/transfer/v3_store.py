@@ -8,17 +8,17 @@ from typing import Any, Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client import BadAnswer
+from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,
     Delete,
-    Done,
     Get,
     Interval,
     KeyValue,
     LeaseNotFound,
     Listing,
     Put,
+    TxnResult,
     Watch,
     absent,
     prefix,
@@ -184,7 +184,7 @@ class V3Store:
                 return await self._side.ask(
                     self._side.v3.range, keys, limit=limit, revision=self._revision
                 )
-            except BadAnswer:
+            except BadResponse:
                 if limit == 1:
                     raise
                 limit = max(1, limit // 8)
@@ -231,7 +231,7 @@ class V3Store:
 
     async def _write(
         self, records: tuple[Record, ...], **condition: Sequence[Any]
-    ) -> Done:
+    ) -> TxnResult:
         """:param condition: further arguments of the transaction."""
         leased = {each.lease: each.ttl for each in records if each.value is not None}
         tries = 0

@@ -55,7 +55,7 @@ def run(context: Context) -> None:
     gateway = gateway_of(context, "simple")
     if context.on("tree") or context.on("values"):
         kvs = scan(gateway, as_bytes(folder), values=context.on("values"))
-        draw(context, tree_of(folder, kvs, context.number("answer-bytes-max")))
+        draw(context, tree_of(folder, kvs, context.number("response-bytes-max")))
         return
 
     def after(key: bytes) -> bytes:
@@ -90,7 +90,7 @@ def tree_of(folder: str, kvs: Iterable[Message], bytes_max: int) -> Node:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
         if bytes_max < 0:
-            raise Failed("Error: --answer-bytes-max allows no tree of this size")
+            raise Failed("Error: --response-bytes-max allows no tree of this size")
         key = as_text(kv["key"])
         while not key.startswith(path[-1][0]):
             path.pop()

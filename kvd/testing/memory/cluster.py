@@ -19,8 +19,9 @@ from twisted.web.client import Agent
 from kvd.client import Client
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.v3 import Client as V3Client
+from kvd.deprecation import renamed
 from kvd.http_client import Body
-from kvd.testing.memory.errors import LeftoverWarning, StillWaiting
+from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member
 from kvd.testing.memory.net import MemoryReactor
@@ -125,7 +126,7 @@ class InMemory:
         looks for those only twice a second: that takes up to a second more. The same
         holds for what is on its way at the end.
 
-        :raises TooManyTurns: an endless loop.
+        :raises TooManyIterations: an endless loop.
         """
         self._check_open()
         if seconds < 0:
@@ -139,8 +140,8 @@ class InMemory:
         Requests are answered, unless their members wait for others; what was written
         reaches every member that can be reached. It takes some milliseconds.
 
-        :raises StillWaiting: something moves after so many virtual seconds.
-        :raises TooManyTurns: an endless loop.
+        :raises WaitTimeout: something moves after so many virtual seconds.
+        :raises TooManyIterations: an endless loop.
         """
         self._check_open()
         world = self._world
@@ -158,8 +159,8 @@ class InMemory:
         """
         Let time pass until a Deferred has a result, and return it, or raise it.
 
-        :raises StillWaiting: there is none within so many virtual seconds.
-        :raises TooManyTurns: an endless loop.
+        :raises WaitTimeout: there is none within so many virtual seconds.
+        :raises TooManyIterations: an endless loop.
         """
         self._check_open()
         got: list[T | Failure] = []
@@ -168,7 +169,7 @@ class InMemory:
             place = ""
             if not isinstance(awaited, Deferred):
                 place = f", which waits at {place_of(awaited)}"
-            raise StillWaiting(
+            raise WaitTimeout(
                 f"waited {seconds:g} s of virtual time for the result of "
                 f"{getattr(awaited, '__qualname__', 'a Deferred')}{place}; "
                 f"{self._world.tell()}"
@@ -239,6 +240,7 @@ class InMemory:
             raise RuntimeError("it is closed")
 
 
+@renamed(turns_max="iterations_max")
 class InMemoryCluster(InMemory, Faults):
     """
     A cluster in memory, started and serving.
@@ -253,16 +255,16 @@ class InMemoryCluster(InMemory, Faults):
 
     :param members: number of members, from 1 to 9.
     :param seed: everything that is random comes out of it.
-    :param turns_max: maximum number in one second of virtual time; more are an endless loop.
+    :param iterations_max: maximum number in one second of virtual time; more are an endless loop.
     :ivar members: ``m1``, ``m2``, ...
 
     .. versionadded:: 1.0
     """
 
     def __init__(
-        self, members: int = 3, *, seed: int = 0, turns_max: int = 100_000
+        self, members: int = 3, *, seed: int = 0, iterations_max: int = 100_000
     ) -> None:
-        world = World(members, seed=seed, turns_max=turns_max)
+        world = World(members, seed=seed, iterations_max=iterations_max)
         self._plan = world.plan
         self._begin(world)
 
@@ -278,7 +280,7 @@ class InMemoryCluster(InMemory, Faults):
         """
         Let time pass until there is a leader.
 
-        :raises StillWaiting: there is none within so many virtual seconds.
+        :raises WaitTimeout: there is none within so many virtual seconds.
         """
         self._check_open()
 
@@ -323,6 +325,7 @@ class InMemoryCluster(InMemory, Faults):
                 member.clear_history()
 
 
+@renamed(turns_max="iterations_max")
 class InMemoryMember(InMemory, Member):
     """
     A cluster of one member in memory, started and serving.
@@ -335,13 +338,13 @@ class InMemoryMember(InMemory, Member):
             member.advance(30)
 
     :param seed: everything that is random comes out of it.
-    :param turns_max: maximum number in one second of virtual time; more are an endless loop.
+    :param iterations_max: maximum number in one second of virtual time; more are an endless loop.
 
     .. versionadded:: 1.0
     """
 
-    def __init__(self, *, seed: int = 0, turns_max: int = 100_000) -> None:
-        world = World(1, seed=seed, turns_max=turns_max)
+    def __init__(self, *, seed: int = 0, iterations_max: int = 100_000) -> None:
+        world = World(1, seed=seed, iterations_max=iterations_max)
         Member.__init__(self, world, world.hosts[0])
         self._begin(world)
 

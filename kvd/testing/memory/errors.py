@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class StillWaiting(AssertionError):
+class WaitTimeout(AssertionError):
     """
     The awaited result did not come in the given time.
 
@@ -13,7 +13,7 @@ class StillWaiting(AssertionError):
     """
 
 
-class TooManyTurns(AssertionError):
+class TooManyIterations(AssertionError):
     """
     Calls repeat and time does not pass: an endless loop.
 

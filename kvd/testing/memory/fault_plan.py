@@ -6,6 +6,8 @@ from enum import Enum
 
 import attrs
 
+from kvd.deprecation import renamed
+
 PLANNED_MAX = 10_000
 
 
@@ -79,6 +81,7 @@ class FaultPlan:
         return None
 
 
+@renamed(lose_next_answer="lose_next_response")
 class Faults:
     """
     Plans faults of single requests, of one member or of whichever is asked next.
@@ -111,7 +114,7 @@ class Faults:
         """Break the connection when the next requests arrive, and do nothing."""
         self._next(FaultKind.LOSE_REQUEST, count, method, key)
 
-    def lose_next_answer(
+    def lose_next_response(
         self, count: int = 1, *, method: str | None = None, key: str | None = None
     ) -> None:
         """

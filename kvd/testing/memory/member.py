@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from kvd.deprecation import renamed
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
 from kvd.testing.memory.world import World
@@ -12,6 +13,7 @@ from kvd.v2.history import EventHistory
 T = TypeVar("T")
 
 
+@renamed(cut_off="isolate")
 class Member(Faults):
     """
     A whole member: the service is the real one, its clock, disk and network are simulated.
@@ -103,7 +105,7 @@ class Member(Faults):
         Stop it, as SIGTERM does: leadership is handed over, what is under way answered;
         time passes.
 
-        :raises StillWaiting: it did not end within so many virtual seconds.
+        :raises WaitTimeout: it did not end within so many virtual seconds.
         """
         service = self._host.service
         if service is None:
@@ -130,7 +132,7 @@ class Member(Faults):
         """
         Let time pass until it does.
 
-        :raises StillWaiting: it has not within so many virtual seconds.
+        :raises WaitTimeout: it has not within so many virtual seconds.
         """
         self._world.wait(f"{self.name} to serve", lambda: self.is_serving, seconds)
 
@@ -146,7 +148,7 @@ class Member(Faults):
 
     # -- its network, disk and history --------------------------------------------------
 
-    def cut_off(self, *, members: bool = True, clients: bool = False) -> None:
+    def isolate(self, *, members: bool = True, clients: bool = False) -> None:
         """
         Cut the network between it and the other members, until :meth:`heal`.
 
@@ -175,11 +177,12 @@ class Member(Faults):
         if self._host.process is not None:
             self._host.process.resume()
 
-    def slow_disk(self, sync_seconds: float) -> None:
+    @renamed(sync_seconds="fsync_seconds")
+    def slow_disk(self, fsync_seconds: float) -> None:
         """Slow its disk down: each sync takes about so long, from now on."""
-        if sync_seconds < 0:
-            raise ValueError(f"{sync_seconds} s is in the past")
-        self._host.disk.sync_seconds = sync_seconds
+        if fsync_seconds < 0:
+            raise ValueError(f"{fsync_seconds} s is in the past")
+        self._host.disk.sync_seconds = fsync_seconds
 
     def clear_history(self) -> None:
         """

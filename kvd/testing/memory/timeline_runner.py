@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.testing.clock import SimulatedProcess, Timeline, Timer
-from kvd.testing.memory.errors import TooManyTurns
+from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
 _LOOKED_AT = 200  # of the last turns, when there are too many
@@ -60,12 +60,12 @@ class TimelineRunner:
     """
     Runs a timeline, never within itself.
 
-    :param turns_max: calls in one second of virtual time.
+    :param iterations_max: calls in one second of virtual time.
     :param after_each: called after every call; may raise.
     """
 
     _timeline: Timeline
-    _turns_max: int
+    _iterations_max: int
     _after_each: Callable[[], None]
     _second: float = attrs.field(default=0.0, init=False)
     _turns: int = attrs.field(default=0, init=False)
@@ -76,7 +76,7 @@ class TimelineRunner:
         """
         Run as long as a condition holds, at most until a time; true if it ended before.
 
-        :raises TooManyTurns:
+        :raises TooManyIterations:
         :raises RuntimeError: called by something that it has called.
         """
         timeline = self._timeline
@@ -101,10 +101,10 @@ class TimelineRunner:
         if now >= self._second + 1:
             self._second, self._turns = now, 0
         self._turns += 1
-        if self._turns > self._turns_max:
+        if self._turns > self._iterations_max:
             self._turns = 0
-            raise TooManyTurns(
-                f"{self._turns_max} turns within a second of virtual time, at "
+            raise TooManyIterations(
+                f"{self._iterations_max} turns within a second of virtual time, at "
                 f"{now:.3f} s; the next {_LOOKED_AT} were {self._look()}"
             )
 

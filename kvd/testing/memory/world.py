@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvd.testing.clock import MachineClock, Timeline
-from kvd.testing.memory.errors import StillWaiting
+from kvd.testing.memory.errors import WaitTimeout
 from kvd.testing.memory.fault_plan import FaultPlan
 from kvd.testing.memory.host import EPOCH_NS, Host
 from kvd.testing.memory.net import OWN_HOST, MemoryReactor, Net
@@ -27,10 +27,10 @@ class World:
     :ivar problems: errors that have ended a member, oldest first.
     """
 
-    def __init__(self, members: int, *, seed: int, turns_max: int) -> None:
+    def __init__(self, members: int, *, seed: int, iterations_max: int) -> None:
         if not 1 <= members <= MEMBERS_MAX:
             raise ValueError(f"a cluster in memory has from 1 to {MEMBERS_MAX} members")
-        if turns_max < 1:
+        if iterations_max < 1:
             raise ValueError("there must be a turn")
         self.timeline = Timeline()
         self.plan = FaultPlan()
@@ -41,7 +41,7 @@ class World:
         )
         self.hosts = [Host(self, number, seed=seed) for number in range(1, members + 1)]
         self._turning = TimelineRunner(
-            self.timeline, turns_max=turns_max, after_each=self._raise_problem
+            self.timeline, iterations_max=iterations_max, after_each=self._raise_problem
         )
 
     def leader(self) -> Host | None:
@@ -106,10 +106,10 @@ class World:
         """
         Let time pass until a condition holds.
 
-        :raises StillWaiting: it is not, after so many seconds.
+        :raises WaitTimeout: it is not, after so many seconds.
         """
         if not self.turn_while(lambda: not condition(), seconds):
-            raise StillWaiting(
+            raise WaitTimeout(
                 f"waited {seconds:g} s of virtual time for {for_what}; {self.tell()}"
             )
 

@@ -15,9 +15,9 @@ from twisted.web.iweb import IAgent, IBodyProducer
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
-from kvd.client import Closed, TooMany, Unauthorized
+from kvd.client import Closed, LimitExceeded, Unauthorized
 from kvd.client.recipes import (
-    LeastUsed,
+    LeastRequests,
     NoInstance,
     Outliers,
     ServiceAgent,
@@ -250,7 +250,7 @@ def test_one_that_says_that_it_cannot_is_left_alone(cluster, agent, network):
 
 
 def test_one_that_is_silent_is_left_alone(cluster, registry, network):
-    agent = ServiceAgent(registry, network, answer_seconds=3)
+    agent = ServiceAgent(registry, network, response_seconds=3)
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     cluster.clock.advance(3)
     with pytest.raises(defer.TimeoutError, match="within 3 s"):
@@ -280,7 +280,7 @@ def test_a_cancelled_request_goes_to_no_other_instance_and_counts_as_no_failure(
 def test_the_least_used_is_used_until_its_answer_is_complete(
     cluster, registry, network
 ):
-    agent = ServiceAgent(registry, network, picker=LeastUsed)
+    agent = ServiceAgent(registry, network, picker=LeastRequests)
     client = HTTPClient(agent)
     first = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(200)
@@ -303,7 +303,7 @@ def test_the_least_used_is_used_until_its_answer_is_complete(
 
 
 def test_an_answer_whose_body_is_not_read_does_not_count(cluster, registry, network):
-    agent = ServiceAgent(registry, network, picker=LeastUsed)
+    agent = ServiceAgent(registry, network, picker=LeastRequests)
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(200)
     result(asked)
@@ -315,7 +315,7 @@ def test_an_answer_whose_body_is_not_read_does_not_count(cluster, registry, netw
 
 
 def test_an_answer_without_a_body_is_complete(cluster, registry, network):
-    agent = ServiceAgent(registry, network, picker=LeastUsed)
+    agent = ServiceAgent(registry, network, picker=LeastRequests)
     asked = known(cluster, agent, node("w1", 7))
     response = FakeResponse(204, {})
     response.length = 0
@@ -364,10 +364,10 @@ def test_a_list_that_may_not_be_read_is_asked_for_again(cluster, agent, network)
 def test_requests_and_names_have_limits(cluster, registry, network):
     agent = ServiceAgent(registry, network, pending_max=2, services_max=1)
     asked = known(cluster, agent, node("w1", 7))
-    with pytest.raises(TooMany, match="1 services"):
+    with pytest.raises(LimitExceeded, match="1 services"):
         result(agent.request(b"GET", b"service://other/"))
     asking(agent)
-    with pytest.raises(TooMany, match="2 requests"):
+    with pytest.raises(LimitExceeded, match="2 requests"):
         result(asking(agent))
     network.sent[0].begin(200)
     assert result(asked).code == 200
@@ -419,6 +419,6 @@ def test_an_answer_that_is_there_at_once_is_taken(cluster, registry):
         def request(self, *_):
             return succeed(FakeResponse(200, {}))
 
-    agent = ServiceAgent(registry, Quick(), answer_seconds=1)
+    agent = ServiceAgent(registry, Quick(), response_seconds=1)
     assert result(known(cluster, agent, node("w1", 7))).code == 200
     assert not [each for each in cluster.clock.getDelayedCalls() if each.getTime() < 10]

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from twisted.internet.task import Clock
 
-from kvd.client.recipes import Instance, LeastUsed, Outliers, RoundRobin
+from kvd.client.recipes import Instance, LeastRequests, Outliers, RoundRobin
 from kvd.client.recipes.balancing import Balancer
 
 
@@ -58,7 +58,7 @@ def test_round_robin_goes_on_where_it_was_when_the_list_changes(clock):
 
 
 def test_the_least_used_has_the_fewest_answers_to_complete(clock):
-    service = Service(clock, LeastUsed(), *"abc")
+    service = Service(clock, LeastRequests(), *"abc")
     for name in "aab":
         service.ask(name)
     assert service.picks(2) == "cc"
@@ -70,7 +70,7 @@ def test_the_least_used_has_the_fewest_answers_to_complete(clock):
 
 
 def test_the_least_used_are_used_alike(clock):
-    service = Service(clock, LeastUsed(), *"abc")
+    service = Service(clock, LeastRequests(), *"abc")
     asked = Counter()
     for _ in range(30):
         name = service.pick()
@@ -81,7 +81,12 @@ def test_the_least_used_are_used_alike(clock):
 
 def test_one_that_fails_is_left_alone_for_longer_each_time(clock):
     service = Service(
-        clock, RoundRobin(), *"ab", failures_max=2, first_seconds=1, most_seconds=3
+        clock,
+        RoundRobin(),
+        *"ab",
+        failures_max=2,
+        ejection_seconds=1,
+        ejection_seconds_max=3,
     )
     service.fail("a")
     assert service.picks(4) == "abab"
@@ -98,7 +103,7 @@ def test_one_that_fails_is_left_alone_for_longer_each_time(clock):
 
 
 def test_one_request_at_a_time_is_tried_on_one_that_failed(clock):
-    service = Service(clock, LeastUsed(), *"ab")
+    service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
     trial = service.ask("a")
@@ -109,7 +114,7 @@ def test_one_request_at_a_time_is_tried_on_one_that_failed(clock):
 
 
 def test_an_abandoned_trial_lets_another_one_follow(clock):
-    service = Service(clock, LeastUsed(), *"ab")
+    service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
     service.ask("a").end()
@@ -155,7 +160,8 @@ def test_what_is_known_of_one_that_is_gone_is_forgotten(clock):
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"failures_max": 0}, {"first_seconds": 0}, {"most_seconds": 0.5}]
+    "wrong",
+    [{"failures_max": 0}, {"ejection_seconds": 0}, {"ejection_seconds_max": 0.5}],
 )
 def test_outliers_that_make_no_sense_are_refused(wrong):
     with pytest.raises(ValueError, match="outliers"):

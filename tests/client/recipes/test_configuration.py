@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvd.client import Limits, TooMany, Unauthorized
+from kvd.client import LimitExceeded, Limits, Unauthorized
 from kvd.client.recipes import Absent, ConfigWatcher
 from tests.client.cluster import A, refusal, result, waiting
 
@@ -13,7 +13,7 @@ LIST = "/v2/keys/config/web?recursive=true&quorum=true"
 
 @pytest.fixture
 def client(cluster):
-    return cluster.client(A, limits=Limits(silent_seconds=30))
+    return cluster.client(A, limits=Limits(watch_idle_seconds=30))
 
 
 def node(name, value, index, **more):
@@ -142,23 +142,23 @@ def test_a_bad_value_keeps_the_old_one_and_is_reported(cluster, client):
         defaults={"b": 1},
         validate=small,
         changed=listener,
-        refused=lambda *said: reported.append(said),
+        rejected=lambda *said: reported.append(said),
     )
     config.start()
     listed(cluster, node("a", "1", 7), node("b", "{", 8))
     assert dict(config) == {"a": 1, "b": 1}
     happened(cluster, "set", node("a", "10", 51), 51)
     assert (config["a"], config.index) == (1, 51)
-    assert config.refused["a"] == "ValueError: a is at most 9"
+    assert config.rejected["a"] == "ValueError: a is at most 9"
     assert [name for name, _ in reported] == ["b", "a"]
     assert reported[0][1].startswith("JSONDecodeError")
     happened(cluster, "set", node("a", "9", 52), 52)
     happened(cluster, "set", node("a", "[]", 53), 53)
     assert config["a"] == 9
-    assert config.refused["a"].startswith("TypeError")
+    assert config.rejected["a"].startswith("TypeError")
     happened(cluster, "delete", node("a", None, 54), 54)
     assert dict(config) == {"b": 1}
-    assert list(config.refused) == ["b"]
+    assert list(config.rejected) == ["b"]
     assert [each[0] for each in listener.told] == [50, 52, 54]
 
 
@@ -178,7 +178,7 @@ def test_lost_history_changes_all_at_once(cluster, client):
         "/config/web",
         decode=int,
         changed=listener,
-        refused=lambda *said: reported.append(said),
+        rejected=lambda *said: reported.append(said),
     )
     config.start()
     listed(cluster, node("a", "1", 7), node("b", "2", 8), node("x", "no", 9))
@@ -230,12 +230,12 @@ def test_it_has_a_limit(cluster, client):
     config = ConfigWatcher(client, "/config/web", keys_max=1)
     started = config.start()
     listed(cluster, node("a", "1", 7), node("b", "2", 7))
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(started)
     config.start()
     listed(cluster, node("a", "1", 7))
     happened(cluster, "set", node("b", "2", 51), 51)
-    assert isinstance(config.problem, TooMany)
+    assert isinstance(config.problem, LimitExceeded)
     assert dict(config) == {"a": "1"}
     cluster.clock.advance(5)
     listed(cluster, node("b", "2", 51), index=60)

@@ -4,7 +4,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from kvd.client import NoAnswer, Unauthorized, Unknown
+from kvd.client import NoResponse, OutcomeUnknown, Unauthorized
 from kvd.client.recipes import Counter, NotANumber
 from tests.client.cluster import A, Cluster, refusal, result, waiting
 
@@ -20,8 +20,8 @@ def counter(cluster):
     return Counter(
         cluster.client(A),
         "/hits",
-        remembered_max=3,
-        patience_seconds=5,
+        history_max=3,
+        retry_seconds=5,
         unique=lambda: next(names),
     )
 
@@ -157,7 +157,7 @@ def test_after_too_many_other_additions_the_outcome_is_unknown(cluster, counter)
     cluster.last.break_off()
     read(cluster, "5 5 w x y", index=11)
     read(cluster, "5 5 w x y", index=11)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
@@ -169,7 +169,7 @@ def test_without_an_answer_to_the_later_read_the_outcome_is_unknown(cluster, cou
     read(cluster, "4 3 a u1 b", index=9)
     cluster.clock.advance(5)
     cluster.last.refuse()
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
@@ -178,7 +178,7 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_added(cluster, counter)
     read(cluster, "1 1 a", index=7)
     cluster.last.break_off()
     cluster.last.answer(401, refusal(110))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
@@ -210,7 +210,7 @@ def test_if_no_member_ever_answered_nothing_was_added(cluster, counter):
         assert waiting(adding)
         cluster.last.refuse()
         cluster.clock.advance(0.2)
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         result(adding)
 
 
@@ -228,7 +228,7 @@ def test_if_all_members_fall_silent_the_outcome_is_unknown(cluster, counter, ans
             cluster.last.break_off()
             continue
         cluster.clock.advance(0.2)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
@@ -240,7 +240,7 @@ def test_not_sent_after_a_lost_answer_is_not_known_either(cluster, counter):
     for _ in range(26):
         cluster.clock.advance(0.2)
         cluster.last.outcome.called or cluster.last.refuse()
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
@@ -275,15 +275,15 @@ def test_a_missing_permission_is_reported(cluster, counter):
 def test_an_answer_that_no_server_gives_is_not_tried_again(cluster, counter):
     adding = counter.add()
     cluster.last.answer(200, b"hello")
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
     adding = counter.add()
     read(cluster, "1")
     cluster.last.answer(200, b"hello")
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
 def test_one_has_to_be_remembered(cluster):
     with pytest.raises(ValueError, match="remembered"):
-        Counter(cluster.client(A), "/hits", remembered_max=0)
+        Counter(cluster.client(A), "/hits", history_max=0)

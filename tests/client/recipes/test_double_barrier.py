@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import BadAnswer, Limits, Unauthorized
+from kvd.client import BadResponse, Limits, Unauthorized
 from kvd.client.recipes import DoubleBarrier
 from tests.client.cluster import A, Cluster, event, refusal, result, waiting
 
@@ -16,7 +16,7 @@ def cluster():
 @pytest.fixture
 def barrier(cluster):
     names = (f"u{number}" for number in range(1, 100))
-    client = cluster.client(A, limits=Limits(silent_seconds=1e6))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6))
     return DoubleBarrier(client, "/meet/", 2, unique=lambda: next(names))
 
 
@@ -203,7 +203,7 @@ def test_another_program_may_have_begun_it_when_an_answer_was_lost(cluster, barr
 
 @pytest.mark.parametrize(
     ("status", "document", "problem"),
-    [(401, refusal(110), Unauthorized), (200, b"hello", BadAnswer)],
+    [(401, refusal(110), Unauthorized), (200, b"hello", BadResponse)],
 )
 def test_what_waiting_does_not_help_against_is_told(
     cluster, barrier, status, document, problem

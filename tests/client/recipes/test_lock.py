@@ -22,7 +22,7 @@ def cluster():
 @pytest.fixture
 def lock(cluster):
     names = iter(["u1", "u2", "u3"])
-    client = cluster.client(A, limits=Limits(silent_seconds=1e6))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6))
     return Lock(client, "/lock", ttl=TTL, unique=lambda: next(names))
 
 
@@ -155,7 +155,7 @@ def test_a_refresh_that_fails_is_tried_again_soon(cluster, lock):
 
 
 def test_a_member_that_hangs_does_not_cost_a_key_that_lives_twice_as_long(cluster):
-    limits = Limits(silent_seconds=1e6, request_seconds=TTL / 2)
+    limits = Limits(watch_idle_seconds=1e6, request_seconds=TTL / 2)
     client = cluster.client(A, B, limits=limits)
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
     cluster.clock.advance(TTL / 3)
@@ -374,7 +374,7 @@ def test_a_release_waits_for_a_refresh_that_is_under_way(cluster, lock):
 
 
 def test_a_client_that_has_much_to_do_releases_later(cluster):
-    client = cluster.client(A, limits=Limits(silent_seconds=1e6, pending_max=1))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6, pending_max=1))
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
     client.set("/other", "v").addErrback(lambda _: None)
     writing = cluster.last

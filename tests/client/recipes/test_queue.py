@@ -5,8 +5,15 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import BadAnswer, Closed, Limits, NoAnswer, Unauthorized, Unknown
-from kvd.client.recipes import Full, Item, Overtaken, Queue
+from kvd.client import (
+    BadResponse,
+    Closed,
+    Limits,
+    NoResponse,
+    OutcomeUnknown,
+    Unauthorized,
+)
+from kvd.client.recipes import ClaimLost, Full, Item, Queue
 from tests.client.cluster import A, Cluster, event, refusal, result, waiting
 
 TTL = 30
@@ -20,7 +27,9 @@ def cluster():
 @pytest.fixture
 def make(cluster):
     names = (f"u{number}" for number in range(1, 100))
-    client = cluster.client(A, limits=Limits(request_seconds=60, silent_seconds=1e6))
+    client = cluster.client(
+        A, limits=Limits(request_seconds=60, watch_idle_seconds=1e6)
+    )
 
     def make(**options):
         options = {"ttl": TTL, "size_max": None, **options}
@@ -143,33 +152,33 @@ def test_a_put_that_cannot_be_found_is_told_as_unknown(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     listed(cluster, items=[file("items/07", "0 0 other sweep", 7)])
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(putting)
     assert len(cluster.asked) == 2, "and it is not put again"
 
 
 def test_a_put_is_looked_for_as_long_as_patience_lasts(cluster, make):
-    putting = make(patience_seconds=1).put("sweep")
+    putting = make(retry_seconds=1).put("sweep")
     cluster.last.break_off()
     for _ in range(6):
         assert waiting(putting)
         cluster.last.refuse()
         cluster.clock.advance(0.2)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(putting)
 
 
 def test_a_put_that_reaches_no_member_puts_nothing(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.refuse()
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         result(putting)
 
 
 def test_an_answer_that_no_server_gives_is_not_looked_into(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.answer(200, b"hello")
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(putting)
 
 
@@ -457,7 +466,7 @@ def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
     cluster.last.answer(412, refusal(101))
     assert result(over) == "another client claimed it"
     withdrawn(cluster)
-    with pytest.raises(Overtaken):
+    with pytest.raises(ClaimLost):
         result(finishing)
 
 
@@ -468,7 +477,7 @@ def test_when_the_claim_ran_out_it_is_tried_once(cluster, queue):
     finishing = claim.done()
     cluster.last.break_off()
     withdrawn(cluster)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(finishing)
 
 
@@ -482,7 +491,7 @@ def test_not_sent_after_a_lost_answer_does_not_say_that_it_comes(cluster, queue)
     cluster.last.answer(404, refusal(100))  # the claim is gone
     again.refuse()
     withdrawn(cluster)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(done)
 
 
@@ -490,7 +499,7 @@ def test_an_answer_to_done_that_no_server_gives_is_not_tried_again(cluster, queu
     claim = taken(cluster, queue)
     finishing = claim.done()
     cluster.last.answer(200, b"hello")
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(finishing)
     assert claim.is_held, "it may be tried again"
 
@@ -583,7 +592,7 @@ def test_an_answer_that_no_server_gives_ends_the_taking(cluster, make):
     counted(cluster, "07", "1 51 p poison", 41, 52)
     cluster.last.answer(200, b"hello")
     withdrawn(cluster)
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(queue)
 
 
@@ -608,7 +617,7 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_put(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     cluster.last.answer(401, refusal(110))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(putting)
 
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import BadAnswer, Closed, Limits, TooMany, Unauthorized
+from kvd.client import BadResponse, Closed, LimitExceeded, Limits, Unauthorized
 from kvd.client.recipes import Instance, Replaced, ServiceRegistry
 from tests.client.cluster import A, B, event, refusal, result, waiting
 
@@ -20,7 +20,7 @@ LIST = "/v2/keys/services/web?quorum=true"
 @pytest.fixture
 def registry(cluster):
     names = iter(["s1", "s2", "s3"])
-    client = cluster.client(A, limits=Limits(silent_seconds=1e6))
+    client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6))
     return ServiceRegistry(client, ttl=TTL, unique=lambda: next(names))
 
 
@@ -190,7 +190,7 @@ def test_a_missing_permission_to_register_is_reported(cluster, registry):
         result(registering)
     registering = registry.register("web", "w1", "10.0.0.1:80")
     cluster.last.answer(200, b"<html>")
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(registering)
     assert not cluster.clock.getDelayedCalls()
 
@@ -255,7 +255,7 @@ def test_a_replaced_instance_is_told_and_does_not_come_back(cluster, registry):
         result(again)
     with pytest.raises(Replaced):
         result(registration.when_registered())
-    assert registration.is_over
+    assert registration.is_finished
     assert "another instance" in result(registration.when_lost())
     assert not cluster.clock.getDelayedCalls()
     result_of_stop = registration.stop()
@@ -273,7 +273,7 @@ def test_a_stopped_instance_removes_its_own_key(cluster, registry):
     assert "prevValue" in cluster.last.target
     cluster.last.answer(200, event("compareAndDelete"))
     assert result(stopped) is None
-    assert registration.is_over
+    assert registration.is_finished
     with pytest.raises(Closed):
         result(registration.when_registered())
     assert not cluster.clock.getDelayedCalls()
@@ -312,7 +312,7 @@ def test_a_registration_ends_with_its_client(cluster):
     client.close()
     cluster.clock.advance(10)
     cluster.clock.pump([0.2] * 100)
-    assert registration.is_over
+    assert registration.is_finished
     assert not cluster.clock.getDelayedCalls()
 
 
@@ -383,7 +383,9 @@ def test_a_list_after_lost_history_is_told_if_it_differs(cluster, registry):
 
 
 def test_a_list_says_how_old_it_is(cluster):
-    client = cluster.client(A, B, limits=Limits(silent_seconds=20, request_seconds=5))
+    client = cluster.client(
+        A, B, limits=Limits(watch_idle_seconds=20, request_seconds=5)
+    )
     instances = ServiceRegistry(client).instances("web")
     instances.start()
     cluster.clock.advance(1)
@@ -463,12 +465,12 @@ def test_a_list_has_a_limit(cluster):
     instances = registry.instances("web")
     started = instances.start()
     listed(cluster, *(node(f"w{each}", 7) for each in range(3)))
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(started)
     started = instances.start()
     listed(cluster, *(node(f"w{each}", 7) for each in range(2)))
     happened(cluster, "create", node("w9", 51), 51)
-    assert isinstance(instances.problem, TooMany)
+    assert isinstance(instances.problem, LimitExceeded)
     assert len(instances.now) == 2
 
 

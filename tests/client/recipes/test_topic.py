@@ -6,7 +6,14 @@ from urllib.parse import parse_qs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client import Closed, KeysError, Limits, NoAnswer, Unauthorized, Unknown
+from kvd.client import (
+    Closed,
+    KeysError,
+    Limits,
+    NoResponse,
+    OutcomeUnknown,
+    Unauthorized,
+)
 from kvd.client.recipes import Message, Missed, PositionLost, Topic
 from tests.client.cluster import A, event, refusal, result, waiting
 
@@ -16,7 +23,7 @@ POSITION = f"{PATH}/_subscribers/bill"
 
 @pytest.fixture
 def client(cluster):
-    return cluster.client(A, limits=Limits(silent_seconds=30))
+    return cluster.client(A, limits=Limits(watch_idle_seconds=30))
 
 
 @pytest.fixture
@@ -109,7 +116,7 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_published(cluster, topi
     publishing = topic.publish("one")
     cluster.last.break_off()
     cluster.last.answer(401, refusal(110))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(publishing)
 
 
@@ -117,15 +124,15 @@ def test_what_cannot_be_found_is_said_to_be_unknown(cluster, topic):
     publishing = topic.publish("one")
     cluster.last.break_off()
     cluster.last.answer(404, refusal(100))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(publishing)
     publishing = topic.publish("one")
     cluster.last.refuse()
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         result(publishing)
     publishing = topic.publish("one")
     cluster.last.answer(200, b"<html>")
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(publishing)
 
 
@@ -436,7 +443,7 @@ def test_a_missing_permission_is_reported(cluster, topic):
     for subscription in (topic.subscribe(), topic.durable("bill")):
         item = subscription.next()
         cluster.last.answer(200, b"<html>")
-        with pytest.raises(Unknown):
+        with pytest.raises(OutcomeUnknown):
             result(item)
 
 
@@ -577,7 +584,7 @@ def test_a_position_that_is_no_number_is_refused(cluster, topic):
         result(done)
     done = topic.durable("bill").done(Message(43, ""))
     cluster.last.answer(200, b"<html>")
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(done)
 
 

@@ -3,7 +3,13 @@
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client import BadAnswer, CompareFailed, NoAnswer, Refused, Unknown
+from kvd.client import (
+    BadResponse,
+    CompareFailed,
+    NoResponse,
+    OutcomeUnknown,
+    RequestRejected,
+)
 from kvd.client.v3 import (
     Compacted,
     Compare,
@@ -193,7 +199,7 @@ def test_only_what_does_no_harm_twice_is_sent_again(gateway, trouble):
     client = gateway.client()
     written = client.put("/k", "v")
     lose()
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         result(written)
     assert gateway.endpoints == [A]
     asked = [
@@ -210,7 +216,7 @@ def test_only_what_does_no_harm_twice_is_sent_again(gateway, trouble):
         assert len(gateway.asked) == before + 1
         gateway.last.refuse()
         gateway.last.refuse()
-        with pytest.raises(NoAnswer if each is not asked[-1] else Unknown):
+        with pytest.raises(NoResponse if each is not asked[-1] else OutcomeUnknown):
             result(each)
 
 
@@ -218,7 +224,7 @@ def test_a_refusal_does_not_say_that_an_earlier_try_changed_nothing(gateway):
     txn = gateway.client().txn(then=[Put("/a", "1")], idempotent=True)
     gateway.last.break_off()
     gateway.refuse(429, 8, "etcdserver: mvcc: database space exceeded")
-    with pytest.raises(Unknown, match="space exceeded"):
+    with pytest.raises(OutcomeUnknown, match="space exceeded"):
         result(txn)
 
 
@@ -239,13 +245,13 @@ def test_what_was_read_is_of_the_revision_that_was_asked_for(gateway):
         (404, 5, "requested lease not found", LeaseNotFound),
         (403, 7, "permission denied", PermissionDenied),
         (429, 8, "mvcc: database space exceeded", NoSpace),
-        (412, 9, "lease already exists", Refused),
+        (412, 9, "lease already exists", RequestRejected),
     ],
 )
 def test_refusals_are_told_apart_by_their_text(gateway, status, code, text, kind):
     asked = gateway.client().get("/k")
     gateway.refuse(status, code, f"etcdserver: {text}")
-    with pytest.raises(Refused) as said:
+    with pytest.raises(RequestRejected) as said:
         result(asked)
     assert type(said.value) is kind
     assert (said.value.code, said.value.message) == (code, f"etcdserver: {text}")
@@ -273,7 +279,7 @@ def test_a_refusal_of_etcd_3_6_and_of_a_stream(gateway):
 def test_a_server_without_a_gateway_for_this_client(gateway, status, text, hint):
     asked = gateway.client().get("/k")
     gateway.last.answer(status, text)
-    with pytest.raises(Refused, match=hint):
+    with pytest.raises(RequestRejected, match=hint):
         result(asked)
 
 
@@ -281,7 +287,7 @@ def test_a_server_without_a_gateway_for_this_client(gateway, status, text, hint)
 def test_an_answer_of_something_else(gateway, body):
     asked = gateway.client().get("/k")
     gateway.last.answer(200, body)
-    with pytest.raises(BadAnswer, match="no v3 server"):
+    with pytest.raises(BadResponse, match="no v3 server"):
         result(asked)
 
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.client import Limits, Refused, TooMany
+from kvd.client import LimitExceeded, Limits, RequestRejected
 from kvd.client.v3 import LeaseNotFound, Put
 from tests.client.cluster import A, B, C, result, waiting
 
@@ -180,7 +180,7 @@ def test_a_lease_that_is_no_longer_wanted_is_given_up(gateway):
 def test_a_lease_that_is_refused(gateway):
     asked = gateway.client().lease(10**10)
     gateway.refuse(400, 11, "etcdserver: too large lease TTL")
-    with pytest.raises(Refused, match="too large"):
+    with pytest.raises(RequestRejected, match="too large"):
         result(asked)
 
 
@@ -196,7 +196,7 @@ def test_a_busy_client_loses_no_lease(gateway):
     client = gateway.client(limits=Limits(pending_max=1))
     lease = granted(gateway, client)
     reading = client.get("/a")
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(client.get("/b"))
     gateway.clock.advance(9)
     gateway.clock.advance(1)

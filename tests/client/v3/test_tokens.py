@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.client import Refused
+from kvd.client import RequestRejected
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from tests.client.cluster import A, result, waiting
 from tests.client.v3.gateway import NO_USERS, OLD_TOKEN
@@ -46,7 +46,7 @@ def test_a_refused_token_is_renewed_once_for_all_that_wait(gateway, refusal):
     assert tokens(gateway)[4:] == ["t.2", "t.2"]
     assert all(map(waiting, asked))
     gateway.refuse(*refusal)
-    with pytest.raises(Refused) as said:
+    with pytest.raises(RequestRejected) as said:
         result(asked[1])
     assert said.value.message == text
     assert len(gateway.asked) == 6
@@ -63,7 +63,7 @@ def test_other_refusals_are_no_reason_for_a_new_token(gateway):
 def test_a_client_without_a_user_gets_no_token(gateway):
     asked = gateway.client().get("/a")
     gateway.refuse(400, 3, "etcdserver: user name is empty")
-    with pytest.raises(Refused, match="user name is empty"):
+    with pytest.raises(RequestRejected, match="user name is empty"):
         result(asked)
     assert tokens(gateway) == [None]
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.error import ConnectionLost
 
-from kvd.client import BadAnswer, Closed, Limits, Refused, TooMany
+from kvd.client import BadResponse, Closed, LimitExceeded, Limits, RequestRejected
 from kvd.client.v3 import Changes, Compacted, PermissionDenied, Relisted, prefix
 from tests.client.cluster import A, B, C, result, waiting
 from tests.client.v3.gateway import b64, deleted, kv, line
@@ -235,7 +235,7 @@ def test_a_refused_token_is_renewed_once(gateway, text):
         gateway.last.begin().piece(
             line(9, created=True, canceled=True, cancel_reason=text)
         )
-    with pytest.raises(Refused, match=r"invalid auth token|permission denied"):
+    with pytest.raises(RequestRejected, match=r"invalid auth token|permission denied"):
         result(change)
 
 
@@ -303,13 +303,13 @@ def test_a_stream_of_something_else(gateway, piece):
     client = gateway.client(limits=Limits(body_bytes_max=90))
     change = client.watch(KEYS, after=4).next()
     gateway.last.begin().piece(piece)
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         result(change)
 
 
 def test_a_silent_member_is_left(gateway):
     """One question for each member, however many watches."""
-    client = gateway.client(limits=Limits(silent_seconds=30))
+    client = gateway.client(limits=Limits(watch_idle_seconds=30))
     changes = [client.watch(KEYS, after=4).next() for _ in range(3)]
     for request in gateway.asked:
         request.begin()
@@ -327,7 +327,7 @@ def test_a_silent_member_is_left(gateway):
 
 def test_a_silent_stream_is_begun_anew_now_and_then(gateway):
     """The other end of its connection may have forgotten it."""
-    client = gateway.client(A, limits=Limits(silent_seconds=30))
+    client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     client.watch(KEYS, after=4).next()
     response = begin(gateway)
     for _ in range(25):
@@ -340,7 +340,7 @@ def test_a_silent_stream_is_begun_anew_now_and_then(gateway):
 
 
 def test_a_slow_program_leaves_changes_with_the_member(gateway):
-    client = gateway.client(limits=Limits(changes_max=4, silent_seconds=30))
+    client = gateway.client(limits=Limits(changes_max=4, watch_idle_seconds=30))
     watch = client.watch(KEYS, after=0)
     first = watch.next()
     response = begin(gateway)
@@ -371,7 +371,7 @@ def test_a_slow_program_asks_for_no_more_after_a_failure(gateway):
 
 def test_a_watch_says_as_of_when_nothing_is_missing(gateway):
     clock = gateway.clock
-    client = gateway.client(A, limits=Limits(silent_seconds=30))
+    client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch(KEYS, after=4)
 
     def probe():
@@ -433,6 +433,6 @@ def test_watches_end_with_their_client(gateway):
 def test_watches_have_a_limit(gateway):
     client = gateway.client(limits=Limits(watches_max=1))
     client.watch(KEYS, after=4).next()
-    with pytest.raises(TooMany):
+    with pytest.raises(LimitExceeded):
         result(client.watch(KEYS, after=4).next())
     assert C in client.endpoints

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from kvd.client import Change, KeyNotFound, NoAnswer, Response, Unknown, Watch
+from kvd.client import Change, KeyNotFound, NoResponse, OutcomeUnknown, Response, Watch
 from kvd.client.recipes import (
     ConfigWatcher,
     Instance,
@@ -111,7 +111,7 @@ async def say(work: Work) -> None:
             work.note("saying", of=of, text=text)
             try:
                 offset = await work.until_over(topic.publish(text))
-            except (NoAnswer, Unknown):
+            except (NoResponse, OutcomeUnknown):
                 continue
             work.note("said", of=of, offset=offset, text=text)
             if calm:
@@ -192,7 +192,7 @@ async def write(
     work.note("setting", key=key, value=value)
     try:
         response = await ask()
-    except (NoAnswer, Unknown):
+    except (NoResponse, OutcomeUnknown):
         return False
     except KeyNotFound as absent:
         work.note("set", key=key, value=None, index=absent.index)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from kvd.client import NoAnswer, Unknown
+from kvd.client import NoResponse, OutcomeUnknown
 from kvd.client.recipes import (
     Barrier,
+    ClaimLost,
     Counter,
     DoubleBarrier,
     Election,
     Full,
     Held,
     Lock,
-    Overtaken,
     Queue,
 )
 from tests.integration.contention.program import Work
@@ -73,14 +73,14 @@ async def observe(work: Work) -> None:
 
 async def count(work: Work) -> None:
     """Add one after the other; each counts once, however it ends."""
-    counter = Counter(work.client, f"{work.root}/counter", patience_seconds=4)
+    counter = Counter(work.client, f"{work.root}/counter", retry_seconds=4)
     while True:
         work.note("adding", of="counter")
         try:
             number = await work.until_over(counter.add())
-        except NoAnswer:
+        except NoResponse:
             work.note("not added", of="counter")
-        except Unknown:
+        except OutcomeUnknown:
             work.note("who knows", of="counter")
         else:
             work.note("added", of="counter", number=number)
@@ -91,7 +91,7 @@ async def count_by_name(work: Work) -> None:
     """Give each addition a name, and ask for it until it is certain."""
     # More than others can add while one of us is frozen.
     counter = Counter(
-        work.client, f"{work.root}/named", remembered_max=500, patience_seconds=1
+        work.client, f"{work.root}/named", history_max=500, retry_seconds=1
     )
     serial = 0
     while True:
@@ -101,7 +101,7 @@ async def count_by_name(work: Work) -> None:
             adding = counter.add(operation=f"{work.who}-{serial}")
             try:
                 await work.until_over(adding)
-            except (NoAnswer, Unknown):
+            except (NoResponse, OutcomeUnknown):
                 continue
             break
         work.note("added", of="named")
@@ -138,7 +138,7 @@ async def go(work: Work) -> None:
 
 async def put(work: Work) -> None:
     """Put work into the queue, each piece once, as long as there is room."""
-    queue = Queue(work.client, f"{work.root}/queue", size_max=40, patience_seconds=4)
+    queue = Queue(work.client, f"{work.root}/queue", size_max=40, retry_seconds=4)
     serial = 0
     while not work.calm:
         serial += 1
@@ -147,9 +147,9 @@ async def put(work: Work) -> None:
         work.note("putting", text=text)
         try:
             name = await work.until_over(queue.put(text))
-        except (Full, NoAnswer) as problem:
+        except (Full, NoResponse) as problem:
             work.note("not put", text=text, why=str(problem))
-        except Unknown:
+        except OutcomeUnknown:
             work.note("maybe put", text=text)
         else:
             work.note("put", text=text, name=name)
@@ -171,7 +171,7 @@ async def take(work: Work) -> None:
         work.note("worked", text=text)
         try:
             await work.until_over(claim.done())
-        except (Overtaken, NoAnswer, Unknown) as problem:
+        except (ClaimLost, NoResponse, OutcomeUnknown) as problem:
             work.note("not done", text=text, why=str(problem))
         else:
             work.note("done", text=text)

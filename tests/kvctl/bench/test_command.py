@@ -27,20 +27,20 @@ def result(*seconds, taken=0.5, **errors):
 def test_the_report_is_for_reading():
     lines = as_text(figures_of(SETTING, result(0.001, 0.003, refused=2, late=5)))
     assert lines[:3] == [
-        "put: 2 clients, 3 keys, 4 bytes a value, 1 endpoints",
-        "answered  2 in 0.50 s",
-        "rate      4.0 a second",
+        "put: 2 clients, 3 keys, 4-byte values, 1 endpoints",
+        "completed   2 requests in 0.50 s",
+        "throughput  4.0 requests/s",
     ]
-    assert lines[3].startswith("latency   average 2.00 ms, 50% 1.0")
-    assert lines[3].endswith("longest 3.00 ms")
-    assert lines[4:] == ["errors    7", "  5 x late", "  2 x refused"]
+    assert lines[3].startswith("latency     average 2.00 ms, 50% 1.0")
+    assert lines[3].endswith("max 3.00 ms")
+    assert lines[4:] == ["errors      7", "  5 x late", "  2 x refused"]
 
 
 def test_nothing_measured_is_told_as_that():
     assert as_text(figures_of(SETTING, result(taken=0.0)))[1:] == [
-        "answered  0 in 0.00 s",
-        "rate      0.0 a second",
-        "errors    0",
+        "completed   0 requests in 0.00 s",
+        "throughput  0.0 requests/s",
+        "errors      0",
     ]
 
 
@@ -48,6 +48,7 @@ def test_programs_get_seconds():
     document = json.loads(json.dumps(figures_of(SETTING, result(0.25))))
     assert (document["answered"], document["rate"], document["errors"]) == (1, 2.0, {})
     assert document["latencySeconds"]["longest"] == 0.25
+    assert (document["completed"], document["latencySeconds"]["max"]) == (1, 0.25)
     assert document["kind"] == "put"
 
 

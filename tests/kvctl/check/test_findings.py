@@ -33,7 +33,14 @@ def test_what_to_do_stands_under_what_was_seen():
 
 def test_programs_get_json():
     assert json.loads(as_json([ODD])) == [
-        {"level": "warning", "about": "clock", "seen": "2 s apart", "advice": "NTP"}
+        {
+            "level": "warning",
+            "check": "clock",
+            "message": "2 s apart",
+            "advice": "NTP",
+            "about": "clock",
+            "seen": "2 s apart",
+        }
     ]
 
 

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
-from kvd.client import Limits, Refused
+from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.move.mover import Mover
@@ -538,7 +538,7 @@ class Choosy(V3Store):
 
     async def write(self, records):
         if any(each.key == b"/a" for each in records):
-            raise Refused(400, "etcdserver: request is too large")
+            raise RequestRejected(400, "etcdserver: request is too large")
         await super().write(records)
 
 

@@ -6,7 +6,7 @@ from concurrent.futures import Executor, Future
 
 import pytest
 
-from kvd.client import Refused
+from kvd.client import RequestRejected
 from kvd.kvctl.transfer.import_run import NOTES_MAX, ImportRun, Stopped
 from kvd.kvctl.transfer.record_writer import Outcome
 from tests.kvctl.transfer.store import v2_record
@@ -116,7 +116,7 @@ def test_with_another_policy_a_conflict_is_noted_and_the_rest_goes_on():
 def test_a_refusal_ends_it_with_the_line():
     def put(record):
         if record.key == b"/3":
-            raise Refused(413, "too large")
+            raise RequestRejected(413, "too large")
         return Outcome.CREATED
 
     running = importing(put)

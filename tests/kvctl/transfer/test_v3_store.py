@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from kvd.client import Refused
+from kvd.client import RequestRejected
 from kvd.kvctl.errors import ClusterError, EndpointFailed
 from kvd.kvctl.transfer import export_command
 from kvd.kvctl.transfer.cluster_side import side_of
@@ -81,7 +81,7 @@ def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkey
 
 def test_a_refusal_ends_the_import_and_so_does_silence():
     record = Record(b"/a/1", b"")
-    with pytest.raises(Refused, match="no space"):
+    with pytest.raises(RequestRejected, match="no space"):
         writer(refused("no space"))[0].put(record)
     with pytest.raises(ClusterError, match="refused"):
         writer(EndpointFailed("http://m1", "refused"))[0].put(record)

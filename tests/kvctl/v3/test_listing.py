@@ -49,7 +49,7 @@ def test_a_prefix_ends_before_the_next_key_that_has_another(prefix, end):
 
 
 def test_a_tree_has_a_limit_in_bytes_and_one_in_depth():
-    with pytest.raises(Failed, match="--answer-bytes-max"):
+    with pytest.raises(Failed, match="--response-bytes-max"):
         tree_of("/", kvs("/a", "/b", value="x" * 100), 200)
     deep = "/" + "a/" * 5 * DEPTH_MAX
     assert len(list(drawn(tree_of("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1

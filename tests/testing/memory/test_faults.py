@@ -10,12 +10,12 @@ from kvd.client import (
     Event,
     KeyNotFound,
     Limits,
-    NoAnswer,
+    NoResponse,
+    OutcomeUnknown,
     Relisted,
     Unauthorized,
-    Unknown,
 )
-from kvd.testing import InMemoryCluster, InMemoryMember, StillWaiting
+from kvd.testing import InMemoryCluster, InMemoryMember, WaitTimeout
 
 
 def value(where, client, key, **options):
@@ -42,7 +42,7 @@ def test_without_a_majority_nobody_is_elected(cluster):
     cluster.drop_leader()
     cluster.drop_leader()
 
-    with pytest.raises(StillWaiting, match="for a leader"):
+    with pytest.raises(WaitTimeout, match="for a leader"):
         cluster.wait_for_leader(seconds=20)
 
 
@@ -52,7 +52,7 @@ def test_a_member_that_is_cut_off_knows_only_the_past(cluster):
     before = cluster.result_of(everybody.set("/a", "old"))
     cluster.settle()
 
-    cut.cut_off()
+    cut.isolate()
     cluster.wait_for_leader(other_than=cut)
     now = cluster.result_of(everybody.set("/a", "new"))
 
@@ -60,15 +60,15 @@ def test_a_member_that_is_cut_off_knows_only_the_past(cluster):
     assert stale.node.value == "old"
     assert before.etcd_index <= stale.etcd_index < now.etcd_index
     assert cut.etcd_index < others[0].etcd_index
-    with pytest.raises(NoAnswer, match="timed out"):
+    with pytest.raises(NoResponse, match="timed out"):
         cluster.result_of(alone.get("/a", quorum=True))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         cluster.result_of(alone.set("/a", "nobody hears it"))
 
 
 def test_when_it_is_healed_it_catches_up(cluster):
     leader = cluster.leader
-    leader.cut_off()
+    leader.isolate()
     other = cluster.wait_for_leader(other_than=leader)
     cluster.result_of(cluster.client(other).set("/a", "new"))
 
@@ -81,12 +81,12 @@ def test_when_it_is_healed_it_catches_up(cluster):
 
 def test_two_that_are_cut_off_stay_so_until_both_are_healed(cluster):
     first, second, _ = cluster.members
-    first.cut_off()
-    second.cut_off()
+    first.isolate()
+    second.isolate()
 
     first.heal()
     cluster.advance(5)
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         cluster.result_of(cluster.client(second).set("/a", "1"))
     second.heal()
 
@@ -102,7 +102,7 @@ def test_a_split_cluster_goes_on_where_the_majority_is():
         cluster.split(*fewer)
         assert cluster.wait_for_leader(other_than=leader) in more
         cluster.result_of(cluster.client(*more).set("/a", "1"))
-        with pytest.raises(Unknown):
+        with pytest.raises(OutcomeUnknown):
             cluster.result_of(cluster.client(*fewer).set("/a", "2"))
 
         cluster.heal()
@@ -114,20 +114,20 @@ def test_a_member_out_of_reach_is_silent_and_the_next_one_is_asked(cluster):
     out, other, _ = cluster.members
     client = cluster.client(out, other)
     assert cluster.result_of(client.get("/")).endpoint == out.url
-    out.cut_off(members=False, clients=True)
+    out.isolate(members=False, clients=True)
     before = cluster.seconds
 
     assert cluster.result_of(client.get("/")).endpoint == other.url
     assert cluster.seconds - before > 9  # the connection was there, and silent
 
-    with pytest.raises(NoAnswer, match="timeout"):
+    with pytest.raises(NoResponse, match="timeout"):
         cluster.result_of(cluster.client(out).get("/"))
 
 
 def test_what_was_sent_to_a_member_out_of_reach_arrives_when_it_is_healed(member):
     client = member.client()
     member.result_of(client.get("/"))
-    member.cut_off(clients=True)
+    member.isolate(clients=True)
     written = client.set("/a", "1")
     member.advance(3)
     assert not written.called
@@ -144,7 +144,7 @@ def test_a_member_keeps_its_data(member, how):
 
     getattr(member, how)()
     assert not member.is_running
-    with pytest.raises(NoAnswer, match="refused"):
+    with pytest.raises(NoResponse, match="refused"):
         member.result_of(client.get("/a"))
     member.start()
     member.wait_until_serving()
@@ -258,7 +258,7 @@ def test_a_failed_request_has_done_nothing_but_its_client_cannot_know(member):
     client = member.client()
     member.fail_next()
 
-    with pytest.raises(Unknown, match=r"status 500: .*planned by the test"):
+    with pytest.raises(OutcomeUnknown, match=r"status 500: .*planned by the test"):
         member.result_of(client.set("/a", "1"))
     with pytest.raises(KeyNotFound):
         member.result_of(client.get("/a"))
@@ -270,15 +270,15 @@ def test_a_failed_read_is_tried_elsewhere(cluster):
     assert cluster.result_of(client.get("/")).node.dir
 
     cluster.fail_next(3)
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         cluster.result_of(client.get("/"))
 
 
 def test_a_lost_answer_leaves_a_write_done_and_unknown(member):
     client = member.client()
-    member.lose_next_answer()
+    member.lose_next_response()
 
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         member.result_of(client.set("/a", "1"))
     assert value(member, client, "/a") == "1"
 
@@ -287,7 +287,7 @@ def test_a_lost_request_leaves_it_undone_and_unknown(member):
     client = member.client()
     member.lose_next_request()
 
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         member.result_of(client.set("/a", "1"))
     with pytest.raises(KeyNotFound):
         member.result_of(client.get("/a"))
@@ -295,11 +295,11 @@ def test_a_lost_request_leaves_it_undone_and_unknown(member):
 
 def test_lost_reads_are_asked_again(member):
     client = member.client()
-    member.lose_next_answer(method="GET")
-    with pytest.raises(NoAnswer):
+    member.lose_next_response(method="GET")
+    with pytest.raises(NoResponse):
         member.result_of(client.get("/"))
-    member.lose_next_answer(method="GET")
-    with pytest.raises(NoAnswer):
+    member.lose_next_response(method="GET")
+    with pytest.raises(NoResponse):
         member.result_of(client.get("/", quorum=True))
 
 
@@ -307,7 +307,7 @@ def test_a_watch_whose_answer_is_lost_misses_nothing(member):
     client = member.client()
     watch = client.watch("/a")
     member.result_of(watch.start())
-    member.lose_next_answer(key="/a")
+    member.lose_next_response(key="/a")
     changed = watch.next()
     member.settle()
 
@@ -325,7 +325,7 @@ def test_a_fault_is_for_the_requests_that_it_is_for(cluster):
     client = cluster.client(first)
     cluster.result_of(client.set("/b", "1"))
     cluster.result_of(client.get("/a"))
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         cluster.result_of(client.set("/a", "2"))
     cluster.result_of(client.set("/a", "3"))
 
@@ -357,7 +357,7 @@ def test_a_delayed_request_whose_sender_has_gone_is_not_carried_out(member):
     client = member.client(limits=Limits(request_seconds=1.0))
     member.delay_next(4.0)
 
-    with pytest.raises(Unknown, match="no answer within 1 s"):
+    with pytest.raises(OutcomeUnknown, match="no answer within 1 s"):
         member.result_of(client.set("/a", "1"))
     member.advance(10)
     with pytest.raises(KeyNotFound):
@@ -381,7 +381,7 @@ def test_faults_are_limited(member, monkeypatch):
     with pytest.raises(ValueError, match="3 faults"):
         member.fail_next()
     for _ in range(3):
-        with pytest.raises(NoAnswer):
+        with pytest.raises(NoResponse):
             member.result_of(member.client().get("/"))
 
 

@@ -82,7 +82,7 @@ def test_a_port_is_left_over():
 
 def test_a_fault_that_no_request_has_met_is_left_over():
     member = InMemoryMember()
-    member.lose_next_answer(method="PUT", key="/a")
+    member.lose_next_response(method="PUT", key="/a")
     member.fail_next(2, method="GET")
     with pytest.raises(Exception, match="planned"):
         member.result_of(member.client().get("/"))

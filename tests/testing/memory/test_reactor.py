@@ -405,7 +405,7 @@ def test_a_connection_without_a_protocol_is_closed(member):
 
 
 def test_a_connection_that_is_not_made_in_time_fails(member):
-    member.cut_off(clients=True)
+    member.isolate(clients=True)
     factory = Connecting(Talker())
     member.reactor.connectTCP("m1", 2379, factory, timeout=3)
     member.advance(3.1)
@@ -417,7 +417,7 @@ def test_a_connection_that_is_not_made_in_time_fails(member):
 
 
 def test_a_connection_can_be_given_up(member):
-    member.cut_off(clients=True)
+    member.isolate(clients=True)
     factory = Connecting(Talker())
     member.reactor.connectTCP("m1", 2379, factory).disconnect()
 

@@ -60,7 +60,7 @@ def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster, connect):
     lost = held.when_lost()
     cluster.settle()
 
-    first.cut_off(clients=True)
+    first.isolate(clients=True)
     cluster.advance(8)
     assert held.is_held
     assert not waiting.called
@@ -84,7 +84,7 @@ def test_an_election_moves_on_when_its_leader_is_cut_off(cluster, connect):
     coming = election.campaign("theirs")
     cluster.settle()
 
-    ours.cut_off(clients=True)
+    ours.isolate(clients=True)
     held = cluster.result_of(coming)
 
     assert not leading.is_held
@@ -117,7 +117,7 @@ def test_a_lock_of_the_v3_api_has_one_holder_whatever_fails(cluster):
     for _ in range(5):
         member = chance.choice(cluster.members)
         chance.choice(
-            [member.kill, member.pause, lambda: member.cut_off(clients=True)]
+            [member.kill, member.pause, lambda: member.isolate(clients=True)]
         )()
         cluster.advance(chance.uniform(0.5, 8))
         if not member.is_running:
@@ -150,7 +150,7 @@ def test_a_leaders_work_ends_with_its_leadership_and_begins_again(cluster, conne
     cluster.settle()
     following = Election(connect(cluster, theirs), "/cron", ttl=5).campaign("theirs")
     cluster.settle()
-    ours.cut_off(clients=True)
+    ours.isolate(clients=True)
     held = cluster.result_of(following)
     assert (len(begun), ended) == (1, [False])
 
@@ -191,7 +191,7 @@ def test_an_election_lives_through_the_loss_of_the_clusters_leader(cluster, conn
 
 def test_a_lock_whose_creation_is_unknown_is_found_again(member, connect):
     client = connect(member)
-    member.lose_next_answer(method="POST")
+    member.lose_next_response(method="POST")
 
     held = member.result_of(Lock(client, "/lock").acquire())
 
@@ -283,7 +283,7 @@ def test_services_in_memory_are_found_and_asked_in_memory(cluster, connect):
         return {cluster.result_of(ask()) for _ in range(4)}
 
     assert asked() == {"one", "two"}
-    near.cut_off(members=False, clients=True)
+    near.isolate(members=False, clients=True)
     cluster.advance(15)
     assert not registered["one"].is_registered
     assert asked() == {"two"}

@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import LoopingCall, deferLater
 
-from kvd.client import KeyNotFound, NoAnswer
-from kvd.testing import InMemoryCluster, InMemoryMember, StillWaiting, TooManyTurns
+from kvd.client import KeyNotFound, NoResponse
+from kvd.testing import InMemoryCluster, InMemoryMember, TooManyIterations, WaitTimeout
 
 
 def test_it_serves_as_soon_as_it_is_made():
@@ -81,7 +81,7 @@ def test_settling_says_what_does_not_come_to_rest(member):
     client, ended = member.client(), []
     again()
 
-    with pytest.raises(StillWaiting, match=r"everything to come to rest.*m1 leads"):
+    with pytest.raises(WaitTimeout, match=r"everything to come to rest.*m1 leads"):
         member.settle(seconds=0.1)
     ended.append(True)
 
@@ -155,7 +155,7 @@ def test_a_result_that_does_not_come_is_reported_with_what_is_under_way(cluster)
         await watch.start()
         return await watch.next()
 
-    with pytest.raises(StillWaiting) as told:
+    with pytest.raises(WaitTimeout) as told:
         cluster.result_of(work(), seconds=5)
 
     text = str(told.value)
@@ -168,16 +168,16 @@ def test_a_result_that_does_not_come_is_reported_with_what_is_under_way(cluster)
 
 def test_a_result_that_does_not_come_is_reported_with_what_is_broken(cluster):
     cluster.fail_next(3, method="GET", key="/k")
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         cluster.result_of(cluster.client(cluster.members[0]).get("/k"))
     leader = cluster.drop_leader()
     others = [each for each in cluster.members if each is not leader]
     others[0].pause()
-    others[1].cut_off(clients=True)
+    others[1].isolate(clients=True)
     asked = cluster.client(others[1]).get("/")
     asked.addErrback(lambda failure: failure.trap(CancelledError))
 
-    with pytest.raises(StillWaiting) as told:
+    with pytest.raises(WaitTimeout) as told:
         cluster.result_of(Deferred(), seconds=1)
 
     text = str(told.value)
@@ -200,9 +200,7 @@ def test_a_result_that_does_not_come_is_reported_with_delayed_calls(member):
     kept = Deferred.fromCoroutine(keep_alive())
     kept.addErrback(lambda _: None)
 
-    with pytest.raises(
-        StillWaiting, match=r"put off: \S*keep_alive \(line \d+\) in 50"
-    ):
+    with pytest.raises(WaitTimeout, match=r"put off: \S*keep_alive \(line \d+\) in 50"):
         member.result_of(Deferred(), seconds=10)
     kept.cancel()
 
@@ -213,16 +211,16 @@ def spin(reactor, seconds):
 
 @pytest.mark.parametrize("seconds", [0, 1e-7])
 def test_an_endless_loop_is_an_error_that_names_it(seconds):
-    with InMemoryMember(turns_max=1000) as member:
+    with InMemoryMember(iterations_max=1000) as member:
         spin(member.reactor, seconds)
-        with pytest.raises(TooManyTurns, match=r"1000 turns .* x .*\.spin"):
+        with pytest.raises(TooManyIterations, match=r"1000 turns .* x .*\.spin"):
             member.advance(3600)
         for timer in member.reactor.getDelayedCalls():
             timer.cancel()
 
 
 def test_the_limit_of_turns_is_of_one_second():
-    with InMemoryMember(turns_max=100) as member:
+    with InMemoryMember(iterations_max=100) as member:
         member.advance(60)
 
 
@@ -262,7 +260,7 @@ def test_nothing_goes_back_in_time(member):
     with pytest.raises(ValueError, match="past"):
         member.reactor.callLater(-1, print)
     with pytest.raises(ValueError, match="a turn"):
-        InMemoryMember(turns_max=0)
+        InMemoryMember(iterations_max=0)
 
 
 def test_what_is_closed_does_nothing_any_more():

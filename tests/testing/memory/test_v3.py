@@ -74,7 +74,7 @@ def test_a_lease_is_lost_before_its_keys_when_its_client_is_cut_off(cluster):
     change = watch.next()
     lost = lease.when_lost()
 
-    near.cut_off(clients=True)
+    near.isolate(clients=True)
     while not lost.called:
         assert not change.called
         cluster.advance(0.5)
