@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
+import sys
 import textwrap
 import tomllib
 from collections.abc import Iterable
@@ -223,27 +225,38 @@ def test_pages_show_the_version_that_clients_are_told(name):
     check(page, current)
 
 
-def test_the_readme_claims_the_speed_that_was_measured():
-    """
-    Of all rows of the benchmark that read or write, the least and the greatest ratio to the
-    first release of etcd.
-    """
-    text = (ROOT / "docs" / "benchmark-table.txt").read_text(encoding="utf-8")
-    ratios: dict[str, list[float]] = {"reads": [], "writes": []}
-    for name, ratio in re.findall(r"^(\S.*?)  +(\d+\.\d\d)  ", text, re.MULTILINE):
-        if found := re.match(r"(?:TLS |quorum |v3 )?(GET|Range|PUT|Put|Txn)\b", name):
-            kind = "reads" if found[1] in {"GET", "Range"} else "writes"
-            ratios[kind].append(float(ratio))
-    claims = {
-        each: f"{min(found):.1f} to {max(found):.1f} times as many {each}"
-        for each, found in ratios.items()
-    }
-    page = ROOT / "README.rst"
-    text = page.read_text(encoding="utf-8")
-    for each, claim in claims.items():
-        text, replaced = re.subn(rf"[\d.]+ to [\d.]+ times as many {each}", claim, text)
-        assert replaced == 1
-    check(page, text)
+def test_readme_performance_claims_match_the_benchmark_page():
+    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
+    claims = " ".join(readme.partition("**Performance.**")[2].split("\n\n")[0].split())
+    page = (ROOT / "docs" / "benchmark.rst").read_text(encoding="utf-8")
+    # The first comparison on the page is the one with the newest etcd.
+    _, version, section, *_ = re.split(r"compared with etcd (.+)\n-+\n", page)
+    ratio = r"\d\.\d+(?: to \d\.\d+)?"
+    measured = re.findall(rf"^ +- ({ratio})$", section, re.MULTILINE)
+    native, pure_python = measured[::2], measured[1::2]
+
+    assert f"etcd {version}," in claims
+    assert re.findall(ratio, claims.replace(version, "")) == native + pure_python
+
+
+def test_readme_renders_without_sphinx():
+    text = (ROOT / "README.rst").read_text(encoding="utf-8")
+    done = subprocess.run(
+        [sys.executable, "-m", "docutils", "--halt=warning", "--writer=null"],
+        input=text,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("name", ["README.rst", "SECURITY.rst"])
+def test_relative_links_point_to_existing_files(name):
+    text = (ROOT / name).read_text(encoding="utf-8")
+    targets = re.findall(r"<([^<>\s:]+)>`_", text)
+    assert targets
+    assert [target for target in targets if not (ROOT / target).exists()] == []
 
 
 @pytest.mark.parametrize("page", ["monitoring.rst", "tuning.rst"])

@@ -45,7 +45,7 @@ for program in "${!about[@]}"; do
 done
 "$opt/bin/python" "$opt/bin/kvctl" completion bash > "$root/usr/share/bash-completion/completions/kvctl"
 cp deploy/kvd.service deploy/kvd-backup.{service,timer} "$root/usr/lib/systemd/system/"
-cp -r LICENSE README.rst NEWS.rst docs conf "$root/usr/share/doc/kvd/"
+cp -r LICENSE README.rst NEWS.rst SECURITY.rst docs conf "$root/usr/share/doc/kvd/"
 cp --parents deploy/{alerts.yml,dashboard.json} "$root/usr/share/doc/kvd/"
 rm -rf "$root/usr/share/doc/kvd/docs/_build"
 cp deploy/debian/kvd.yml "$root/etc/kvd/"

@@ -12,6 +12,9 @@ reader writes. Comments before a block say what is not to be seen:
     the same of other programs; nothing else is typed before what is shown is there
 ``.. test: waits``
     the same of a program that waits for an event; what is shown comes later
+``.. test: file NAME``
+    the block is a file that the reader writes; for the README, where hosting platforms
+    do not accept Sphinx's captions
 ``.. test: seen WORD``
     where the text says so, it has come; no block belongs to this
 ``.. test: ended WORD``, ``.. test: killed WORD``
@@ -207,6 +210,7 @@ def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_
 
 def _everything(document: str) -> Iterator[Step]:
     how = "typed"
+    file_name = ""
     for chapter, node in _blocks(document):
         if isinstance(node, nodes.comment):
             kind, _, rest = node.astext().partition(": ")
@@ -215,11 +219,14 @@ def _everything(document: str) -> Iterator[Step]:
                 continue
             if word in {"seen", "ended", "killed"}:
                 yield Told(chapter, word, argument)
+            elif word == "file":
+                file_name = argument
             else:
                 assert word in {"servers", "runs", "waits"}, f"{document}: {rest}"
                 how = word
-        elif node.get("caption"):
-            yield File(chapter, node["caption"], f"{node.astext()}\n")
+        elif name := node.get("caption") or file_name:
+            yield File(chapter, name, f"{node.astext()}\n")
+            file_name = ""
         elif node.get("language") == "console":
             yield Commands(chapter, how, lines_of(node.astext()))
             how = "typed"
