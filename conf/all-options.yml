@@ -372,6 +372,10 @@ ui-streams-max: 100
 # is refused: stdout, stderr or a file; empty: nowhere
 audit-log: ""
 
+# etcd version reported to clients, for tools that require a minimum version.
+# It does not change how kvd behaves
+reported-etcd-version: 3.5.27
+
 # a member added through this one votes at once, as in etcd; otherwise it
 # joins as a learner, and votes once it has caught up
 join-as-voter: false

@@ -17,7 +17,6 @@ from kvd.etcd_database.bolt_file import BoltFile
 from kvd.http.client_shares import ClientShares
 from kvd.http.slices import run_in_slices
 from kvd.operations.status import ALARMS
-from kvd.operations.versions import SERVER_VERSION
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
 from kvd.v3.refusals import Refusal, Refused, Status
@@ -73,7 +72,7 @@ class Maintenance:
             for id_, kind in machine.alarms
         ]
         response = pb.StatusResponse(
-            version=SERVER_VERSION,
+            version=self._context.config.reported_etcd_version,
             dbSize=machine.size,
             dbSizeInUse=machine.live_size,
             leader=status.leader,

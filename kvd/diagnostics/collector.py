@@ -19,7 +19,7 @@ from kvd.histogram import Histogram
 from kvd.node.node import Node
 from kvd.operations.audit_log import AuditLog
 from kvd.operations.password_checks import PasswordChecks
-from kvd.operations.versions import SERVER_VERSION, cluster_version
+from kvd.operations.versions import cluster_version
 from kvd.peer.transport import AmpTransport
 from kvd.process.host import StallWatchdog
 from kvd.process.logs import release
@@ -108,6 +108,7 @@ class MemberCollector(Collector):
 
     def _server(self, raft: RaftStatus) -> Iterator[Sample]:
         node, cluster = self.node, self.site.member.cluster
+        config = self.site.member.config
         me = raft.member_id
         yield from unlabelled(
             etcd_server_has_leader=bool(raft.leader),
@@ -125,8 +126,8 @@ class MemberCollector(Collector):
             kvd_raft_term=raft.term,
         )
         yield Sample("etcd_server_id", 1, (f"{me:x}",))
-        yield Sample("etcd_server_version", 1, (SERVER_VERSION,))
-        if version := cluster_version(cluster):
+        yield Sample("etcd_server_version", 1, (config.reported_etcd_version,))
+        if version := cluster_version(cluster, config):
             shown = version.rpartition(".")[0]
             yield Sample("etcd_cluster_version", 1, (shown,))
         yield Sample("kvd_version", 1, (release(),))

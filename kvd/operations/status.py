@@ -22,7 +22,7 @@ from kvd.http.json_text import encode, quoted
 from kvd.http.query import all_values
 from kvd.operations.request_counts import RequestCounts
 from kvd.operations.served_member import ServedMember
-from kvd.operations.versions import SERVER_VERSION, cluster_version
+from kvd.operations.versions import cluster_version
 
 _READ_SECONDS: Final = 1.0
 # Deprecated names of checks, still accepted in the path and in ?exclude=.
@@ -42,8 +42,10 @@ class Status:
 
     def version(self) -> Response:
         """Handle ``/version``: versions of the server and of the cluster."""
-        cluster = cluster_version(self._member.cluster) or "not_decided"
-        shown = f'{{"etcdserver":"{SERVER_VERSION}","etcdcluster":{quoted(cluster)}}}'
+        config = self._member.config
+        server = config.reported_etcd_version
+        cluster = cluster_version(self._member.cluster, config) or "not_decided"
+        shown = f'{{"etcdserver":"{server}","etcdcluster":{quoted(cluster)}}}'
         return Response(200, common_responses.JSON, encode(shown))
 
     def health(self, request: Request) -> Response | Deferred[Response]:

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.options.discovery_types import NameServers
 from kvd.options.option import in_bytes, in_milliseconds, own
-from kvd.options.values import Boolean, Choice, Text, Whole
+from kvd.options.values import Boolean, Choice, Text, Version, Whole
 
 _HOUR: Final = 3_600_000
 _GIBIBYTE: Final = 1 << 30
@@ -224,6 +224,12 @@ OWN: Final = (
         Text("FILE", path=True),
         "where this member writes a line for each request that changes something, or "
         "is refused: stdout, stderr or a file; empty: nowhere",
+    ),
+    own(
+        "reported-etcd-version",
+        Version(),
+        "etcd version reported to clients, for tools that require a minimum version. "
+        "It does not change how kvd behaves",
     ),
     own(
         "join-as-voter",

@@ -147,6 +147,17 @@ class Whole(ValueType):
         return value or self.zero
 
 
+class Version(ValueType):
+    """An etcd release number. Patroni fails on anything but three integers."""
+
+    metavar = "VERSION"
+
+    def read(self, text: str) -> str:
+        if not re.fullmatch(r"[1-9][0-9]?(\.(0|[1-9][0-9]{0,3})){2}", text):
+            raise ValueError("expected MAJOR.MINOR.PATCH, such as 3.5.27")
+        return text
+
+
 class Boolean(ValueType):
     metavar = "BOOLEAN"
 

@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.operations.served_member import ServedMember
-from kvd.operations.versions import SERVER_VERSION
 from kvd.process.logs import release
 from kvd.web.cluster_survey import ClusterSurvey, SurveyAnswer
 from kvd.web.endpoints import Query, Reply
@@ -100,7 +99,7 @@ class ClusterPage:
                 "index": self._member.v2.index,
                 "revision": self._member.v3.revision,
                 "version": release(),
-                "etcd_version": SERVER_VERSION,
+                "etcd_version": self._member.config.reported_etcd_version,
             },
         }
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from kvd.operations.served_member import ServedMember
-from kvd.operations.versions import SERVER_VERSION
 from kvd.process.logs import release
 from kvd.v3.intervals import EVERYTHING
 from kvd.web.endpoints import Query, Reply
@@ -32,7 +31,7 @@ def me(member: ServedMember, query: Query) -> Reply:
         "index": member.v2.index,
         "revision": member.v3.revision,
         "version": release(),
-        "etcd_version": SERVER_VERSION,
+        "etcd_version": member.config.reported_etcd_version,
         "roots": ["v2"] if viewer.keys_of_v3 is None else ["v2", "v3"],
         "hidden": _hidden(member, viewer),
         # The page sets its clock by it.

@@ -10,7 +10,6 @@ import attrs
 
 from kvd.operations.served_member import ServedMember
 from kvd.operations.status import ALARMS
-from kvd.operations.versions import SERVER_VERSION
 from kvd.process.allocator import resident_bytes
 from kvd.process.logs import release
 from kvd.web.figure_rings import Figure, Window
@@ -65,7 +64,7 @@ class OwnReport:
             restoring=self._member.node.driver.is_restoring,
             healthy=bool(status.leader) and ALARMS[2] not in alarms,
             store_is_full=ALARMS[1] in alarms or status.out_of_space,
-            version=SERVER_VERSION,
+            version=self._member.config.reported_etcd_version,
             release=release(),
             memory=memory,
             sync_ms=self._usual_sync_ms(now // 1000),
