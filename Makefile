@@ -1,6 +1,6 @@
-# make run      one member on its defaults, ready on http://127.0.0.1:2379
-# make test     everything that CI runs
-# make help     the rest
+# make run      start a single member with default options on http://127.0.0.1:2379
+# make test     run everything that CI runs
+# make help     list all targets
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 	integration browser on-native fresh docs deb release picture tables news bench bench-check \
 	soak clean
 
-help: ## this list
+help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 # An environment that was never finished, was moved with its folder, or has another
@@ -57,30 +57,30 @@ CURRENT = $(shell [ -e $(NATIVE)/stamp ] && \
 	[ -z "$$(find setup.py kvd -name '*.py' -newer $(NATIVE)/stamp)" ] && \
 	echo $(CURDIR)/$(NATIVE))
 
-run: $(SERVER) ## one member on its defaults, ready on http://127.0.0.1:2379
-	@[ -n '$(CURRENT)' ] || echo "plain Python: after 'make compiled', which takes some minutes," \
-		"kvd answers up to twice as many requests" >&2
+run: $(SERVER) ## start a single member with default options on http://127.0.0.1:2379
+	@[ -n '$(CURRENT)' ] || echo "running as plain Python; 'make compiled' takes a few minutes" \
+		"and can double kvd's throughput" >&2
 	@PYTHONPATH='$(CURRENT)' exec $(BIN)/kvd
 
-compiled: $(if $(CURRENT),,native) ## native code of the busiest rooms, which run then uses
+compiled: $(if $(CURRENT),,native) ## compile the hot paths to native code, which make run then uses
 
 # In CI it is made for tests alone, and the compiler takes half of the time.
 native: $(TESTS)
 	@rm -rf $(NATIVE)
 	@mkdir -p $(NATIVE)
 	@touch $(NATIVE)/begun
-	@echo "compiling, for some minutes ..."
+	@echo "compiling; this takes a few minutes ..."
 	@KVD_COMPILE=1 KVD_OPTIMISE=$(if $(CI),0,2) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
 		-w $(NATIVE)/wheel . > $(VENV)/compiled.log 2>&1 || { \
 		grep -m 5 error $(VENV)/compiled.log; \
-		echo "not compiled: $(VENV)/compiled.log; it takes gcc and python3-dev"; exit 1; }
+		echo "compilation failed (it needs gcc and python3-dev); see $(VENV)/compiled.log"; exit 1; }
 	@$(BIN)/python -m pip install -q --no-deps --target $(NATIVE) $(NATIVE)/wheel/*.whl
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
 # Three stages at a time: integration waits for most of its time, so it begins, and others compute
 # beside it. Stages that start servers take turns, for these choose ports by the number of a worker.
 # The comparison with etcd is a part of on-native.
-test: ## all of it, as CI runs it
+test: ## run everything that CI runs
 	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
 	@$(MAKE) --no-print-directory --jobs=3 ONCE=yes \
 		integration lint types imports docs compiled simulation unit browser on-native
@@ -97,40 +97,40 @@ endif
 tools:
 	@bash tests/tools.sh
 
-lint: $(TESTS) ## ruff: format and rules
+lint: $(TESTS) ## check formatting and lint rules with ruff
 	@$(BIN)/ruff format --check -q . || \
 		{ $(BIN)/ruff format --check . ; exit 1; }
 	@$(BIN)/ruff check -q .
 
-types: $(TESTS) ## mypy, strict
+types: $(TESTS) ## check types with mypy in strict mode
 	@$(BIN)/mypy --no-error-summary kvd
 
-imports: $(TESTS) ## which rooms may import which
+imports: $(TESTS) ## check that imports follow the package layers
 	@$(BIN)/lint-imports --no-cache > $(VENV)/imports.log 2>&1 || \
 		{ cat $(VENV)/imports.log; exit 1; }
 
-unit: $(TESTS) ## unit tests, with every branch of the pure rooms covered
+unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@rm -f .coverage .coverage.*
 	@$(BIN)/coverage run -m pytest -n $(WORKERS) -m "not slow" $(COMPLETE:%=tests/%)
 	@$(BIN)/coverage combine -q
 	@$(BIN)/coverage report --fail-under=100 > /dev/null || \
 		{ $(BIN)/coverage report; exit 1; }
-	@echo "every branch of $(COMPLETE) is covered"
+	@echo "100 % branch coverage in $(COMPLETE)"
 	@$(PYTEST) -n $(WORKERS) -m slow $(COMPLETE:%=tests/%)
 	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
 		--ignore=tests/simulation --ignore=tests/conformance --ignore=tests/integration \
 		--ignore=tests/browser --ignore=tests/fresh
 
-simulation: $(TESTS) ## whole members on simulated clock, network and disk
+simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
 	@$(PYTEST) -n $(WORKERS) tests/simulation $(ELSEWHERE)
 
-conformance: $(TESTS) tools ## the same requests to kvd and to etcd 3.4
+conformance: $(TESTS) tools ## compare kvd's responses with those of etcd 3.4
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/conformance
 
-integration: $(TESTS) ## real members, real clients, kill -9
+integration: $(TESTS) ## test real processes with real clients, including kill -9
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/integration $(ELSEWHERE)
 
-browser: $(TESTS) ## the web page of real members, in Debian's chromium
+browser: $(TESTS) ## test the web UI in Debian's Chromium
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/browser
 
 # What native code could get wrong: each request and each answer, whole members, a process, a disk.
@@ -141,51 +141,51 @@ ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/t
 # make test runs them on native code alone; what they find there they would find in the source.
 ELSEWHERE = $(if $(ONCE),$(ON_NATIVE:%=--ignore=%))
 
-on-native: compiled ## tests on native code; ON_NATIVE="tests/integration": others
+on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
 	@PYTHONPATH=$(CURDIR)/$(NATIVE) KVD_TESTED=compiled $(PYTEST) \
 		-o pythonpath="$(NATIVE) ." -n $(WAITING_WORKERS) $(BY_FILE) $(ON_NATIVE)
 
 # As root. Not a part of test: it takes minutes, the usual ports and the network.
-fresh: $(TESTS) ## README, Install and Emergencies, typed on an empty Debian 12 and 13
+fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
 	@$(PYTEST) -x tests/fresh
 
-docs: $(TESTS) ## docs/_build/html
+docs: $(TESTS) ## build the manual in docs/_build/html
 	@$(PYTEST) -q tests/test_documents.py
 	@$(BIN)/sphinx-build -q -n -E -W docs docs/_build/html
 	@echo "documentation: docs/_build/html/index.html"
 
 # Takes four minutes, and looks as it should where fonts-inter and fonts-jetbrains-mono are.
 # The members' data is in memory, so that a slow disk is no part of the picture.
-picture: $(TESTS) tools ## take the picture of the web page in README and docs anew
+picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
 	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_picture.py
 	@rm -rf /dev/shm/kvd-picture
 
-deb: compiled ## a package of it for Debian, for the release that this runs on
+deb: compiled ## build a Debian package for this machine's Debian release
 	@bash tools/debian.sh $(BIN)/python $(NATIVE)/wheel/*.whl
 
 # As root; takes debootstrap, the network, and half an hour on two cores.
-release: $(SERVER) ## source, wheels and Debian packages of this commit, in dist
+release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
 	@bash tools/release.sh $(BIN)/python $(VERSIONS)
 
 # To be run after an option was added or changed in kvd/options.
-tables: $(TESTS) ## write the tables of options in docs and conf anew
+tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
 
-news: $(TESTS) ## what the next release's NEWS.rst will say
+news: $(TESTS) ## preview the release notes of the next release
 	@$(BIN)/towncrier build --draft --version next
 
 # ETCD="/usr/bin /opt/etcd-3.5": beside these releases. LARGE=yes: with a million keys.
-bench: $(TESTS) tools ## kvd beside etcd: one table of ratios; LARGE=yes, ETCD=FOLDERS
+bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES
 	@$(BIN)/python bench/run.py --build '$(CURRENT)' $(ETCD:%=--etcd %) $(LARGE:%=--large)
 
-bench-check: $(TESTS) ## instructions for each request, beside the baseline's; takes valgrind
+bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
 
 # MINUTES=5 make soak: a short one, with a fault of each kind.
-soak: $(TESTS) tools ## an hour of three members under a load and faults, beside etcd; MINUTES=60
+soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
 
-clean: ## remove what make made, but no member's data
+clean: ## remove build output and the virtual environment, but not member data
 	rm -rf $(VENV) docs/_build .mypy_cache .ruff_cache .pytest_cache .hypothesis \
 		.import_linter_cache .coverage .coverage.* *.egg-info build dist
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,4 +1,5 @@
-# One member on the loopback interface: twistd -n kvd --config conf/single.yml
+# A single member on the loopback interface. Start it with:
+#   twistd -n kvd --config conf/single.yml
 name: default
 data-dir: default.kvd
 listen-client-urls: http://127.0.0.1:2379

@@ -1,10 +1,10 @@
-# One member of kvd. From the project's folder:
+# Image for one kvd member. Build and run it from the repository root:
 #
 #     docker build -t kvd -f deploy/Dockerfile .
 #     docker run -p 127.0.0.1:2379:2379 -v kvd:/var/lib/kvd kvd
 #
-# Every option can be set as a variable (KVD_NAME, KVD_INITIAL_CLUSTER, ...) or given behind
-# the image's name; deploy/compose.yml has three members.
+# Set options as environment variables (KVD_NAME, KVD_INITIAL_CLUSTER, ...) or as flags
+# after the image name. deploy/compose.yml runs a three-member cluster.
 FROM debian:trixie-slim AS build
 RUN apt-get update && apt-get install --no-install-recommends -y python3-venv
 COPY setup.py pyproject.toml README.rst LICENSE /source/
@@ -27,7 +27,8 @@ USER kvd
 WORKDIR /var/lib/kvd
 VOLUME /var/lib/kvd
 EXPOSE 2379 2380
-# The port of the metrics needs no certificate, whatever clients need; a proxy has none.
+# The health check uses the metrics port, which needs no client certificate. A proxy does
+# not open that port.
 HEALTHCHECK --interval=10s --timeout=10s --start-period=60s \
     CMD for port in 2381 2379; do python3 -c "import urllib.request as r; r.urlopen('http://127.0.0.1:$port/livez', timeout=4)" 2> /dev/null && exit; done; exit 1
 ENTRYPOINT ["kvd"]

@@ -1,5 +1,5 @@
-# Alerts for Prometheus; severity page needs an operator at once, ticket may wait until morning.
-# docs/monitoring.rst says of each what it means and what to do; the expressions are the same.
+# Prometheus alerting rules for kvd. Severity "page" needs immediate attention; "ticket"
+# can wait until working hours. docs/monitoring.rst explains each alert and what to do.
 groups:
   - name: kvd
     rules:
@@ -8,97 +8,121 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} is down, or knows no leader"
-          description: One of three members may be missing, two may not; look at its log and at the others.
+          summary: "{{ $labels.instance }} is down or has no leader"
+          description: >-
+            Check the server log of this member and the health of the others. A
+            three-member cluster tolerates one failure, but not two.
       - alert: KvdLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value | humanize }} changes of the leader in 15 minutes"
-          description: Writes wait with each change; look at disks, network and event loop, in this order.
-      - alert: KvdProposalsFail
+          summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes"
+          description: >-
+            Writes stall during each election. Check fsync latency, peer round-trip time
+            and event-loop lag, in that order.
+      - alert: KvdProposalsFailing
         expr: rate(etcd_server_proposals_failed_total[5m]) > 0
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} gives up on writes"
-          description: There is no majority, or it is too slow.
+          summary: "Writes are timing out on {{ $labels.instance }}"
+          description: >-
+            The cluster has no quorum, or the quorum is too slow. Check the other
+            members, their disks and the network.
       - alert: KvdStateDiffers
         expr: kvd_state_differs == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} and {{ $labels.To }} hold different states"
-          description: The one that most others name is wrong, and stops by itself; replace it.
+          summary: "The data on {{ $labels.instance }} differs from the data on member {{ $labels.To }}"
+          description: >-
+            The member that differs from the majority is corrupt and stops
+            automatically. Replace it.
       - alert: KvdOutOfSpace
         expr: kvd_out_of_space == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes, its disk is full"
-          description: Make room; writes go on by themselves.
-      - alert: KvdSnapshotLacksRoom
+          summary: "{{ $labels.instance }} is rejecting writes because its disk is full"
+          description: >-
+            Free some disk space. Writes resume automatically.
+      - alert: KvdSnapshotOutOfSpace
         expr: kvd_snapshot_out_of_space == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has no room for a snapshot"
-          description: Make room; without the leader's snapshot a member that was away for long cannot follow.
-      - alert: KvdDiskFillsUp
+          summary: "{{ $labels.instance }} does not have enough disk space for a snapshot"
+          description: >-
+            Free some disk space. A member that is far behind cannot catch up without
+            the leader's snapshot.
+      - alert: KvdDiskSpaceLow
         expr: kvd_disk_free_bytes < 2 * kvd_disk_reserve_bytes
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk"
-          description: Below disk-reserve-bytes it refuses writes.
-      - alert: KvdDiskStandsStill
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space"
+          description: >-
+            Free some disk space. The member rejects writes when less than
+            disk-reserve-bytes is free.
+      - alert: KvdDiskStalled
         expr: kvd_storage_job_seconds > 1
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "The disk of {{ $labels.instance }} stands still"
-          description: If it does not come back, replace the member.
+          summary: "Disk operations on {{ $labels.instance }} are stalled"
+          description: >-
+            Check the disk. If it does not recover, replace the member.
       - alert: KvdDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is slow, and each write waits for it"
-          description: Use a faster one, or one for the log alone (wal-dir).
-      - alert: KvdFollowerLags
+          summary: "The 99th-percentile fsync latency on {{ $labels.instance }} is above 100 ms"
+          description: >-
+            Every write waits for an fsync. Use a faster disk, or a dedicated disk for
+            the WAL (wal-dir).
+      - alert: KvdReplicationLag
         expr: kvd_follower_lag_entries > 5000
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.To }} lags behind the leader"
-          description: Look at its disk and at the network to it.
+          summary: "Follower {{ $labels.To }} is lagging behind the leader"
+          description: >-
+            Check the follower's disk and its network connection to the leader.
       - alert: KvdStoreNearQuota
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "The v3 store of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its quota"
-          description: At quota-backend-bytes no member takes puts; compact, delete keys, or raise it.
-      - alert: KvdLimitNear
+          summary: "The v3 store on {{ $labels.instance }} is using {{ $value | humanizePercentage }} of its quota"
+          description: >-
+            At quota-backend-bytes, all members reject puts. Compact the history, delete
+            keys or raise the quota.
+      - alert: KvdNearLimit
         expr: kvd_limit_used / kvd_limit > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its {{ $labels.option }}"
-          description: Clients will be refused soon; find the one that takes most, or raise the limit.
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of {{ $labels.option }}"
+          description: >-
+            Requests will be rejected at the limit. Find the client that uses the most,
+            or raise the limit.
       - alert: KvdDescriptorsNearLimit
         expr: os_fd_used / os_fd_limit > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} runs out of file descriptors"
-          description: Raise LimitNOFILE, or lower connections-max.
+          summary: "{{ $labels.instance }} is running out of file descriptors"
+          description: >-
+            Raise LimitNOFILE or lower connections-max.
       - alert: KvdEventLoopStalls
         expr: increase(kvd_event_loop_stalls_total[15m]) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} stood still for a while"
-          description: The machine is overloaded, swapping, or was suspended.
-      - alert: KvdCertificateEnds
+          summary: "The event loop of {{ $labels.instance }} was blocked"
+          description: >-
+            Check whether the machine is overloaded, is swapping or was suspended.
+      - alert: KvdCertificateExpiring
         expr: kvd_certificate_days_left < 14
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.file }} of {{ $labels.instance }} ends in {{ $value | humanize }} days"
-          description: Write new files; they are read while the member runs.
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanize }} days"
+          description: >-
+            Replace the certificate files. The member reloads them without a restart.

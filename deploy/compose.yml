@@ -1,8 +1,8 @@
-# Three members of kvd: docker compose -f deploy/compose.yml up
+# A three-member kvd cluster: docker compose -f deploy/compose.yml up
 #
-# Containers in the network "clients" reach them at http://kvd1:2379 and so on, programs on this
-# machine at http://localhost:2379, :22379 and :32379. What members say to each other is not
-# encrypted, and stays in a network of its own. To look at all of them:
+# Containers on the "clients" network connect to http://kvd1:2379 and so on. Applications
+# on the host use http://localhost:2379, :22379 and :32379. Peer traffic is not encrypted,
+# so it stays on a separate network. To see the status of all members:
 #
 #     docker compose -f deploy/compose.yml exec kvd1 kvctl top
 x-member: &member

@@ -11,7 +11,7 @@ interpreter=$(realpath "$python")
 case $interpreter in
 /usr/bin/python3.*) ;;
 *)
-	echo "a Debian package takes Debian's own Python, not $interpreter: PYTHON=/usr/bin/python3 make deb" >&2
+	echo "the Debian package must be built with Debian's Python, not $interpreter; run: PYTHON=/usr/bin/python3 make deb" >&2
 	exit 1
 	;;
 esac
@@ -29,8 +29,8 @@ grep -rlI "$root" "$opt" | xargs sed -i "s|$root||g"
 "$opt/bin/python" -m compileall -q --invalidation-mode unchecked-hash -s "$root" "$opt/lib"
 
 declare -A about=(
-	[kvd]="distributed key-value server with etcd's APIs"
-	[kvctl]="command line for clusters of kvd and etcd"
+	[kvd]="distributed, etcd-compatible key-value store"
+	[kvctl]="command-line client for kvd and etcd clusters"
 )
 for program in "${!about[@]}"; do
 	ln -s "/opt/kvd/bin/$program" "$root/usr/bin/"
@@ -66,8 +66,9 @@ Installed-Size: $(find "$root" -type f -printf '%s\n' | awk '{ k += int($1 / 102
 Section: net
 Priority: optional
 Description: ${about[kvd]}
- Serves etcd's v2 and v3 APIs for service discovery, locks, elections and
- configuration. Clusters by Raft; written in Python, on Twisted.
+ kvd serves etcd's v3 and v2 APIs for service discovery, locks, leader election
+ and configuration. It replicates data with Raft and is written in Python on
+ Twisted.
 END
 chmod -R go-w,a+rX "$root"
 # So that "dpkg --verify kvd" finds what is not as it was made.

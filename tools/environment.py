@@ -83,7 +83,7 @@ def choose(wanted: str) -> str:
     if recent:
         major, minor = recent[0]["version"]
         raise Unusable(
-            f"{recent[0]['path']} cannot make virtual environments: install python3-venv "
+            f"{recent[0]['path']} cannot create virtual environments: install python3-venv "
             f"(as root on Debian or Ubuntu: apt-get install python{major}.{minor}-venv)"
         )
     name = wanted or "python3"
@@ -92,8 +92,8 @@ def choose(wanted: str) -> str:
         major, minor = found[0]["version"]
         have = f"{found[0]['path']} is {major}.{minor}"
     raise Unusable(
-        f"kvd needs Python 3.11 or newer, and {have}: install a newer one, and name it: "
-        "make run PYTHON=python3.13"
+        f"kvd needs Python 3.11 or newer, but {have}; install a newer Python and "
+        "select it: make run PYTHON=python3.13"
     )
 
 
@@ -134,7 +134,7 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
         os.remove(made)
     if not is_usable(folder, wanted):
         interpreter = choose(wanted)
-        print(f"making a virtual environment in {folder} with {interpreter}")
+        print(f"creating a virtual environment in {folder} with {interpreter}")
         shutil.rmtree(folder, ignore_errors=True)
         done = subprocess.run(
             [interpreter, "-m", "venv", folder],
@@ -144,8 +144,8 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
         )
         if done.returncode:
             said = done.stdout.decode(errors="replace")
-            raise Unusable(f"{said}\n{folder} could not be made: see above")
-    what = "kvd and what its tests need" if for_tests else "kvd"
+            raise Unusable(f"{said}\ncannot create {folder}; see the output above")
+    what = "kvd and its test dependencies" if for_tests else "kvd"
     print(f"installing {what} into {folder} ...", flush=True)
     python = os.path.join(folder, "bin", "python")
     log = os.path.join(folder, "install.log")
@@ -153,7 +153,7 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
     kvd = ["--no-build-isolation", "-e", ".[test]" if for_tests else "."]
     if not (run([*pip, "setuptools>=70.1"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:
-            raise Unusable(f"{file.read()}\nkvd could not be installed: see above")
+            raise Unusable(f"{file.read()}\ncannot install kvd; see the output above")
     # Pip would do it on one processor. What is no Python for this version may fail.
     compileall = [python, "-m", "compileall", "-q", "-j", "0", "-x", NEVER_IMPORTED]
     run([*compileall, os.path.join(folder, "lib")], log)
@@ -165,6 +165,6 @@ if __name__ == "__main__":
     try:
         make(sys.argv[1], os.environ.get("PYTHON", ""), "--tests" in sys.argv)
     except KeyboardInterrupt:
-        sys.exit("interrupted; the next make goes on")
+        sys.exit("interrupted; run make again to resume")
     except (Unusable, subprocess.CalledProcessError) as error:
         sys.exit(str(error))

@@ -69,4 +69,4 @@ for each in "${builds[@]}"; do
 done
 cat "$work"/{bookworm,trixie}/source/dist/versions.txt > "$made/versions.txt"
 (cd "$made" && sha256sum -- * > SHA256SUMS)
-echo "made in dist/$version; pip install --find-links dist/$version txkvd"
+echo "built the release in dist/$version; to install it: pip install --find-links dist/$version txkvd"

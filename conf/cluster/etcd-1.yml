@@ -1,4 +1,5 @@
-# Member 1 of three on one machine: twistd -n --pidfile= kvd --config conf/cluster/etcd-1.yml
+# Member 1 of a three-member cluster on one machine. Start it with:
+#   twistd -n --pidfile= kvd --config conf/cluster/etcd-1.yml
 name: etcd-1
 data-dir: etcd-1.kvd
 listen-client-urls: http://127.0.0.1:12379

@@ -1,4 +1,5 @@
-# Member 2 of three on one machine: twistd -n --pidfile= kvd --config conf/cluster/etcd-2.yml
+# Member 2 of a three-member cluster on one machine. Start it with:
+#   twistd -n --pidfile= kvd --config conf/cluster/etcd-2.yml
 name: etcd-2
 data-dir: etcd-2.kvd
 listen-client-urls: http://127.0.0.1:22379

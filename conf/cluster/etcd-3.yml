@@ -1,4 +1,5 @@
-# Member 3 of three on one machine: twistd -n --pidfile= kvd --config conf/cluster/etcd-3.yml
+# Member 3 of a three-member cluster on one machine. Start it with:
+#   twistd -n --pidfile= kvd --config conf/cluster/etcd-3.yml
 name: etcd-3
 data-dir: etcd-3.kvd
 listen-client-urls: http://127.0.0.1:32379

@@ -1,5 +1,6 @@
-# Member 3 of three machines, kvd1, kvd2 and kvd3, with TLS: /etc/kvd/kvd.yml of the machine kvd3.
-# docs/install.rst makes the certificates.
+# Member 3 of a cluster on the hosts kvd1, kvd2 and kvd3, with TLS.
+# Install this file as /etc/kvd/kvd.yml on kvd3.
+# docs/install.rst shows how to generate the certificates.
 name: kvd3
 data-dir: /var/lib/kvd/data
 listen-client-urls: https://0.0.0.0:2379

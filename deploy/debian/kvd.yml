@@ -1,11 +1,11 @@
-# The member of this machine. All options: kvd --help, and /usr/share/doc/kvd/docs/configuration.rst.
-# They are read at a start (systemctl restart kvd).
+# Configuration of the local kvd member. For all options, see kvd --help or
+# /usr/share/doc/kvd/docs/configuration.rst. To apply changes: systemctl restart kvd
 name: kvd
 data-dir: /var/lib/kvd/data
 
-# A cluster of this machine alone, for programs on it. For three machines, and for TLS, begin with a file
-# of /usr/share/doc/kvd/conf/machines or machines-tls instead, before kvd is started for the first time:
-# the initial-... options found the cluster, and mean nothing later.
+# This is a single-member cluster for local clients. For three machines or for TLS, copy a
+# file from /usr/share/doc/kvd/conf/machines or machines-tls before you first start kvd.
+# The initial-* options bootstrap the cluster and are ignored afterward.
 listen-client-urls: http://127.0.0.1:2379
 advertise-client-urls: http://127.0.0.1:2379
 listen-peer-urls: http://127.0.0.1:2380
