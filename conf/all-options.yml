@@ -1,385 +1,416 @@
 # Every option with its default. Copy what you change; the rest needs no line.
 # docs/configuration.rst says how file, environment and flags go together.
 
-# this member's name, unique in its cluster
+# human-readable name of this member; must be unique in the cluster
 name: default
 
-# where this member keeps its log, its snapshots and its identity
+# data directory, which holds this member's write-ahead log (WAL), snapshots
+# and identity
 data-dir: default.kvd
 
-# a separate folder for the log; empty: inside data-dir
+# dedicated directory for the write-ahead log (WAL); if empty, the WAL is
+# stored in data-dir
 wal-dir: ""
 
-# applied entries between two snapshots; 0: the default
+# number of applied Raft entries that triggers a snapshot; 0 selects the
+# default
 snapshot-count: 100000
 
-# log entries kept behind a snapshot for slow followers
+# number of Raft entries kept after a snapshot, so that slow followers can
+# catch up without one
 snapshot-catchup-entries: 5000
 
-# time between two heartbeats of a leader
+# time between the leader's heartbeats, in milliseconds
 heartbeat-interval: 100
 
-# a follower that hears no leader for once to twice this time starts an
-# election; at least five heartbeats, at most 50000
+# election timeout in milliseconds; a follower starts an election after 1-2
+# times this long without a heartbeat; must be at least 5 times
+# heartbeat-interval and at most 50000
 election-timeout: 1000
 
-# snapshot files kept; 0: all
+# maximum number of snapshot files to keep; 0 keeps all
 max-snapshots: 5
 
-# log segment files kept; 0: all
+# maximum number of WAL segment files to keep; 0 keeps all
 max-wals: 5
 
-# URLs to listen on for clients: an address or localhost, or unix:///path
+# URLs to listen on for client traffic; the host must be an IP address or
+# localhost; use unix:///path for a Unix socket
 listen-client-urls: http://localhost:2379
 
-# more URLs to listen on for clients
+# additional URLs to listen on for client traffic
 listen-client-http-urls: ""
 
-# client URLs that this member advertises to clients; required with
-# listen-client-urls
+# URLs at which clients can reach this member; required if listen-client-urls
+# is set
 advertise-client-urls: http://localhost:2379
 
-# URLs to listen on for the other members: an address or localhost
+# URLs to listen on for peer traffic; the host must be an IP address or
+# localhost
 listen-peer-urls: http://localhost:2380
 
-# peer URLs that this member advertises to the other members; used when the
-# cluster is founded
+# URLs at which the other members can reach this member; used only at
+# bootstrap
 initial-advertise-peer-urls: http://localhost:2380
 
-# the founding members; used when the cluster is founded
+# initial members of the cluster, as name=peer-URL pairs; used only at
+# bootstrap
 initial-cluster: default=http://localhost:2380
 
-# tells apart clusters with the same URLs; used when the cluster is founded
+# token that distinguishes clusters that have the same peer URLs; used only at
+# bootstrap
 initial-cluster-token: etcd-cluster
 
-# new: found the cluster; existing: join one that runs
+# new to bootstrap a cluster, or existing to join a running one
 initial-cluster-state: new
 
-# URL of a token at a discovery service, through which the founding members
-# find each other
+# discovery service URL, including the token, through which the initial
+# members find each other
 discovery: ""
 
-# what to do when the cluster of the discovery URL is complete without this
-# member
+# what to do if discovery finds that the cluster is already full: exit, or run
+# as a proxy
 discovery-fallback: proxy
 
 # HTTP proxy for requests to the discovery service
 discovery-proxy: ""
 
-# domain whose DNS SRV records name the founding members
+# DNS domain whose SRV records list the initial members
 discovery-srv: ""
 
-# suffix of the SRV service name: _etcd-server-NAME
+# suffix of the SRV service name to query, as in _etcd-server-NAME
 discovery-srv-name: ""
 
-# origins of other sites whose pages may read, and write; *: all may read;
-# empty: none
+# origins that may read and write through cross-origin (CORS) requests; * lets
+# any origin read; empty allows none
 cors: ""
 
-# Host headers answered over plain HTTP; * or empty: all
+# Host header values accepted over plain HTTP; * or empty accepts all
 host-whitelist: "*"
 
-# lowest severity that is logged
+# minimum severity of messages in the server log
 log-level: info
 
-# the same as log-level: debug; overrides log-level
+# enable debug logging; overrides log-level
 debug: false
 
-# log levels of single packages: etcd's names, or packages of kvd such as http
+# log levels for individual packages, as package=LEVEL pairs; accepts etcd's
+# package names and kvd's, such as http
 log-package-levels: ""
 
-# log format; capnslog: lines of text, as twistd writes them; zap: a JSON
-# object a line
+# log format: capnslog for plain text in twistd's format, or zap for one JSON
+# object per line
 logger: capnslog
 
-# log destinations: default (standard error, or as twistd's --logfile says),
-# stdout, stderr, systemd/journal (the same as stderr), files
+# where to write the server log: default (standard error, or twistd's
+# --logfile), stdout, stderr, systemd/journal (same as stderr) or file paths
 log-outputs: default
 
-# start a new cluster of this member alone, from its own data or a backup; for
-# one start, when the other members are lost for good
+# force a new single-member cluster from this member's data or a backup; use
+# it for one start only, after the other members are permanently lost
 force-new-cluster: false
 
-# additional URLs to listen on that serve /metrics, /health, /livez and
-# /readyz only
+# additional URLs to listen on that serve only /metrics, /health, /livez and
+# /readyz
 listen-metrics-urls: ""
 
-# etcd's extensive adds histograms of gRPC methods; here both are the same
+# level of detail of metrics; basic and extensive are the same in kvd, whereas
+# extensive adds gRPC histograms in etcd
 metrics: basic
 
-# refuse a membership change that would lose quorum
+# reject membership changes that would cause loss of quorum
 strict-reconfig-check: true
 
-# hold a trial vote before an election, so that a member that was cut off does
-# not disturb the cluster
+# run Raft's pre-vote phase before an election, so that a member rejoining
+# after a network partition does not disrupt the cluster
 pre-vote: true
 
-# serve the v2 API; without it its paths are not there, as in etcd
+# serve the v2 API; if false, its paths return 404, as in etcd
 enable-v2: true
 
-# serve the v3 API as JSON, too, below /v3/
+# also serve the v3 API as JSON over HTTP, under /v3/
 enable-grpc-gateway: true
 
-# operations in each list of a v3 transaction
+# maximum number of operations in each list (compare, success, failure) of a
+# v3 transaction
 max-txn-ops: 128
 
-# bytes that the v3 store may take, with its history, and a quarter of them
-# for leases; 0: 2 GiB, negative: any
+# storage quota of the v3 store in bytes, including history; leases may use a
+# quarter of it; 0 means 2 GiB, and a negative value means no limit
 quota-backend-bytes: 0
 
-# what auto-compaction-retention counts: time, or revisions
+# how to interpret auto-compaction-retention: periodic for a duration, or
+# revision for a number of revisions
 auto-compaction-mode: periodic
 
-# history of the v3 store that the leader leaves when it compacts: hours, a
-# duration, or with auto-compaction-mode revision a number; 0: it never does
+# how much v3 history automatic compaction keeps: hours or a duration in
+# periodic mode, a number of revisions in revision mode; 0 disables automatic
+# compaction
 auto-compaction-retention: 0
 
-# time without an event after which a v3 watcher that wants to know is told
-# how far it is; at least 100ms
+# interval of progress notifications to idle v3 watchers that request them; at
+# least 100ms
 watch-progress-notify-interval: 10m
 
-# the leader logs every 5 minutes how much time long leases have left, so that
-# they do not begin anew when another member leads
+# checkpoint the remaining TTL of long leases every 5 minutes, so that a
+# leader change does not reset it
 experimental-enable-lease-checkpoint: false
 
-# etcd's newer names of experimental options; LeaseCheckpoint has an effect,
-# the others have none
+# etcd feature gates, as name=true or name=false pairs; only LeaseCheckpoint
+# has an effect
 feature-gates: ""
 
-# size limit of a v3 request that goes into the log; of a gRPC message 512 KiB
-# more. Requests of the v2 API have request-bytes-max
+# maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB
+# larger; for the v2 API, see request-bytes-max
 max-request-bytes: 1572864
 
-# concurrent requests on one HTTP/2 connection
+# maximum number of concurrent streams (requests) on one HTTP/2 connection
 max-concurrent-streams: 4096
 
-# silence of an HTTP/2 client after which it is asked for a sign of life; 0:
-# never
+# how long an HTTP/2 connection may be idle before the server pings the
+# client; 0 disables pings
 grpc-keepalive-interval: 2h
 
-# time limit for that sign
+# how long to wait for the response to a keepalive ping before closing the
+# connection
 grpc-keepalive-timeout: 20s
 
-# on: run as a proxy, which is no member itself and forwards requests to those
-# of initial-cluster; readonly: forward GET only
+# on runs a proxy, which forwards requests to the members in initial-cluster
+# and is not a member itself; readonly forwards only GET requests
 proxy: off
 
-# a proxy sends no requests for this long to a member that did not answer
+# how long a proxy avoids a member after a failed request, in milliseconds
 proxy-failure-wait: 5000
 
-# time between two refreshes of a proxy's list of members; a second while it
-# knows none and this is at least 30000
+# how often a proxy refreshes its member list, in milliseconds; if this is at
+# least 30000, a proxy that knows no members retries every second
 proxy-refresh-interval: 30000
 
-# time limit for a proxy to connect to a member
+# timeout for a proxy to connect to a member, in milliseconds
 proxy-dial-timeout: 1000
 
-# time limit for a member's machine to acknowledge what a proxy sends; 0: the
-# system's, about a quarter of an hour
+# timeout for a member's host to acknowledge TCP data sent by a proxy, in
+# milliseconds; 0 uses the system default of about 15 minutes
 proxy-write-timeout: 5000
 
-# a proxy drops a connection on which the member sends nothing for this long,
-# which ends quiet watches too; 0: never
+# how long a proxy waits for data from a member before closing the connection,
+# in milliseconds; this also closes idle watches; 0 disables the timeout
 proxy-read-timeout: 0
 
-# bcrypt cost of new passwords; each step doubles the time of a password check
+# bcrypt cost for hashing new passwords; each increment doubles the time of a
+# password check
 bcrypt-cost: 10
 
-# tokens of the v3 API: simple, or signed:
-# jwt,sign-method=RS256,priv-key=FILE; also pub-key=FILE, and ttl=5m
+# type of v3 auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE with
+# optional pub-key=FILE and ttl=5m
 auth-token: simple
 
-# seconds after its last use when a simple token ends
+# seconds after its last use at which a simple auth token expires
 auth-token-ttl: 300
 
-# certificate for https client URLs, with its chain
+# TLS certificate for https client URLs, including its chain
 cert-file: ""
 
-# private key of cert-file, without a password
+# unencrypted private key for cert-file
 key-file: ""
 
-# require client certificates; the common name is the user (authentication)
+# require client certificates (mutual TLS); with authentication enabled, the
+# common name (CN) is the user name
 client-cert-auth: false
 
-# CA certificates that verify clients; setting it requires client certificates
+# CA certificates used to verify clients; setting this makes client
+# certificates mandatory
 trusted-ca-file: ""
 
-# old: trusted-ca-file and client-cert-auth in one
+# legacy option that combines trusted-ca-file and client-cert-auth
 ca-file: ""
 
-# without cert-file: generate one, in data-dir/fixtures/client
+# if cert-file is not set, generate a self-signed certificate in
+# data-dir/fixtures/client
 auto-tls: false
 
-# revocation list (CRL) of client certificates
+# certificate revocation list (CRL) for client certificates
 client-crl-file: ""
 
-# common names that client certificates may have; empty: any
+# allowed common names (CN) of client certificates; empty allows any
 client-cert-allowed-cn: ""
 
-# host names of which client certificates must contain one; empty: any
+# allowed host names; client certificates must be valid for one of them; empty
+# allows any
 client-cert-allowed-hostname: ""
 
-# certificate for https peer URLs, with its chain
+# TLS certificate for https peer URLs, including its chain
 peer-cert-file: ""
 
-# private key of peer-cert-file, without a password
+# unencrypted private key for peer-cert-file
 peer-key-file: ""
 
-# require certificates of the other members
+# require certificates from peers (mutual TLS)
 peer-client-cert-auth: false
 
-# CA certificates that verify members; setting it requires members'
-# certificates
+# CA certificates used to verify peers; setting this makes peer certificates
+# mandatory
 peer-trusted-ca-file: ""
 
-# old: peer-trusted-ca-file and peer-client-cert-auth in one
+# legacy option that combines peer-trusted-ca-file and peer-client-cert-auth
 peer-ca-file: ""
 
-# without peer-cert-file: generate one, in data-dir/fixtures/peer
+# if peer-cert-file is not set, generate a self-signed certificate in
+# data-dir/fixtures/peer
 peer-auto-tls: false
 
-# revocation list (CRL) of members' certificates
+# certificate revocation list (CRL) for peer certificates
 peer-crl-file: ""
 
-# common names that members' certificates may have; empty: any
+# allowed common names (CN) of peer certificates; empty allows any
 peer-cert-allowed-cn: ""
 
-# host names of which members' certificates must contain one; empty: any
+# allowed host names; peer certificates must be valid for one of them; empty
+# allows any
 peer-cert-allowed-hostname: ""
 
-# cipher suites for TLS 1.2, by Go's names; empty: those with forward secrecy
-# and AEAD
+# allowed TLS 1.2 cipher suites, using Go's names; empty allows those with
+# forward secrecy and AEAD
 cipher-suites: ""
 
-# oldest version of TLS; empty: TLS1.2
+# minimum TLS version; empty means TLS1.2
 tls-min-version: ""
 
-# newest version of TLS; empty: any
+# maximum TLS version; empty means no limit
 tls-max-version: ""
 
-# time limit for a TLS handshake, from the beginning of the connection
+# timeout for a TLS handshake in milliseconds, measured from when the
+# connection is accepted
 tls-handshake-timeout: 10000
 
-# concurrent unfinished TLS handshakes of one port
+# maximum number of TLS handshakes in progress on one port
 tls-handshakes-max: 1000
 
-# time between two checks for changed certificates, keys and revocation lists
+# how often to check for changed certificates, keys and revocation lists, in
+# milliseconds
 tls-reload-interval: 10000
 
-# DNS servers for the records of discovery-srv; empty: those of
-# /etc/resolv.conf
+# DNS servers to query for discovery-srv; if empty, those in /etc/resolv.conf
+# are used
 name-servers: ""
 
-# size at which a log segment is closed and the next one begins
+# size in bytes at which a WAL segment file is closed and a new one is started
 segment-bytes: 67108864
 
-# disk space allocated ahead in the log, which makes syncs cheaper; 0: none
+# bytes of disk space to preallocate in the WAL, which makes fsync faster; 0
+# disables preallocation
 segment-preallocate-bytes: 4194304
 
-# free disk space below which writes are refused; reads go on
+# free disk space in bytes below which writes are rejected; reads are still
+# served
 disk-reserve-bytes: 67108864
 
-# time between two checks of the free disk space
+# how often to check free disk space, in milliseconds
 disk-check-interval: 1000
 
-# time between two comparisons of the members' states, which the leader
-# starts; a member that differs from the majority stops; 0: never
+# how often the leader starts a corruption check that compares the members'
+# data, in milliseconds; a member that differs from the majority exits; 0
+# disables the check
 state-check-interval: 3600000
 
-# size limit of a request body
+# maximum size of an HTTP request body, in bytes
 request-bytes-max: 10485760
 
-# size limit of all headers of a request together
+# maximum total size of a request's headers, in bytes
 header-bytes-max: 1048576
 
-# number of headers of one request
+# maximum number of headers in a request
 header-count-max: 500
 
-# size limit of a request line
+# maximum size of an HTTP request line, in bytes
 request-line-bytes-max: 1048576
 
-# names in one key: the depth limit of the tree
+# maximum number of path components in a v2 key
 path-depth-max: 4096
 
-# size limit of a key
+# maximum size of a v2 key, in bytes
 path-bytes-max: 65536
 
-# time limit for a request's headers, from their first byte
+# timeout for receiving a request's headers in milliseconds, measured from
+# their first byte
 header-timeout: 60000
 
-# time limit for a request's body, from the end of its headers, and for a
-# client to take some of its answer
+# timeout in milliseconds for receiving a request's body after its headers,
+# and for a client to read more of a pending response
 body-timeout: 300000
 
-# time without a request after which a connection is closed; 0: never; an open
-# watch is a request
+# how long a connection may be idle before it is closed, in milliseconds; a
+# connection with an open watch is not idle; 0 disables the timeout
 idle-timeout: 0
 
-# concurrent client connections
+# maximum number of concurrent client connections
 connections-max: 10000
 
-# pipelined requests of one connection answered before other connections have
-# their turn
+# maximum number of pipelined requests served from one connection before other
+# connections are served
 pipelined-max: 64
 
-# concurrent watchers
+# maximum number of concurrent watchers
 watchers-max: 100000
 
-# events kept for waitIndex, also over restarts, as long as they weigh no more
-# than 32 MiB together; etcd keeps 1000
+# number of v2 events kept for waitIndex, up to 32 MiB in total; the history
+# survives restarts; etcd keeps 1000
 event-history: 1000
 
-# events that the client of a stream may be behind before the stream is ended
+# maximum number of events that the client of a streaming v2 watch may fall
+# behind
 stream-backlog-max: 1000
 
-# writes waiting at one time to be committed to the log
+# maximum number of writes waiting to be committed
 proposals-pending-max: 20000
 
-# size limit of all writes that wait for a leader, and at a proxy of all
-# bodies that wait for an answer; more are refused
+# maximum total size in bytes of writes waiting for a leader to accept them;
+# in a proxy, of request bodies waiting for a response
 outbox-bytes-max: 268435456
 
-# size limit of the messages queued for one other member; more are dropped
+# maximum size in bytes of the messages queued for one peer; further messages
+# are dropped
 peer-queue-bytes-max: 16777216
 
-# nesting depth of a JSON request body
+# maximum nesting depth of a JSON request body
 json-depth-max: 64
 
-# cached credentials that were right, and as many that were wrong
+# maximum number of valid credentials to cache; the same number of invalid
+# ones is cached
 auth-cache-max: 10000
 
-# concurrent password checks, each on a processor
+# maximum number of concurrent password checks; each one uses a CPU core
 auth-checks-running-max: 2
 
-# queued password checks; clients with a recent wrong password are dropped
-# first
+# maximum number of queued password checks; clients that recently sent a wrong
+# password are dropped first
 auth-checks-waiting-max: 256
 
-# the web page below /ui/ on the client port: off, view, or edit, which offers
-# changes. view protects nothing, since the API stands beside it
+# mode of the web UI at /ui/ on the client port: off, view (read-only) or
+# edit; view is not access control, because the API is served on the same port
 ui: view
 
-# name of the cluster on its web page
+# cluster name shown in the web UI
 ui-title: ""
 
-# memory for the changes that the web page shows
+# maximum memory in bytes for the recent changes shown in the web UI
 ui-changes-bytes-max: 16777216
 
-# concurrent open web pages that are kept current
+# maximum number of web UI pages that receive live updates
 ui-streams-max: 100
 
-# where this member writes a line for each request that changes something, or
-# is refused: stdout, stderr or a file; empty: nowhere
+# where to write the audit log, which has one line for each write or denied
+# request: stdout, stderr or a file path; empty disables it
 audit-log: ""
 
 # etcd version reported to clients, for tools that require a minimum version.
 # It does not change how kvd behaves
 reported-etcd-version: 3.5.27
 
-# a member added through this one votes at once, as in etcd; otherwise it
-# joins as a learner, and votes once it has caught up
+# make members added through this member voters immediately, as in etcd; by
+# default they join as learners and are promoted once they have caught up
 join-as-voter: false
 
-# time that the event loop may stand still, serving neither clients nor
-# members, before the process ends; 0: no limit
+# how long the event loop may be blocked, serving neither clients nor peers,
+# before the process exits, in milliseconds; 0 disables the timeout
 hang-timeout: 60000

@@ -77,10 +77,10 @@ class UnavailableReason(Enum):
     CONNECTION_LOST = "request timed out, possibly due to connection lost"
     STOPPED = "server stopped"
     NO_LEADER = "no leader"
-    NO_SPACE = "no space left below the configured floor"
+    NO_SPACE = "free disk space is below disk-reserve-bytes"
     DISK_FULL = "the disk is full"
     TOO_MANY_REQUESTS = "too many requests"
-    FEATURE_LEVEL = "not all members of the cluster can do this yet; upgrade them"
+    FEATURE_LEVEL = "some members are too old to support this request; upgrade them"
 
 
 class Unavailable(KvdError):
@@ -105,10 +105,10 @@ class PeerError(KvdError):
 
 
 NOTHING_HERE: Final = (
-    ", but nothing of it is here: is data-dir the right one, and mounted? If its data is "
-    "lost, remove the member, add it again, and start it with initial-cluster-state: "
-    "existing; an older copy of the data must not be started (docs/clusters.rst, Replacing "
-    "a lost disk)"
+    ", but this member has no data. Check that data-dir is correct and mounted. If "
+    "the data is lost, remove the member, add it again, and start it with "
+    "initial-cluster-state: existing. Never start it from an older copy of its data "
+    "(docs/clusters.rst, Replacing a lost disk)"
 )
 """The advice to a member that ran before and finds its folder empty."""
 
@@ -160,8 +160,8 @@ class UpgradeRequired(KvdError):
 
     def __init__(self, *, needed: int, known: int) -> None:
         super().__init__(
-            f"the cluster is at feature level {needed}, and this kvd knows no higher "
-            f"one than {known}; install a newer kvd"
+            f"the cluster is at feature level {needed}, but this kvd release supports "
+            f"only up to level {known}; install a newer kvd"
         )
         self.needed = needed
 

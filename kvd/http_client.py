@@ -119,7 +119,9 @@ class _Connection(HTTP11ClientProtocol):
         if self._parser is None or self._parser.state in {BODY, DONE}:
             self._head_bytes = 0
         elif self._head_bytes > HEAD_BYTES_MAX:
-            problem = ParseError(f"more than {HEAD_BYTES_MAX} bytes and no body", b"")
+            problem = ParseError(
+                f"the response headers are larger than {HEAD_BYTES_MAX} bytes", b""
+            )
             self._giveUp(Failure(problem))
 
     def _finishResponse(self, rest: bytes) -> None:
@@ -169,7 +171,7 @@ class HostCheck:
             connected = protocol()
             if connected is not None:
                 whose = read_name(shown.to_cryptography())
-                why = f"the certificate of {whose} is not for {self._host}"
+                why = f"the certificate of {whose} is not valid for host {self._host}"
                 connected.failVerification(Failure(NotSent(why)))
             return False
 
@@ -220,7 +222,7 @@ class _Collector(Protocol):
             return
         self._pieces += data
         if len(self._pieces) > self._max:
-            self.body.errback(TooLong(f"an answer of more than {self._max} bytes"))
+            self.body.errback(TooLong(f"the response is larger than {self._max} bytes"))
             self._drop()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -259,7 +261,7 @@ def answered(
         return Failure(error(why or words_of(failure)))
 
     def late(outcome: T | Failure, _: float) -> T | Failure:
-        why = f"no answer within {seconds:g} s"
+        why = f"no response within {seconds:g} s"
         return failed(outcome, why) if isinstance(outcome, Failure) else outcome
 
     if seconds is not None:

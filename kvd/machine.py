@@ -118,7 +118,7 @@ class ChunkReader:
         while have < size:
             chunk = next(self._chunks, None)
             if chunk is None:
-                raise StorageError("snapshot ends too early")
+                raise StorageError("the snapshot is truncated")
             parts.append(chunk)
             have += len(chunk)
         self.data = b"".join(parts)

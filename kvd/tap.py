@@ -57,14 +57,15 @@ class Options(usage.Options):
     """
 
     longdesc = (
-        "A key-value server for clients of etcd's v2 and v3 APIs. Every option may "
-        "also be set in the configuration file (name: value) or in the environment "
-        "(KVD_NAME, or ETCD_NAME as for etcd). Flags override the environment, which "
-        "overrides the file."
+        "kvd is a distributed key-value store that is compatible with etcd's v3 and "
+        "v2 APIs. Every option can also be set in the configuration file (name: "
+        "value) or in the environment (KVD_NAME, or ETCD_NAME for etcd's options). "
+        "Flags override the environment, which overrides the file. Defaults are shown "
+        "in brackets."
     )
     optParameters: Sequence[Sequence[object]] = [
         ["config", "c", None, "read options from this YAML or JSON file"],
-        ["config-file", None, None, "the same as --config"],
+        ["config-file", None, None, "same as --config"],
         *(
             [option.name, None, None, f"{option.meaning} [{option.default_text}]"]
             for option in OPTIONS
@@ -111,7 +112,7 @@ class Options(usage.Options):
             _end(error.problems, status, may_pass=error.may_pass)
 
     def getSynopsis(self) -> str:
-        return "Usage: kvd [options], or twistd [twistd's options] kvd [options]\n"
+        return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"
 
     def getUsage(self, width: int | None = None) -> str:
         columns = width or 80
@@ -121,15 +122,15 @@ class Options(usage.Options):
             flag = f"--{option.name}{value or f' {option.kind.metavar}'}"
             described[flag] = f"{option.meaning} [{option.default_text}]"
         described["--version"] = "print kvd's version and exit"
-        described["--help"] = "print this and exit"
+        described["--help"] = "print this help and exit"
         lines = [*textwrap.wrap(self.longdesc, columns - 2), "", "Options:"]
         for flag, meaning in described.items():
             wrapped = textwrap.wrap(meaning, columns - 10, break_on_hyphens=False)
             lines += [f"  {flag}", *(" " * 8 + line for line in wrapped)]
         lines += [
             "",
-            "To back up a member's data: kvd backup --help.",
-            "To begin with a snapshot of etcd's: kvd restore --help.",
+            "To back up a member's data, see kvd backup --help.",
+            "To restore from an etcd snapshot, see kvd restore --help.",
         ]
         return "\n".join(lines) + "\n"
 
@@ -159,7 +160,7 @@ def _needs_text(name: str) -> bool:
     if is_switch is None:
         near = nearest(name)
         hint = f", did you mean --{near}?" if near else ""
-        raise undefined(name, f"{hint} (kvd --help lists all)")
+        raise undefined(name, f"{hint} (kvd --help lists all options)")
     return not is_switch
 
 
@@ -186,7 +187,9 @@ def makeService(options: Options) -> IService:
     from kvd.server.role import Daemon  # noqa: PLC0415 -- the same
 
     if options.loaded is None:
-        raise usage.UsageError("no options were parsed")
+        raise usage.UsageError(
+            "makeService() was called before the options were parsed"
+        )
     loaded = options.loaded
     config = loaded.config
     supervisor = os.environ.get("NOTIFY_SOCKET")
@@ -269,8 +272,9 @@ def refuse_foreign_data(
     except KeyError:  # runuser takes names only
         change = f"setpriv --reuid={owner} --clear-groups"
     raise ConfigError(
-        f"data-dir: {data_dir} belongs to another user, who could not read what root writes "
-        f"there; use: {change} {shlex.join(['kvd', *arguments])}"
+        f"data-dir: {data_dir} belongs to another user, who could not read files that "
+        f"root creates there; run kvd as that user: {change} "
+        f"{shlex.join(['kvd', *arguments])}"
     )
 
 

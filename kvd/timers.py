@@ -53,7 +53,7 @@ class Timers:
         :raises ValueError: ``seconds`` is not above 0.
         """
         if seconds <= 0:
-            raise ValueError(f"an interval of {seconds} s")
+            raise ValueError(f"a timer interval must be positive, got {seconds} s")
         loop = _Loop(self._clock, seconds, work, self._failed)
         self._loops = [*(each for each in self._loops if each.running), loop]
         if now:

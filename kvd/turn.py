@@ -57,6 +57,9 @@ class AfterReading:
                 try:
                     do()
                 except Exception:  # noqa: BLE001 -- a bug of ours: others have their turn
-                    _log.failure("after reading")
+                    _log.failure(
+                        "internal error in a callback that ran after reading from "
+                        "sockets"
+                    )
         finally:
             self._is_reading = False

@@ -106,8 +106,8 @@ def test_data_of_etcds_are_refused_when_they_are_opened_and_not_for_being_none(
     capsys, tmp_path
 ):
     _, _, said = ended(capsys, "--force-new-cluster", "--data-dir", "old")
-    assert "there is no member's data" in said
-    assert "leave it out for a first start" in said
+    assert "contains no member data" in said
+    assert "omit force-new-cluster for a first start" in said
     (tmp_path / "old/member/snap").mkdir(parents=True)
     (tmp_path / "old/member/snap/db").touch()
     assert parsed("--force-new-cluster", "--data-dir", "old").config.force_new_cluster
@@ -202,8 +202,8 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
     assert status == 2
     assert out == ""
     assert err == (
-        "kvd: flag provided but not defined: -nme, did you mean --name? "
-        "(kvd --help lists all)\n"
+        "kvd: flag provided but not defined: -nme, did you mean --name? (kvd --help "
+        "lists all options)\n"
     )
 
 
@@ -221,7 +221,7 @@ def test_a_file_that_is_too_long_is_not_read_whole(capsys, tmp_path):
     file.write_text("#" * 1_000_000)
     status, _, err = ended(capsys, "--config", str(file))
     assert status == 1
-    assert err == f"kvd: {file}: longer than 65536 bytes\n"
+    assert err == f"kvd: {file}: the configuration file is larger than 65536 bytes\n"
 
 
 def test_version_is_ours(capsys):
@@ -284,7 +284,7 @@ def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch
     with pytest.raises(ConfigError) as caught:
         start(0)
     assert str(caught.value).endswith(
-        "use: runuser -u kvd -- kvd --config '/etc/my kvd.yml'"
+        "as that user: runuser -u kvd -- kvd --config '/etc/my kvd.yml'"
     )
     monkeypatch.setattr(tap, "getpwuid", {}.__getitem__)
     with pytest.raises(

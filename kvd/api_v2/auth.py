@@ -45,10 +45,10 @@ ACCOUNTS_BYTES_MAX = 1 << 20
 """Size of all users and roles from which on new accounts and new grants are refused."""
 
 _ROOTS_SHOWN = 20
-_ON = "{user} turned authentication of the v2 API on; {roots} may do everything"
+_ON = "{user} enabled v2 authentication; users with full access: {roots}"
 _ALONE = (
-    f"{_ON}, and they alone write by the v3 API, until that has users, too: etcdctl --user "
-    "root auth enable"
+    f"{_ON}; only they can write through the v3 API until you enable v3 "
+    "authentication too: etcdctl --user root auth enable"
 )
 _ITEM = ("GET", "PUT", "DELETE")
 _LIST = ("GET",)
@@ -236,9 +236,7 @@ class AuthApi:
         if isinstance(change, Switch) and isinstance(value, Done):
             who = by.user or "a client"
             if not change.on:
-                self._log.info(
-                    "{user} turned authentication of the v2 API off", user=who
-                )
+                self._log.info("{user} disabled v2 authentication", user=who)
             else:
                 text = _ON if self._member.v3.accounts.enabled else _ALONE
                 self._log.info(text, user=who, roots=", ".join(self._roots()))
@@ -260,7 +258,10 @@ class AuthApi:
             case Refused(status=status, message=text):
                 return self._message(status, text)
             case _:
-                invariant(isinstance(value, RequestError), "auth answers or refuses")
+                invariant(
+                    isinstance(value, RequestError),
+                    "a v2 auth change returned neither a result nor an error",
+                )
                 return self._internal_error()
         return self._json(shown, status)
 

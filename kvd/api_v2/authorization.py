@@ -21,7 +21,10 @@ from kvd.v2.stats import StoreStats
 MaybeAsker: TypeAlias = Principal | Deferred[Principal | None] | None
 _GUEST = Principal()
 DENIED = common_responses.message(401, INSUFFICIENT)
-ONLY_V3 = "only the v3 API has users, and their root alone writes here"
+ONLY_V3 = (
+    "authentication is enabled only for the v3 API, so only v3 root users can write "
+    "through the v2 API"
+)
 _DENIED_BY_V3 = common_responses.message(401, f"{INSUFFICIENT}: {ONLY_V3}")
 
 

@@ -73,7 +73,7 @@ class Tokens:
 
 
 def _token_response(written: Answer, url: str) -> Response:
-    invariant(isinstance(written, Response), "a change is answered whole")
+    invariant(isinstance(written, Response), "a write returned a streaming response")
     assert isinstance(written, Response)  # noqa: S101 -- for the type checker
     return (
         common_responses.sniffed_text(encode(url)) if written.status == 201 else written

@@ -206,7 +206,7 @@ class PathLimits:
         if path.count("/") > self._depth_max:
             raise RequestError(
                 ErrorCode.INVALID_FIELD,
-                f"path has more names than path-depth-max={self._depth_max}",
+                f"path has more components than path-depth-max={self._depth_max}",
             )
         if len(path.encode("utf-8", "surrogateescape")) > self._bytes_max:
             raise RequestError(

@@ -279,7 +279,10 @@ class Keys:
                 body = b'{"action":"%b"}\n' % action.encode("ascii")
                 return Response(status, headers, body)
             return self._answers.event(status, headers, event)
-        invariant(isinstance(event, RequestError), "v2 answers with event or refusal")
+        invariant(
+            isinstance(event, RequestError),
+            "a v2 write returned neither an event nor an error",
+        )
         assert isinstance(event, RequestError)  # noqa: S101 -- for the type checker
         return self._refused(method, event)
 
@@ -303,7 +306,7 @@ class Keys:
         """Answer a write that the log did not answer."""
         if isinstance(error, RequestError | Unavailable):
             return self._unanswered(error, method)
-        _log.error("while writing: {error}", error=error)
+        _log.error("internal error while handling a v2 write: {error}", error=error)
         return INTERNAL_ERROR
 
     def _refused(self, method: str, error: RequestError) -> Answer | Deferred[Answer]:
@@ -343,7 +346,10 @@ class _PendingWrite:
         try:
             answer = self._keys.applied(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
-            _log.failure("while answering {method}", method=self._parsed.method)
+            _log.failure(
+                "internal error while handling a {method} request",
+                method=self._parsed.method,
+            )
             answer = INTERNAL_ERROR
         # Response is tested first: most answers are one, and the test for a Deferred is slow.
         if isinstance(answer, Response) or not isinstance(answer, Deferred):
@@ -352,7 +358,11 @@ class _PendingWrite:
             answer.addCallbacks(self.answer.give, self._not_rendered)
 
     def _not_rendered(self, failure: Failure) -> None:
-        _log.failure("while answering {method}", failure, method=self._parsed.method)
+        _log.failure(
+            "internal error while handling a {method} request",
+            failure,
+            method=self._parsed.method,
+        )
         self.answer.give(INTERNAL_ERROR)
 
     def failed(self, error: KvdError) -> None:

@@ -105,13 +105,16 @@ class Members:
             return self._message(error.status, error.text)
         try:
             if method == "POST":
-                what = f"{who} asked to add a member at {','.join(urls)}"
+                what = f"request from {who} to add a member at {','.join(urls)}"
                 changed = await self._membership.add(urls)
             elif method == "PUT":
-                what = f"{who} asked to move member {member_id:x} to {','.join(urls)}"
+                what = (
+                    f"request from {who} to change the peer URLs of member "
+                    f"{member_id:x} to {','.join(urls)}"
+                )
                 changed = await self._membership.move(member_id, urls)
             else:
-                what = f"{who} asked to remove member {member_id:x}"
+                what = f"request from {who} to remove member {member_id:x}"
                 changed = await self._membership.remove(member_id)
         except (ReconfigurationRefused, Unavailable) as error:
             return self._internal_error(what, _why(error))
@@ -135,7 +138,7 @@ class Members:
         return self._internal_error(what, refused.reason.value)
 
     def _internal_error(self, what: str, why: str) -> Response:
-        self._log.warn("{what}: {why}", what=what, why=why)
+        self._log.warn("{what} failed: {why}", what=what, why=why)
         return self._message(500, "Internal Server Error")
 
     def _message(self, status: int, text: str) -> Response:
@@ -151,7 +154,10 @@ class Members:
 
 def _why(error: BaseException) -> str:
     may_be_done = isinstance(error, Unavailable) and error.may_take_effect
-    return f"{error}; {'it may still be' if may_be_done else 'nothing was'} done"
+    return (
+        f"{error}; "
+        f"{'it may still take effect' if may_be_done else 'nothing was changed'}"
+    )
 
 
 def _member_json(member: MemberRecord) -> str:

@@ -168,5 +168,9 @@ class Routes:
 
     def _failed(self, failure: Failure, request: Request) -> Response:
         if not isinstance(failure.value, CancelledError):
-            self._log.failure("while answering {path}", failure, path=request.path)
+            self._log.failure(
+                "internal error while handling a request for {path}",
+                failure,
+                path=request.path,
+            )
         return common_responses.INTERNAL_ERROR

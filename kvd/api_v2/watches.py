@@ -334,7 +334,7 @@ class Watch:
 
     def _broken(self, outlet: Outlet | None) -> None:
         """Close the client's connection after a bug of ours."""
-        _log.failure("while telling a watcher")
+        _log.failure("internal error while sending an event to a watcher")
         self.stop()
         if outlet is not None:
             outlet.abort()

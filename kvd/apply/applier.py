@@ -56,7 +56,7 @@ class Applier:
         self._known: dict[str, StateMachine] = {cluster.name: cluster}
         for machine in machines:
             known = self._known.setdefault(machine.name, machine)
-            invariant(known is machine, f"two machines are called {machine.name}")
+            invariant(known is machine, f"two state machines are named {machine.name}")
         self._bookkeepers = {
             name: machine
             for name, machine in self._known.items()
@@ -75,7 +75,10 @@ class Applier:
         """Apply a NORMAL entry or a NOOP."""
         index, _, kind, data = entry
         self._check_next(index)
-        invariant(kind != EntryKind.CHANGE, "a change goes to apply_change")
+        invariant(
+            kind != EntryKind.CHANGE,
+            "a membership change must be applied with apply_change()",
+        )
         outcome = Outcome(None, None)
         if kind == EntryKind.NORMAL:
             outcome = self._request(index, data)
@@ -85,7 +88,10 @@ class Applier:
     def apply_change(self, entry: Entry, change: ConfigChange) -> Outcome:
         """Apply a membership change; the answer is a MemberRecord or a RefusedChange."""
         self._check_next(entry.index)
-        invariant(entry.kind == EntryKind.CHANGE, "only a change goes to apply_change")
+        invariant(
+            entry.kind == EntryKind.CHANGE,
+            "apply_change() accepts only membership changes",
+        )
         value = self._cluster.change(change)
         self._account(self._cluster)
         self.applied_index = entry.index
@@ -135,11 +141,14 @@ class Applier:
                     machines=self._machines.values(),
                 )
                 return Outcome(request_id, None)
-            unknown = RequestError(_UNKNOWN_MACHINE, f"no state machine {name!r}")
+            unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return Outcome(request_id, unknown)
         growing = self._growing.get(name)
         if growing and growing.needs_feature_level(body) > self._feature_level:
-            unknown = RequestError(_UNKNOWN_MACHINE, f"no such request to {name!r} yet")
+            unknown = RequestError(
+                _UNKNOWN_MACHINE,
+                f"the cluster's feature level is too low for this {name!r} request",
+            )
             return Outcome(request_id, unknown)
         value = machine.apply(index=index, time_ns=request.time_ns, body=body)
         bookkeeper = self._bookkeepers.get(name)
@@ -151,7 +160,8 @@ class Applier:
     def _check_next(self, index: int) -> None:
         if index != self.applied_index + 1:
             raise InvariantViolated(
-                f"entry {index} after {self.applied_index}: skipped or applied twice"
+                f"cannot apply Raft entry {index} after entry {self.applied_index}: "
+                "an entry was skipped or applied twice"
             )
 
     def _account(self, bookkeeper: Bookkeeper) -> None:
@@ -213,7 +223,7 @@ class Applier:
         for name in sorted(missing):
             machine = self._known[name]
             if machine.required:
-                raise StorageError(f"snapshot lacks section {name!r}")
+                raise StorageError(f"the snapshot is missing section {name!r}")
             replacing.append((yield from machine.restoring(version=0, chunks=())))
 
         def replace_all() -> None:

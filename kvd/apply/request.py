@@ -115,10 +115,12 @@ def tag_change(change: ConfigChange, request_id: RequestId) -> ConfigChange:
 
 def untag_change(change: ConfigChange) -> tuple[RequestId, ConfigChange]:
     """Take the request id off again; returns it and the change without it."""
-    invariant(len(change.context) >= _ID.size, "membership change without request id")
+    invariant(len(change.context) >= _ID.size, "membership change has no request ID")
     request_id = RequestId(*_ID.unpack_from(change.context))
     return request_id, attrs.evolve(change, context=change.context[_ID.size :])
 
 
 def _undecodable() -> RequestError:
-    return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable request")
+    return RequestError(
+        ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a request in the Raft log"
+    )

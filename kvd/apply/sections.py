@@ -86,10 +86,10 @@ class SectionReader:
         self._crc = 0
         kind, payload = self._frame()
         if kind != _HEAD_KIND or len(payload) != _HEAD.size:
-            raise StorageError("not a snapshot")
+            raise StorageError("the data is not a kvd snapshot")
         magic, version, self.applied_index = _HEAD.unpack(payload)
         if magic != _MAGIC or version != _FORMAT:
-            raise StorageError("not a snapshot of a known format")
+            raise StorageError("the snapshot has an unknown format or version")
 
     def sections(self) -> Iterator[StoredSection]:
         """Yield the sections in the order in which they were written, once."""
@@ -101,16 +101,20 @@ class SectionReader:
             count += 1
             name_bytes = payload[_BEGIN.size :]
             if not name_bytes or not name_bytes.isascii():
-                raise StorageError("snapshot section without a name")
+                raise StorageError("a snapshot section has a missing or invalid name")
             name = name_bytes.decode("ascii")
             chunks = self._section(name)
             yield StoredSection(name, _BEGIN.unpack_from(payload)[0], chunks)
             for _ in chunks:
-                raise StorageError(f"snapshot section {name} was not read to its end")
+                raise StorageError(
+                    f"snapshot section {name} has unexpected trailing data"
+                )
         if kind != _FINISH_KIND or payload != _FINISH.pack(count):
-            raise StorageError("snapshot does not finish as it should")
+            raise StorageError("the snapshot's final record is missing or invalid")
         if self._source.rest():
-            raise StorageError("snapshot goes on after its end")
+            raise StorageError(
+                "the snapshot has unexpected data after its final record"
+            )
 
     def _section(self, name: str) -> Iterator[bytes]:
         size = 0
@@ -127,9 +131,9 @@ class SectionReader:
         head = self._source.take(_FRAME.size)
         kind, size = _FRAME.unpack(head)
         if size > PAYLOAD_MAX:
-            raise StorageError("snapshot frame is too long")
+            raise StorageError("a snapshot frame exceeds the maximum size")
         payload = self._source.take(size)
         self._crc = crc32(payload, crc32(head, self._crc))
         if self._source.take(_CRC.size) != _CRC.pack(self._crc):
-            raise StorageError("snapshot frame has a wrong checksum")
+            raise StorageError("checksum mismatch in a snapshot frame")
         return kind, payload

@@ -66,7 +66,7 @@ def record_from_json(shown: object) -> MemberRecord:
                 level_from_json(others.get("level")),
                 others.get("staysLearner") is True,
             )
-    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable member")
+    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a member record")
 
 
 def level_as_json(feature_level: int) -> dict[str, object]:
@@ -103,7 +103,7 @@ def load(data: bytes) -> Any:  # noqa: ANN401
         return json.loads(data)
     except (ValueError, RecursionError):
         raise RequestError(
-            ErrorCode.RAFT_INTERNAL_ERROR, "undecodable cluster request"
+            ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a cluster request"
         ) from None
 
 

@@ -77,4 +77,4 @@ def decode_facts(data: bytes) -> ClusterFacts:
                 index if type(index) is int else 0,
                 codec.level_from_json(others.get("level")),
             )
-    raise RequestError(300, "undecodable facts of a cluster")
+    raise RequestError(300, "cannot decode the cluster information sent by a peer")

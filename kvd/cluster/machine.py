@@ -210,7 +210,7 @@ class ClusterMachine(BookkeepingMachine):
         """
         number = version_number(version)
         if number is None:
-            return RequestError(300, f"no version: {version}")
+            return RequestError(300, f"invalid cluster version: {version}")
         now = version_number(self.version)
         if now is None or number > now:
             self.version = version
@@ -257,7 +257,9 @@ class ClusterMachine(BookkeepingMachine):
         """
         yield
         if version != _VERSION:
-            raise StorageError(f"cluster snapshot of unknown version {version}")
+            raise StorageError(
+                f"the snapshot's cluster section has unknown version {version}"
+            )
         try:
             match codec.load(b"".join(chunks)):
                 case {
@@ -271,9 +273,9 @@ class ClusterMachine(BookkeepingMachine):
                     records = [codec.record_from_json(shown) for shown in members]
                     gone = frozenset(int(id_, 16) for id_ in removed)
                 case _:
-                    raise StorageError("cluster snapshot cannot be read")
+                    raise StorageError("the snapshot's cluster section is corrupt")
         except (RequestError, ValueError, TypeError):
-            raise StorageError("cluster snapshot cannot be read") from None
+            raise StorageError("the snapshot's cluster section is corrupt") from None
 
         def replace() -> None:
             self._members = {record.member_id: record for record in records}

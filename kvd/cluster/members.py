@@ -41,13 +41,13 @@ class RefusalReason(Enum):
     API, which has words of its own for them.
     """
 
-    ID_EXISTS = "a member has this id"  # 409
+    ID_EXISTS = "a member with this ID already exists"  # 409
     PEER_URL_EXISTS = "another member has this peer URL"  # 409
     NOT_FOUND = "no such member"  # 404
-    REMOVED = "this id was removed; ids are never used again"  # 410
-    LAST_VOTER = "no voter would be left"  # 500
-    UNDECODABLE = "the request cannot be read"  # 500
-    TOO_MANY_LEARNERS = "another member stays a learner already"  # v3 only
+    REMOVED = "this member ID was removed and cannot be reused"  # 410
+    LAST_VOTER = "the cluster would have no voting members left"  # 500
+    UNDECODABLE = "the request cannot be decoded"  # 500
+    TOO_MANY_LEARNERS = "the cluster already has a learner"  # v3 only
 
 
 @attrs.frozen

@@ -102,11 +102,13 @@ class HttpFetch:
         self, method: str, url: str, *, form: str = "", seconds: float
     ) -> Deferred[Fetched]:
         def late(_: object, seconds: float) -> NoReturn:
-            raise TimedOut(f"no answer within {seconds:g} s")
+            raise TimedOut(f"no response within {seconds:g} s")
 
         def misled(failure: Failure) -> NoReturn:
             failure.trap(ValueError)
-            raise DiscoveryFailed(f"discovery: redirected to no URL: {failure.value}")
+            raise DiscoveryFailed(
+                f"discovery: redirected to an invalid URL: {failure.value}"
+            )
 
         fetching = Deferred.fromCoroutine(self._follow(method, url, form))
         fetching.addErrback(misled)
@@ -133,7 +135,9 @@ class HttpFetch:
             if scheme not in {"http", "https"}:
                 raise DiscoveryFailed(moved)
             if scheme == "https" and self.is_proxied:
-                raise DiscoveryFailed(f"{moved}, which discovery-proxy does not carry")
+                raise DiscoveryFailed(
+                    f"{moved}, but discovery-proxy does not support https"
+                )
         raise DiscoveryFailed(f"discovery: too many redirects, the last one to {url}")
 
 

@@ -75,7 +75,7 @@ class DnsRecords:
         ]
         found = sorted(target for target in targets if target.host)
         if not found:
-            raise LookupFailed("has no SRV records")
+            raise LookupFailed("the DNS lookup found no SRV records")
         return found
 
     async def _addresses(self, host: str) -> frozenset[str]:
@@ -107,7 +107,9 @@ class DnsRecords:
 async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str]:
     """Look up the IPv4 and IPv6 addresses of a host."""
     found: list[dns.RRHeader] = []
-    problem: LookupFailed | Unreachable = LookupFailed("has no address")
+    problem: LookupFailed | Unreachable = LookupFailed(
+        "the DNS lookup found no IP address"
+    )
     for lookup in (resolver.lookupAddress, resolver.lookupIPV6Address):
         try:
             found += await _look_up(host, lookup(host))
@@ -131,13 +133,13 @@ async def _look_up(name: str, lookup: Deferred[Answers]) -> list[dns.RRHeader]:
     try:
         answers, _, _ = await lookup
     except DNSNameError:
-        raise LookupFailed("is not known to the DNS") from None
+        raise LookupFailed("the name does not exist in DNS") from None
     # A name server that cannot reach others says that it failed. The connection is
     # for answers that are too long for a datagram.
     except (DeferredTimeout, DNSServerError, ConnectError, OSError) as error:
         raise Unreachable(
-            f"{name} could not be looked up: {type(error).__name__}"
+            f"DNS lookup of {name} failed: {type(error).__name__}"
         ) from None
     except (DomainError, ResolverError) as error:
-        raise LookupFailed(f"could not be looked up: {type(error).__name__}") from None
+        raise LookupFailed(f"DNS lookup failed: {type(error).__name__}") from None
     return answers

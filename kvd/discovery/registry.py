@@ -172,7 +172,9 @@ class Registry:
         )
         if answer.status >= 500:
             words = _shown(_words(answer))
-            raise Unreachable(f"HTTP status {answer.status}: {words}")
+            raise Unreachable(
+                f"the server returned HTTP status {answer.status}: {words}"
+            )
         return answer
 
 

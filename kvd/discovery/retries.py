@@ -40,7 +40,7 @@ async def until_reached(
             failures += 1
             seconds = 2 ** min(failures, RETRY_EXPONENT_MAX)
             _log.warn(
-                "{service}: {error}; asking again in {seconds} s",
+                "cannot reach the {service}: {error}; retrying in {seconds} s",
                 service=service,
                 error=error,
                 seconds=seconds,

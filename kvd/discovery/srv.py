@@ -123,25 +123,27 @@ class SrvDiscovery:
                 targets = await self._records.targets(f"_{service}._tcp.{self._domain}")
             except LookupFailed as error:
                 problems.append(
-                    f"error querying DNS SRV records for _{service} {error}"
+                    f"error querying DNS SRV records for _{service}: {error}"
                 )
                 continue
             named = len(pieces) + len(targets)
             if named > TARGETS_MAX:  # to look them up would take hours
                 raise DiscoveryFailed(
-                    f"the SRV records of {self._domain} name {named} members, "
-                    f"expected {TARGETS_MAX} at most"
+                    f"the SRV records of {self._domain} list {named} members, but at "
+                    f"most {TARGETS_MAX} are allowed"
                 )
             for target in targets:
                 pieces.append(await self._piece(target, scheme, own, numbers))
-                self._log.info("the DNS names {piece}", piece=pieces[-1])
+                self._log.info(
+                    "found member {piece} in the DNS SRV records", piece=pieces[-1]
+                )
         if not pieces:
             raise DiscoveryFailed("; ".join(problems))
         try:
             return self._read(",".join(pieces))
         except ValueError as error:
             raise DiscoveryFailed(
-                f"the SRV records of {self._domain}: {error}"
+                f"invalid member list in the SRV records of {self._domain}: {error}"
             ) from None
 
     async def _piece(
@@ -162,7 +164,11 @@ class SrvDiscovery:
         try:
             addresses = await self._addresses(target.host)
         except LookupFailed as error:
-            self._log.warn("{host} {error}", host=target.host, error=error)
+            self._log.warn(
+                "cannot resolve SRV target {host}: {error}",
+                host=target.host,
+                error=error,
+            )
             addresses = frozenset()
         except Unreachable as error:
             self._log.warn("{error}", error=error)
@@ -186,7 +192,8 @@ class SrvDiscovery:
                 addresses = await self._addresses(parts.hostname or "")
             except LookupFailed as error:
                 raise DiscoveryFailed(
-                    f"initial-advertise-peer-urls: {url}: {parts.hostname} {error}"
+                    f"initial-advertise-peer-urls: {url}: cannot resolve "
+                    f"{parts.hostname}: {error}"
                 ) from None
             own |= {(each, parts.port or 0): url for each in addresses}
         return own

@@ -143,7 +143,7 @@ class TokenDiscovery:
             raise AlreadyRegistered
         self._registered = True
         self._log.info(
-            "registered at the discovery service {url} as {member_id}",
+            "registered with the discovery service {url} as {member_id}",
             url=self._url,
             member_id=self._member_id,
         )
@@ -158,7 +158,8 @@ class TokenDiscovery:
             raise self._full(found, size)
         if own is None and self._created_index and self._is_current(found):
             raise DiscoveryFailed(
-                f"discovery: the entry of this member ({self._member_id}) was removed"
+                f"discovery: this member's entry ({self._member_id}) was removed from "
+                "the discovery service"
             )
         return None
 
@@ -195,8 +196,8 @@ class TokenDiscovery:
     def _log_progress(self, found: Entries, size: int) -> None:
         there = len(found.entries)
         self._log.info(
-            "discovery service {url}: {there} of {size} members are there, waiting for "
-            "{missing} more",
+            "discovery service {url}: {there} of {size} members have registered; "
+            "waiting for {missing} more",
             url=self._url,
             there=there,
             size=size,

@@ -46,7 +46,7 @@ def read(data: bytes, *, depth_max: int) -> object:
     """
     document, rest = _read(data, depth_max)
     if rest.strip(_BLANKS):
-        raise BadDocumentError("invalid JSON: something follows the document")
+        raise BadDocumentError("invalid JSON: unexpected data after the document")
     return document
 
 
@@ -74,12 +74,12 @@ def fields_of(document: object, struct: Struct) -> Fields:
 def _read(data: bytes, depth_max: int) -> tuple[object, str]:
     """The first document, and what follows it."""
     if sum(map(data.count, _MARKS)) > _MARKS_MAX:
-        raise BadDocumentError("too many values")
+        raise BadDocumentError("the JSON document has too many values")
     depth = 0
     for bracket in _BRACKETS.finditer(_STRING.sub(b"", data)):
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > depth_max:
-            raise BadDocumentError("exceeded max depth")
+            raise BadDocumentError("the JSON document is nested too deeply")
     text = data.decode("utf-8", "surrogateescape").lstrip(_BLANKS)
     try:
         document, end = _READER.raw_decode(text)
@@ -89,7 +89,7 @@ def _read(data: bytes, depth_max: int) -> tuple[object, str]:
 
 
 def _no_constant(name: str) -> None:
-    raise ValueError(f"invalid literal {name}")
+    raise ValueError(f"{name} is not a valid JSON value")
 
 
 _READER = json.JSONDecoder(

@@ -90,7 +90,9 @@ def peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     if not given:
         raise BadUrlError("no valid URLs given")
     if sum(map(len, given)) > _CHARACTERS_MAX:
-        raise BadUrlError(f"peer URLs of more than {_CHARACTERS_MAX} characters")
+        raise BadUrlError(
+            f"the peer URLs are longer than {_CHARACTERS_MAX} characters in total"
+        )
     return tuple(sorted((_peer_url(text) for text in given), key=str.encode))
 
 
@@ -99,7 +101,8 @@ def _peer_url(text: str) -> str:
     found = _PEER_URL.fullmatch(text)
     if found is None:
         raise BadUrlError(
-            f"expected http, https, unix or unixs://host:port without a path: {text}"
+            "expected a peer URL like http://host:port (scheme http, https, unix or "
+            f"unixs, and no path): {text}"
         )
     scheme, user, host, query, fragment = found.groups("")
     if found["user"] is not None:

@@ -85,6 +85,8 @@ class MessageReader:
 COMPRESSED: Final = Refusal(
     Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding"
 )
-CUT_OFF: Final = Refusal(Status.INTERNAL, "grpc: the request ends within a message")
+CUT_OFF: Final = Refusal(
+    Status.INTERNAL, "grpc: the request ended in the middle of a message"
+)
 MISSING: Final = Refusal(Status.INTERNAL, "grpc: the call has no request")
 SEVERAL: Final = Refusal(Status.INTERNAL, "grpc: the call has more than one request")

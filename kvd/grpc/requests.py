@@ -100,7 +100,7 @@ def _varint(body: bytes, at: int) -> tuple[int, int]:
         if byte < 0x80:
             return value, position + 1
         shift += 7
-    raise ValueError("a number without an end")
+    raise ValueError("the protobuf varint is not terminated")
 
 
 class RequestParser:

@@ -56,7 +56,7 @@ class Services:
         if rpc.answer is not None:
             return UnaryMethod(rpc.answer, self, counts)
         if rpc.open is None:
-            raise ValueError(f"{rpc.method.path} has no function")
+            raise ValueError(f"no handler is registered for {rpc.method.path}")
         return StreamingMethod(rpc.open, self, counts)
 
     def receiver_for(self, head: RequestHead, client: Client) -> StreamReceiver | None:

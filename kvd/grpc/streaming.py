@@ -205,7 +205,7 @@ class StreamingCall(StreamReceiver):
 
     def _fail(self, failure: Failure) -> None:
         path = self._method.counts.method.path
-        self._refuse(refusal_for(failure, f"answering {path}"))
+        self._refuse(refusal_for(failure, f"handling {path}"))
 
     def _refuse(self, refusal: Refusal) -> None:
         self._stop()

@@ -122,7 +122,7 @@ class UnaryMethod(StreamReceiver):
 
     def fail(self, stream: Stream, failure: Failure) -> None:
         """End a call for which there is no response."""
-        doing = f"answering {self.counts.method.path}"
+        doing = f"handling {self.counts.method.path}"
         self.refuse(stream, refusal_for(failure, doing))
 
 
@@ -195,19 +195,19 @@ class _PendingCall(StreamReceiver):
     def _refuse(self, failure: Failure) -> None:
         if self._response is None:
             if not isinstance(failure.value, CancelledError | Refused):
-                _log.failure("after a call was cancelled", failure)
+                _log.failure("internal error after a gRPC call was canceled", failure)
             return
         self._end()
         self._method.fail(self._stream, failure)
 
     def _break_off(self) -> None:
         """Give the call up after a bug of ours that showed behind its answer."""
-        _log.failure("after answering")
+        _log.failure("internal error after sending a gRPC response")
         if self._stream.id in self._stream.layer.streams:
             try:
                 self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
             except Exception:  # noqa: BLE001 -- it would reach the driver, and stop the member
-                _log.failure("while giving a call up")
+                _log.failure("internal error while resetting a gRPC stream")
 
     @property
     def is_idle(self) -> bool:

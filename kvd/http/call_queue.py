@@ -49,7 +49,7 @@ class CallQueue:
         elif self._port is not None:
             self._port.submit(call)
         elif len(self._waiting) >= self._waiting_max:
-            call.refuse(f"{self._waiting_max} requests wait already")
+            call.refuse(f"too many requests: {self._waiting_max} are already queued")
         else:
             self._waiting[call] = None
             call.wait(self)

@@ -171,7 +171,9 @@ class Call:
             answer = _refusal(refusal)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             method = self._request.method.decode("latin-1")
-            self._log.failure("while answering {method}", method=method)
+            self._log.failure(
+                "internal error while handling a {method} request", method=method
+            )
             answer = INTERNAL_ERROR
         if isinstance(answer, Deferred):
             self._answer = answer
@@ -268,12 +270,12 @@ class Call:
     def _failed(self, failure: Failure) -> None:
         if self._over and isinstance(failure.value, CancelledError):
             return
-        self._log.failure("while answering", failure)
+        self._log.failure("internal error while handling a request", failure)
         self._write(INTERNAL_ERROR)
 
     def _broken(self, failure: Failure) -> None:
         """Abort the call after a bug of ours, or of the sink while it was written to."""
-        self._log.failure("after answering", failure)
+        self._log.failure("internal error after sending a response", failure)
         if not self._over:
             self._end()
         self._sink.abort()  # also where a response was begun, but not finished

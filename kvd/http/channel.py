@@ -354,7 +354,10 @@ class Connection:
         try:
             answer = handler(request)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
-            _log.failure("while answering {method}", method=request.method)
+            _log.failure(
+                "internal error while handling a {method} request",
+                method=request.method,
+            )
             answer = INTERNAL_ERROR
         if isinstance(answer, PendingAnswer):
             self._awaited = answer
@@ -391,12 +394,12 @@ class Connection:
         self._awaited = None
         if self._closing and isinstance(failure.value, CancelledError):
             return
-        _log.failure("while answering", failure)
+        _log.failure("internal error while handling a request", failure)
         self._answer_later(INTERNAL_ERROR)
 
     def _broken(self, failure: Failure) -> None:
         """Close after a bug of ours that showed behind an answer."""
-        _log.failure("after answering", failure)
+        _log.failure("internal error after sending a response", failure)
         self.abort()
 
     def _answer(self, request: Request, answer: Answer) -> None:

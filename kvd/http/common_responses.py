@@ -69,6 +69,6 @@ def misdirected(host: bytes) -> Response:
     shown = host.decode("utf-8", "backslashreplace")
     return plain_error(
         421,
-        f"This server does not answer for the host {shown!r}.\n"
-        "Add the name to host-whitelist, or use HTTPS, which is exempt.",
+        f"This server does not accept requests for host {shown!r}.\nAdd the name to "
+        "host-whitelist, or use HTTPS, which is exempt.",
     )._replace(cors=False)

@@ -134,7 +134,7 @@ class BodyWriter:
             elif piece:
                 self._outlet.send(piece)
         except Exception:  # noqa: BLE001 -- the client must see that something lacks
-            _log.failure("while writing an answer")
+            _log.failure("internal error while writing a response")
             self._pieces = None
             self._outlet.abort()
         self.resume()

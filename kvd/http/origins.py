@@ -9,8 +9,8 @@ _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
 _SITE: Final = b"sec-fetch-site"
 
 REFUSAL: Final = (
-    "Pages of other sites may not write here without a user's password. "
-    "To allow one, name its origin in the option cors."
+    "Cross-origin writes without a user's password are not allowed. To allow a site, "
+    "add its origin to the cors option."
 )
 
 

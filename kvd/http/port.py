@@ -187,7 +187,7 @@ class HttpPort(Factory):
         if self.is_draining:
             call.refuse(STOPPING)
         elif not self._places.take(call.address, 1):
-            call.refuse(f"{len(self.calls)} requests are under way already")
+            call.refuse(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
             call.wait(self)

@@ -91,7 +91,7 @@ class SliceQueue:
             try:
                 do()
             except Exception:  # noqa: BLE001 -- a bug of ours: others have their turn
-                _log.failure("in a slice of long work")
+                _log.failure("internal error in a background task")
         if slices:
             self._call()
 

@@ -193,7 +193,7 @@ class AuditLog:
         waiting_bytes = self._waiting_bytes + _LINE_BYTES + size
         if waiting_bytes > self._waiting_bytes_max:
             self.lost += 1
-            self._complain("it does not take them in time")
+            self._complain("writes to it are too slow")
             return
         self._lines.append(line)
         self._waiting_bytes = waiting_bytes
@@ -249,7 +249,8 @@ class AuditLog:
         if self._is_in_trouble:
             self._is_in_trouble = False
             _log.warn(
-                "audit-log: {output} takes lines again; {lost} were lost since the start",
+                "audit-log: writing to {output} again; {lost} lines have been lost "
+                "since startup",
                 output=self._output,
                 lost=self.lost,
             )
@@ -266,15 +267,16 @@ class AuditLog:
         if not self._is_in_trouble:
             self._is_in_trouble = True
             _log.error(
-                "audit-log: cannot write lines to {output}: {why}; requests go on, and lines "
-                "for which there is no room are lost (kvd_audit_lines_lost_total)",
+                "audit-log: cannot write to {output}: {why}; requests are still "
+                "served, but lines are dropped once the buffer is full "
+                "(kvd_audit_lines_lost_total)",
                 output=self._output,
                 why=why,
             )
 
     def _not_reopened(self, failure: Failure) -> None:
         _log.error(
-            "audit-log: cannot open {output} again, lines go where they went: {why}",
+            "audit-log: cannot reopen {output}, still writing to the old file: {why}",
             output=self._output,
             why=failure.getErrorMessage(),
         )

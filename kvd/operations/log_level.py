@@ -14,7 +14,7 @@ _BODY: json_struct.Struct = {"Level": str}
 _INVALID_BODY = common_responses.message(400, "Invalid json body")
 _DONE = Response(204, b"", b"", framed=False)
 _NOT_OURS = common_responses.message(
-    501, "The log belongs to the program that this member is a part of"
+    501, "The log level is controlled by the application that embeds this member"
 )
 
 

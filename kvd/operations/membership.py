@@ -79,5 +79,5 @@ class Membership:
 def _value(applied: Applied) -> Changed:
     value = applied.value
     known = isinstance(value, MemberRecord | RefusedChange)
-    invariant(known, "a change has a member or a reason")
+    invariant(known, "a membership change returned neither a member nor a rejection")
     return cast(Changed, value)

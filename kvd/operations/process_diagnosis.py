@@ -40,7 +40,7 @@ class ProcessDiagnosis:
         seconds = self.busyness.job_seconds
         if seconds <= self.stuck_seconds:
             return ""
-        return f"the disk has been at work on one job for {seconds:.0f} s"
+        return f"a disk operation has been running for {seconds:.0f} s"
 
     def descriptors_max(self) -> int:
         """The number of file descriptors that the process may have."""

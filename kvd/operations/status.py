@@ -113,10 +113,13 @@ def ready(member: ServedMember, request: Request) -> Response | Deferred[Respons
     learns = member.node.member_id in status.raft.configuration.learners
     checks = {
         "leader": (not status.leader, _NO_LEADER),
-        "published": (not status.ready_to_serve, "the cluster does not know it yet"),
+        "published": (
+            not status.ready_to_serve,
+            "this member has not yet published its name and client URLs",
+        ),
         "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
-        "data_corruption": (differs, "a member's data differ from the others'"),
-        "non_learner": (learns, "this member has no vote yet"),
+        "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
+        "non_learner": (learns, "this member is a learner"),
         "serializable_read": (False, ""),
     }
     problems = {
@@ -136,7 +139,7 @@ def _why_not_read(failure: Failure) -> str:
     if isinstance(failure.value, Unavailable):
         return str(failure.value)
     failure.trap(DeferredTimeoutError, CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
-    return f"no majority has answered within {_READ_SECONDS:g} s"
+    return f"no quorum responded within {_READ_SECONDS:g} s"
 
 
 def _answer(name: str, checks: Mapping[str, str], request: Request) -> Response:

@@ -40,8 +40,9 @@ def with_reachable_urls(
     names = " and ".join(name.replace("_", "-") for name in ports)
     if not host:
         line = (
-            f"{names}: other machines cannot reach localhost, though {_EVERYWHERE} is listened "
-            "on, and there is no default route whose address could be said instead"
+            f"{names}: listening on {_EVERYWHERE} but advertising localhost, which "
+            "other machines cannot reach; there is no default route to take an "
+            "address from, so set the URL explicitly"
         )
         return config, [line]
     # Any: values of several options.
@@ -53,4 +54,4 @@ def with_reachable_urls(
     if own and config.initial_cluster and "initial-cluster" not in given:
         urls["initial_cluster"] = ((config.name, own),)
     changed = attrs.evolve(config, **urls)
-    return changed, [f"{names}: {shown}, the address of the default route"]
+    return changed, [f"{names}: advertising {shown}, the address of the default route"]

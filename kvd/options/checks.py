@@ -74,7 +74,7 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
         yield problem(
             given,
             "discovery-proxy",
-            "https through a proxy is not supported, expected an http discovery URL",
+            "https through a proxy is not supported; use an http discovery URL",
             source="discovery",
         )
 
@@ -95,8 +95,8 @@ def _shared_problems(
                 yield problem(
                     given,
                     option,
-                    f"{urls[other][0]} and {urls[option][0]} cannot share an address, "
-                    f"expected another than {url}",
+                    f"{urls[other][0]} and {urls[option][0]} cannot both use {url}; "
+                    "choose a different address or port",
                 )
 
 
@@ -120,7 +120,7 @@ def _time_problems(
             source=timeout if timeout in given else interval,
         )
     if 0 < config.hang_timeout < _HANG_MIN:
-        expected = f"expected 0 for none, or {_HANG_MIN} ms at least"
+        expected = f"expected at least {_HANG_MIN} ms, or 0 to disable the timeout"
         yield problem(given, "hang-timeout", expected)
     if election > _ELECTION_MAX:
         yield problem(
@@ -144,9 +144,8 @@ def founding_problems(
         yield problem(
             given,
             "force-new-cluster",
-            "there is no member's data to make a cluster of; expected a data-dir "
-            f"of a member or a backup, not {config.data_dir}; leave it out "
-            "for a first start",
+            f"{config.data_dir} contains no member data; set data-dir to a member's "
+            "data directory or a backup, or omit force-new-cluster for a first start",
         )
         return
     if config.discovery and config.initial_cluster_state == "existing":

@@ -31,8 +31,9 @@ class DiscoveryUrl(ValueType):
             parts = urlsplit(text)
             if not parts.path.strip("/") or parts.query or parts.fragment:
                 raise ValueError(
-                    "expected http://host/v2/keys/_etcd/registry/TOKEN, with a token "
-                    "and nothing behind it"
+                    "expected a discovery URL like "
+                    "http://host/v2/keys/_etcd/registry/TOKEN, with a token and no "
+                    "query or fragment"
                 )
         return text
 
@@ -52,9 +53,13 @@ class ProxyUrl(ValueType):
         _check_url(url, "http://host:port")
         parts = urlsplit(url)
         if parts.scheme != "http":
-            raise ValueError("https to a proxy is not supported, expected http")
+            raise ValueError(
+                "https connections to a proxy are not supported; use an http proxy URL"
+            )
         if parts.path.strip("/") or parts.query or parts.fragment:
-            raise ValueError("expected http://host:port and nothing behind it")
+            raise ValueError(
+                "expected a proxy URL like http://host:port, with no path or query"
+            )
         return url
 
 
@@ -76,7 +81,7 @@ class SrvSuffix(ValueType):
 
     def read(self, text: str) -> str:
         if text and not _SUFFIX.fullmatch(text):
-            raise ValueError('expected letters, digits and "-", 42 at most')
+            raise ValueError("expected at most 42 letters, digits and hyphens")
         return text
 
 
@@ -91,7 +96,7 @@ class NameServers(ValueType):
     def read(self, text: str) -> tuple[tuple[str, int], ...]:
         pieces = [piece.strip() for piece in text.split(",") if piece.strip()]
         if len(pieces) > _SERVERS_MAX:
-            raise ValueError(f"expected {_SERVERS_MAX} name servers at most")
+            raise ValueError(f"expected at most {_SERVERS_MAX} name servers")
         return tuple(_server(piece) for piece in pieces)
 
 
@@ -120,7 +125,7 @@ def _check_url(url: str, expected: str) -> None:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise ValueError(f"expected {expected}: {error}") from None
+        raise ValueError(f"expected a URL like {expected}: {error}") from None
     if (
         parts.scheme not in {"http", "https"}
         or not host
@@ -128,7 +133,9 @@ def _check_url(url: str, expected: str) -> None:
         or not _PRINTABLE.fullmatch(url)
         or len(url) > _URL_MAX
     ):
-        raise ValueError(f"expected {expected}")
+        raise ValueError(f"expected a URL like {expected}")
     if "@" in parts.netloc:
         # The password would be in the log of every member, and go into every member's id.
-        raise ValueError(f"expected {expected}, without user and password")
+        raise ValueError(
+            f"expected a URL like {expected}, without a user name or password"
+        )

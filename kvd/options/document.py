@@ -73,7 +73,9 @@ def read_document(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]
     :raises ConfigError: it is not such a file; the line names file, line and column.
     """
     if len(data) > BYTES_MAX:
-        raise ConfigError(f"{path}: longer than {BYTES_MAX} bytes")
+        raise ConfigError(
+            f"{path}: the configuration file is larger than {BYTES_MAX} bytes"
+        )
     text = _decoded(data, path)
     try:
         _check_shape(text, path)
@@ -81,18 +83,20 @@ def read_document(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]
     except yaml.reader.ReaderError as error:
         place = _place(text, error.position)
         raise ConfigError(
-            f"{path}{place}: a character that YAML does not allow"
+            f"{path}{place}: this character is not allowed in YAML"
         ) from None
     except yaml.MarkedYAMLError as error:
         place = _marked(error.problem_mark or error.context_mark)
-        reason = shown(error.problem or error.context or "not YAML")[1:-1]
+        reason = shown(error.problem or error.context or "syntax error")[1:-1]
         raise ConfigError(f"{path}{place}: not valid YAML: {reason}") from None
     except ValueError as error:  # PyYAML's own, for example an impossible code point
         raise ConfigError(f"{path}: not valid YAML: {error}") from None
     if root is None or root.tag == _NULL:
         return {}, []
     if not isinstance(root, yaml.MappingNode):
-        raise ConfigError(f"{path}:1:1: expected lines such as name: value")
+        raise ConfigError(
+            f"{path}:1:1: expected a YAML mapping with lines such as name: value"
+        )
     options: dict[str, Setting] = {}
     problems: list[str] = []
     _read_options(root, path, "", options, problems)
@@ -110,12 +114,12 @@ def _read_options(
     for key, value in root.value:
         where = f"{path}:{key.start_mark.line + 1}"
         if not isinstance(key, yaml.ScalarNode):
-            problems.append(f"{where}: expected an option's name")
+            problems.append(f"{where}: expected an option name")
             continue
         name = names.get(key.value, f"{section}: {key.value}") if section else key.value
         if name in options:
             first = options[name].where
-            problems.append(f"{where}: {name} is given twice, first at {first}")
+            problems.append(f"{where}: {name} is set twice, first at {first}")
         elif value.tag == _NULL:
             pass
         elif name not in SECTIONS:
@@ -123,7 +127,10 @@ def _read_options(
         elif isinstance(value, yaml.MappingNode):
             _read_options(value, path, name, options, problems)
         else:
-            problems.append(f"{where}: {name}: expected lines such as cert-file: path")
+            problems.append(
+                f"{where}: {name}: expected a mapping with lines such as cert-file: "
+                "path"
+            )
 
 
 def _given(node: yaml.Node, where: str) -> Setting:

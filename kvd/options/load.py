@@ -152,7 +152,8 @@ class _Gathered:
             where = f"environment variable {variable}"
             if option is not None and option.ours and prefix == "ETCD":
                 self.warnings.append(
-                    f"{where} is ignored: it is kvd's own, set KVD_{rest}"
+                    f"{where} is ignored because this is not an etcd option; set "
+                    f"KVD_{rest} instead"
                 )
             else:
                 self._add(name, Setting(environ[variable], where))
@@ -173,7 +174,7 @@ class _Gathered:
         """Add one line for all options that have no effect and do no harm."""
         if self._noted:
             names = ", ".join(f"{name} ({g.where})" for name, g in self._noted.items())
-            self.warnings.append(f"accepted, but {NO_PART}: {names}")
+            self.warnings.append(f"these options are {NO_PART}: {names}")
 
     def _add(self, name: str, given: Setting) -> None:
         if name in DEPRECATED_NAMES:
@@ -185,9 +186,7 @@ class _Gathered:
         if name in BY_NAME:
             before = self.given.get(name)
             if before is not None and "variable" in before.where:
-                self.warnings.append(
-                    f"{name}: {given.where} goes before {before.where}"
-                )
+                self.warnings.append(f"{name}: {given.where} overrides {before.where}")
             self.given[name] = given
         elif name in UNHONOURED_BY_NAME:
             self._add_unhonoured(UNHONOURED_BY_NAME[name], given)
@@ -210,7 +209,8 @@ class _Gathered:
             self._noted[name] = given
         else:
             self.warnings.append(
-                f"option {name} is known but not honoured ({option.why}; {given.where})"
+                f"option {name} is not supported and has no effect ({option.why}; "
+                f"{given.where})"
             )
 
 
@@ -221,7 +221,7 @@ def read(kind: ValueType, given: Setting) -> object:
     :raises ValueError: what was expected instead.
     """
     if given.nested:
-        raise ValueError("expected a value, not a mapping")
+        raise ValueError("expected a single value or a list, not a YAML mapping")
     return kind.read(_text(kind, given))
 
 

@@ -34,7 +34,9 @@ def _problems(
     secure = _first_secure(urls)
     if bool(tls.cert_file) is not bool(tls.key_file):
         missing, there = (key, cert) if tls.cert_file else (cert, key)
-        yield problem(given, missing, f"expected together with {there}", source=there)
+        yield problem(
+            given, missing, f"must be set together with {there}", source=there
+        )
     elif secure and not tls.is_set:
         yield problem(
             given,
@@ -45,7 +47,7 @@ def _problems(
         )
     if tls.client_cert_auth and not tls.trusted_ca_file:
         ca, asking = tls.option("trusted-ca-file"), tls.option("client-cert-auth")
-        yield problem(given, ca, f"expected with {asking}", source=asking)
+        yield problem(given, ca, f"must be set when {asking} is enabled", source=asking)
 
 
 def _first_secure(urls: Sequence[str]) -> str:
@@ -64,14 +66,14 @@ def scheme_warnings(config: Config) -> Iterator[str]:
             begin = f"the scheme of {what} url {url} is HTTP while "
             if url.startswith("http:") and tls.is_set and not tls.folder:
                 yield (
-                    f"{begin}{tls.prefix}key/cert files are presented: they are of no "
-                    "use there"
+                    f"{begin}{tls.prefix}key/cert files are set; this URL does not "
+                    "use TLS"
                 )
             if url.startswith("http:") and tls.client_cert_auth:
                 asking = tls.option("client-cert-auth")
                 yield (
-                    f"{begin}{asking} is enabled: clients are not asked for a "
-                    "certificate there"
+                    f"{begin}{asking} is enabled; this URL does not check client "
+                    "certificates"
                 )
 
 

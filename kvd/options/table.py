@@ -33,324 +33,361 @@ OPTIONS: Final = (
     Option(
         "name",
         MemberName(),
-        "this member's name, unique in its cluster",
-        difference="No equals sign, comma or control character may be in it",
+        "human-readable name of this member; must be unique in the cluster",
+        difference="The name must not contain an equals sign, a comma or a control character",
     ),
     Option(
         "data-dir",
-        Text("FOLDER", empty=False, path=True),
-        "where this member keeps its log, its snapshots and its identity",
+        Text("DIR", empty=False, path=True),
+        "data directory, which holds this member's write-ahead log (WAL), snapshots "
+        "and identity",
         default="${name}.kvd",
-        difference="Etcd's is ${name}.etcd: the files are others",
+        difference="The default in etcd is ${name}.etcd; kvd uses a different on-disk format",
     ),
     Option(
         "wal-dir",
-        Text("FOLDER", path=True),
-        "a separate folder for the log; empty: inside data-dir",
+        Text("DIR", path=True),
+        "dedicated directory for the write-ahead log (WAL); if empty, the WAL is "
+        "stored in data-dir",
     ),
     Option(
         "snapshot-count",
         Whole(0, _COUNT_MAX, zero=100_000),
-        "applied entries between two snapshots; 0: the default",
+        "number of applied Raft entries that triggers a snapshot; 0 selects the "
+        "default",
     ),
     Option(
         "snapshot-catchup-entries",
         Whole(0, _COUNT_MAX),
-        "log entries kept behind a snapshot for slow followers",
+        "number of Raft entries kept after a snapshot, so that slow followers can "
+        "catch up without one",
         old_names=("experimental-snapshot-catch-up-entries",),
-        difference="Etcd 3.4 does not have it",
+        difference="This option does not exist in etcd 3.4",
     ),
     Option(
         "heartbeat-interval",
         in_milliseconds(0, 60_000),
-        "time between two heartbeats of a leader",
+        "time between the leader's heartbeats, in milliseconds",
     ),
     Option(
         "election-timeout",
         in_milliseconds(0, _HOUR),
-        "a follower that hears no leader for once to twice this time starts an "
-        "election; at least five heartbeats, at most 50000",
+        "election timeout in milliseconds; a follower starts an election after 1-2 "
+        "times this long without a heartbeat; must be at least 5 times "
+        "heartbeat-interval and at most 50000",
     ),
-    Option("max-snapshots", Whole(0, 10_000), "snapshot files kept; 0: all"),
-    Option("max-wals", Whole(0, 10_000), "log segment files kept; 0: all"),
+    Option(
+        "max-snapshots",
+        Whole(0, 10_000),
+        "maximum number of snapshot files to keep; 0 keeps all",
+    ),
+    Option(
+        "max-wals",
+        Whole(0, 10_000),
+        "maximum number of WAL segment files to keep; 0 keeps all",
+    ),
     Option(
         "listen-client-urls",
         Urls(bind=True, unix=True),
-        "URLs to listen on for clients: an address or localhost, or unix:///path",
-        difference="Etcd knows no unix:///path, only unix://host:port",
+        "URLs to listen on for client traffic; the host must be an IP address or "
+        "localhost; use unix:///path for a Unix socket",
+        difference="For Unix sockets, etcd accepts only unix://host:port",
     ),
     Option(
         "listen-client-http-urls",
         Urls(bind=True, empty=True),
-        "more URLs to listen on for clients",
-        difference="Both kinds serve all of the API; in etcd these serve HTTP only, and "
-        "listen-client-urls then gRPC only",
+        "additional URLs to listen on for client traffic",
+        difference=(
+            "In etcd these URLs serve only HTTP, and listen-client-urls then serves "
+            "only gRPC; in kvd both serve the whole API"
+        ),
     ),
     Option(
         "advertise-client-urls",
         Urls(unix=True),
-        "client URLs that this member advertises to clients; required with "
-        "listen-client-urls",
+        "URLs at which clients can reach this member; required if listen-client-urls "
+        "is set",
     ),
     Option(
         "listen-peer-urls",
         Urls(bind=True),
-        "URLs to listen on for the other members: an address or localhost",
+        "URLs to listen on for peer traffic; the host must be an IP address or "
+        "localhost",
     ),
     Option(
         "initial-advertise-peer-urls",
         Urls(),
-        "peer URLs that this member advertises to the other members; used when "
-        "the cluster is founded",
+        "URLs at which the other members can reach this member; used only at bootstrap",
     ),
     Option(
         "initial-cluster",
         Members(),
-        "the founding members; used when the cluster is founded",
+        "initial members of the cluster, as name=peer-URL pairs; used only at "
+        "bootstrap",
         default="${name}=http://localhost:2380",
     ),
     Option(
         "initial-cluster-token",
         Text("TOKEN"),
-        "tells apart clusters with the same URLs; used when the cluster is founded",
+        "token that distinguishes clusters that have the same peer URLs; used only at "
+        "bootstrap",
     ),
     Option(
         "initial-cluster-state",
         Choice(("new", "existing")),
-        "new: found the cluster; existing: join one that runs",
+        "new to bootstrap a cluster, or existing to join a running one",
     ),
     Option(
         "discovery",
         DiscoveryUrl(),
-        "URL of a token at a discovery service, through which the founding "
+        "discovery service URL, including the token, through which the initial "
         "members find each other",
-        difference="No user and password may be in it",
+        difference="The URL must not contain a user name or password",
     ),
     Option(
         "discovery-fallback",
         Choice(("exit", "proxy")),
-        "what to do when the cluster of the discovery URL is complete without "
-        "this member",
+        "what to do if discovery finds that the cluster is already full: exit, or run "
+        "as a proxy",
     ),
     Option(
         "discovery-proxy",
         ProxyUrl(),
         "HTTP proxy for requests to the discovery service",
-        difference="It takes no https discovery URL",
+        difference="It cannot be used with an https discovery URL",
     ),
     Option(
         "discovery-srv",
         Domain(),
-        "domain whose DNS SRV records name the founding members",
+        "DNS domain whose SRV records list the initial members",
     ),
     Option(
         "discovery-srv-name",
         SrvSuffix(),
-        "suffix of the SRV service name: _etcd-server-NAME",
+        "suffix of the SRV service name to query, as in _etcd-server-NAME",
     ),
     Option(
         "cors",
         Words(),
-        "origins of other sites whose pages may read, and write; *: all may read; "
-        "empty: none",
-        difference="Etcd's default is *, and an empty one means all, too",
+        "origins that may read and write through cross-origin (CORS) requests; * lets "
+        "any origin read; empty allows none",
+        difference="The default in etcd is *, and an empty list also allows all origins",
     ),
     Option(
         "host-whitelist",
         Words(),
-        "Host headers answered over plain HTTP; * or empty: all",
+        "Host header values accepted over plain HTTP; * or empty accepts all",
     ),
     Option(
         "log-level",
         Choice(("debug", "info", "warn", "error", "panic", "fatal")),
-        "lowest severity that is logged",
+        "minimum severity of messages in the server log",
     ),
-    Option("debug", Boolean(), "the same as log-level: debug; overrides log-level"),
+    Option("debug", Boolean(), "enable debug logging; overrides log-level"),
     Option(
         "log-package-levels",
         PackageLevels(),
-        "log levels of single packages: etcd's names, or packages of kvd such as http",
-        difference="What cannot be understood is refused; etcd says so and goes on",
+        "log levels for individual packages, as package=LEVEL pairs; accepts etcd's "
+        "package names and kvd's, such as http",
+        difference="An invalid value is an error; etcd logs it and continues",
     ),
     Option(
         "logger",
         Choice(("capnslog", "zap"), unknown="unknown logger option"),
-        "log format; capnslog: lines of text, as twistd writes them; zap: a "
-        "JSON object a line",
+        "log format: capnslog for plain text in twistd's format, or zap for one JSON "
+        "object per line",
     ),
     Option(
         "log-outputs",
         Words(),
-        "log destinations: default (standard error, or as twistd's --logfile "
-        "says), stdout, stderr, systemd/journal (the same as stderr), files",
+        "where to write the server log: default (standard error, or twistd's "
+        "--logfile), stdout, stderr, systemd/journal (same as stderr) or file paths",
         old_names=("log-output",),
-        difference="Etcd takes more than one with zap only",
+        difference="In etcd, multiple outputs require the zap logger",
     ),
     Option(
         "force-new-cluster",
         Boolean(),
-        "start a new cluster of this member alone, from its own data or a "
-        "backup; for one start, when the other members are lost for good",
-        difference="What is not known to be committed is kept; without data it is refused",
+        "force a new single-member cluster from this member's data or a backup; use "
+        "it for one start only, after the other members are permanently lost",
+        difference=(
+            "Unlike etcd, kvd keeps entries not known to be committed, and refuses to "
+            "start without existing data"
+        ),
     ),
     Option(
         "listen-metrics-urls",
         Urls(bind=True, empty=True),
-        "additional URLs to listen on that serve /metrics, /health, /livez and "
-        "/readyz only",
-        difference="Etcd has neither /livez nor /readyz",
+        "additional URLs to listen on that serve only /metrics, /health, /livez and "
+        "/readyz",
+        difference="There is no /livez or /readyz in etcd 3.4",
     ),
     Option(
         "metrics",
         Choice(("basic", "extensive")),
-        "etcd's extensive adds histograms of gRPC methods; here both are the same",
-        difference="Etcd takes any other word for basic",
+        "level of detail of metrics; basic and extensive are the same in kvd, whereas "
+        "extensive adds gRPC histograms in etcd",
+        difference="Any other value is an error; etcd treats it as basic",
     ),
     Option(
         "strict-reconfig-check",
         Boolean(),
-        "refuse a membership change that would lose quorum",
+        "reject membership changes that would cause loss of quorum",
     ),
     Option(
         "pre-vote",
         Boolean(),
-        "hold a trial vote before an election, so that a member that was cut "
-        "off does not disturb the cluster",
-        difference="Etcd's default is false",
+        "run Raft's pre-vote phase before an election, so that a member rejoining "
+        "after a network partition does not disrupt the cluster",
+        difference="The default in etcd is false",
     ),
     Option(
         "enable-v2",
         Boolean(),
-        "serve the v2 API; without it its paths are not there, as in etcd",
-        difference="Etcd's default is false",
+        "serve the v2 API; if false, its paths return 404, as in etcd",
+        difference="The default in etcd is false",
     ),
     Option(
         "enable-grpc-gateway",
         Boolean(),
-        "serve the v3 API as JSON, too, below /v3/",
+        "also serve the v3 API as JSON over HTTP, under /v3/",
     ),
     Option(
         "max-txn-ops",
         Whole(0, _COUNT_MAX),
-        "operations in each list of a v3 transaction",
+        "maximum number of operations in each list (compare, success, failure) of a "
+        "v3 transaction",
     ),
     Option(
         "quota-backend-bytes",
         Whole(-(10**18) + 1, 10**18 - 1),
-        "bytes that the v3 store may take, with its history, and a quarter of them for leases; "
-        "0: 2 GiB, negative: any",
-        difference="Etcd counts a file, kvd what is in memory",
-        reached="etcdserver: mvcc: database space exceeded, and the alarm NOSPACE",
+        "storage quota of the v3 store in bytes, including history; leases may use a "
+        "quarter of it; 0 means 2 GiB, and a negative value means no limit",
+        difference=(
+            "The quota applies to the data in memory; in etcd it applies to the "
+            "database file"
+        ),
+        reached=(
+            "etcdserver: mvcc: database space exceeded, and the NOSPACE alarm is raised"
+        ),
     ),
     Option(
         "auto-compaction-mode",
         Choice(("periodic", "revision"), unknown="unknown auto-compaction-mode"),
-        "what auto-compaction-retention counts: time, or revisions",
+        "how to interpret auto-compaction-retention: periodic for a duration, or "
+        "revision for a number of revisions",
     ),
     Option(
         "auto-compaction-retention",
         Retention(),
-        "history of the v3 store that the leader leaves when it compacts: hours, a "
-        "duration, or with auto-compaction-mode revision a number; 0: it never does",
+        "how much v3 history automatic compaction keeps: hours or a duration in "
+        "periodic mode, a number of revisions in revision mode; 0 disables automatic "
+        "compaction",
     ),
     Option(
         "watch-progress-notify-interval",
         Milliseconds(),
-        "time without an event after which a v3 watcher that wants to know is told how "
-        "far it is; at least 100ms",
-        difference="Etcd 3.4 and 3.5 know only the name with experimental-",
+        "interval of progress notifications to idle v3 watchers that request them; at "
+        "least 100ms",
+        difference="In etcd 3.4 and 3.5 the name has the prefix experimental-",
     ),
     Option(
         "experimental-enable-lease-checkpoint",
         Boolean(),
-        "the leader logs every 5 minutes how much time long leases have left, so that "
-        "they do not begin anew when another member leads",
+        "checkpoint the remaining TTL of long leases every 5 minutes, so that a "
+        "leader change does not reset it",
     ),
     Option(
         "feature-gates",
         FeatureGates(),
-        "etcd's newer names of experimental options; LeaseCheckpoint has an effect, the "
-        "others have none",
-        difference="Etcd 3.4 does not have it",
+        "etcd feature gates, as name=true or name=false pairs; only LeaseCheckpoint "
+        "has an effect",
+        difference="This option does not exist in etcd 3.4",
     ),
     Option(
         "max-request-bytes",
         in_bytes(1, 1 << 30),
-        "size limit of a v3 request that goes into the log; of a gRPC message 512 KiB "
-        "more. Requests of the v2 API have request-bytes-max",
+        "maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB "
+        "larger; for the v2 API, see request-bytes-max",
         reached="etcdserver: request is too large",
     ),
     Option(
         "max-concurrent-streams",
         Whole(1, 4_294_967_295),
-        "concurrent requests on one HTTP/2 connection",
-        difference="Etcd's default is 4294967295",
-        reached="clients wait until another request has ended",
+        "maximum number of concurrent streams (requests) on one HTTP/2 connection",
+        difference="The default in etcd is 4294967295",
+        reached="The client waits until another request completes",
     ),
     Option(
         "grpc-keepalive-interval",
         Milliseconds(),
-        "silence of an HTTP/2 client after which it is asked for a sign of life; 0: never",
+        "how long an HTTP/2 connection may be idle before the server pings the "
+        "client; 0 disables pings",
     ),
     Option(
         "grpc-keepalive-timeout",
         Milliseconds(),
-        "time limit for that sign",
+        "how long to wait for the response to a keepalive ping before closing the "
+        "connection",
     ),
     Option(
         "proxy",
         Choice(("off", "readonly", "on")),
-        "on: run as a proxy, which is no member itself and forwards requests to "
-        "those of initial-cluster; readonly: forward GET only",
-        difference="What is forwarded, and how often, see the page on differences",
+        "on runs a proxy, which forwards requests to the members in initial-cluster "
+        "and is not a member itself; readonly forwards only GET requests",
+        difference="Forwarding and retries differ from etcd; see the page on differences",
     ),
     Option(
         "proxy-failure-wait",
         in_milliseconds(0, 24 * _HOUR),
-        "a proxy sends no requests for this long to a member that did not answer",
+        "how long a proxy avoids a member after a failed request, in milliseconds",
     ),
     Option(
         "proxy-refresh-interval",
         in_milliseconds(100, 24 * _HOUR),
-        "time between two refreshes of a proxy's list of members; a second "
-        "while it knows none and this is at least 30000",
-        difference="Etcd takes less than 100, too",
+        "how often a proxy refreshes its member list, in milliseconds; if this is at "
+        "least 30000, a proxy that knows no members retries every second",
+        difference="Values below 100 are an error; etcd accepts them",
     ),
     Option(
         "proxy-dial-timeout",
         in_milliseconds(10, _HOUR),
-        "time limit for a proxy to connect to a member",
-        difference="Etcd takes less than 10, too, and 0 for no time-out",
+        "timeout for a proxy to connect to a member, in milliseconds",
+        difference=(
+            "Values below 10 are an error; etcd accepts them, and treats 0 as no "
+            "timeout"
+        ),
     ),
     Option(
         "proxy-write-timeout",
         in_milliseconds(0, 24 * _HOUR),
-        "time limit for a member's machine to acknowledge what a proxy sends; "
-        "0: the system's, about a quarter of an hour",
+        "timeout for a member's host to acknowledge TCP data sent by a proxy, in "
+        "milliseconds; 0 uses the system default of about 15 minutes",
     ),
     Option(
         "proxy-read-timeout",
         in_milliseconds(0, 24 * _HOUR),
-        "a proxy drops a connection on which the member sends nothing for this "
-        "long, which ends quiet watches too; 0: never",
+        "how long a proxy waits for data from a member before closing the connection, "
+        "in milliseconds; this also closes idle watches; 0 disables the timeout",
     ),
     Option(
         "bcrypt-cost",
         Whole(4, 31),
-        "bcrypt cost of new passwords; each step doubles the time of a password check",
-        difference="Etcd's v2 users always have 10",
+        "bcrypt cost for hashing new passwords; each increment doubles the time of a "
+        "password check",
+        difference="For v2 users, etcd always uses 10",
     ),
     Option(
         "auth-token",
         AuthToken(),
-        "tokens of the v3 API: simple, or signed: jwt,sign-method=RS256,priv-key=FILE; also "
-        "pub-key=FILE, and ttl=5m",
-        difference="A part with an unknown name is refused",
+        "type of v3 auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE with "
+        "optional pub-key=FILE and ttl=5m",
+        difference="An unknown parameter is an error",
     ),
     Option(
         "auth-token-ttl",
         Whole(1, _COUNT_MAX),
-        "seconds after its last use when a simple token ends",
+        "seconds after its last use at which a simple auth token expires",
     ),
     *TLS,
     *OWN,

@@ -24,44 +24,47 @@ def _of_port(
     """
     own = "" if port == "client" else f"{port}-"
     yield Option(
-        f"{own}cert-file", _FILE, f"certificate for https {port} URLs, with its chain"
+        f"{own}cert-file",
+        _FILE,
+        f"TLS certificate for https {port} URLs, including its chain",
     )
-    yield Option(
-        f"{own}key-file", _FILE, f"private key of {own}cert-file, without a password"
-    )
+    yield Option(f"{own}key-file", _FILE, f"unencrypted private key for {own}cert-file")
     yield Option(f"{own}client-cert-auth", Boolean(), auth)
     yield Option(
         f"{own}trusted-ca-file",
         _FILE,
-        f"CA certificates that verify {others}; setting it requires {certificates}",
+        f"CA certificates used to verify {others}; setting this makes {certificates} "
+        "mandatory",
     )
     yield Option(
         f"{own}ca-file",
         _FILE,
-        f"old: {own}trusted-ca-file and {own}client-cert-auth in one",
-        difference="Etcd 3.4 does not know it any more; 3.2 does",
+        f"legacy option that combines {own}trusted-ca-file and {own}client-cert-auth",
+        difference="This option exists in etcd 3.2 but not in 3.4",
     )
     yield Option(
         f"{own}auto-tls",
         Boolean(),
-        f"without {own}cert-file: generate one, in data-dir/fixtures/{port}",
+        f"if {own}cert-file is not set, generate a self-signed certificate in "
+        f"data-dir/fixtures/{port}",
     )
     yield Option(
         f"{port}-crl-file",
         _FILE,
-        f"revocation list (CRL) of {certificates}",
-        difference=f"The list must be of an authority in {own}trusted-ca-file",
+        f"certificate revocation list (CRL) for {certificates}",
+        difference=f"The CRL must be issued by a CA in {own}trusted-ca-file",
     )
     yield Option(
         f"{port}-cert-allowed-cn",
         Words(),
-        f"common names that {certificates} may have; empty: any",
+        f"allowed common names (CN) of {certificates}; empty allows any",
         difference=allowed_cn,
     )
     yield Option(
         f"{port}-cert-allowed-hostname",
         Words(),
-        f"host names of which {certificates} must contain one; empty: any",
+        f"allowed host names; {certificates} must be valid for one of them; empty "
+        "allows any",
     )
 
 
@@ -70,22 +73,25 @@ TLS: Final = (
         "client",
         "clients",
         "client certificates",
-        auth="require client certificates; the common name is the user (authentication)",
-        allowed_cn="Etcd has it in its file only",
+        auth=(
+            "require client certificates (mutual TLS); with authentication enabled, "
+            "the common name (CN) is the user name"
+        ),
+        allowed_cn="In etcd this can be set only in the configuration file",
     ),
     *_of_port(
         "peer",
-        "members",
-        "members' certificates",
-        auth="require certificates of the other members",
+        "peers",
+        "peer certificates",
+        auth="require certificates from peers (mutual TLS)",
     ),
     Option(
         "cipher-suites",
         Suites(),
-        "cipher suites for TLS 1.2, by Go's names; empty: those with forward "
-        "secrecy and AEAD",
-        difference="Suites without forward secrecy, or with RC4 or 3DES, are refused",
+        "allowed TLS 1.2 cipher suites, using Go's names; empty allows those with "
+        "forward secrecy and AEAD",
+        difference="Suites without forward secrecy, or with RC4 or 3DES, are rejected",
     ),
-    Option("tls-min-version", _VERSIONS, "oldest version of TLS; empty: TLS1.2"),
-    Option("tls-max-version", _VERSIONS, "newest version of TLS; empty: any"),
+    Option("tls-min-version", _VERSIONS, "minimum TLS version; empty means TLS1.2"),
+    Option("tls-max-version", _VERSIONS, "maximum TLS version; empty means no limit"),
 )

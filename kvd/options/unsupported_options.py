@@ -54,16 +54,18 @@ class Unhonoured:
         return "refused" if self.refused else "warning"
 
 
-NO_PART: Final = "without effect, since kvd has no such part"
-_COMPARED = "members compare their states, as state-check-interval says"
+NO_PART: Final = "ignored, because kvd has no such feature"
+_COMPARED = "use state-check-interval to schedule corruption checks"
 _FOUNDERS = (
-    "founders find each other by initial-cluster, by the URL of discovery, or by "
-    "discovery-srv"
+    "v3 discovery is not supported; use initial-cluster, discovery or discovery-srv"
 )
-_LOUD = "kvd says when its event loop stands still, for a quarter of election-timeout"
-_ROTATION = "give the file to logrotate, and send SIGHUP"
+_LOUD = (
+    "kvd instead logs a warning when its event loop is blocked for a quarter of "
+    "election-timeout"
+)
+_ROTATION = "rotate the log file with logrotate, then send SIGHUP"
 _ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
-_OLD = "etcd ignores it too, since 0.5"
+_OLD = "etcd has also ignored it since 0.5"
 _COUNT = Whole(0, 10**18 - 1)
 _DURATION = Milliseconds()
 
@@ -74,7 +76,7 @@ def _switch(name: str, why: str, *inert: str) -> Unhonoured:
 
 def _either(name: str, why: str) -> Unhonoured:
     """Describe a switch with both of whose positions etcd behaves as kvd does."""
-    return _switch(name, f"{why}; both values are taken", "true")
+    return _switch(name, f"{why}; both values are accepted", "true")
 
 
 def _no_part(name: str, kind: ValueType, *default: str) -> Unhonoured:
@@ -87,7 +89,7 @@ def _no_part(name: str, kind: ValueType, *default: str) -> Unhonoured:
 UNHONOURED: Final = (
     Unhonoured(
         "v2-deprecation",
-        "the data of the v2 API stays",
+        "kvd always keeps v2 data",
         ("", "not-yet"),
         kind=Choice(
             (
@@ -102,8 +104,8 @@ UNHONOURED: Final = (
     # Both values are accepted: the wait that it shortens is over before a client can connect.
     _either(
         "initial-election-tick-advance",
-        "the first election of several members waits its whole time-out, of a lone one "
-        "none",
+        "the first election waits for the full election timeout, or starts "
+        "immediately in a single-member cluster",
     ),
     _no_part("backend-batch-interval", _DURATION, "0"),
     _no_part("backend-batch-limit", _COUNT, "0"),
@@ -139,60 +141,61 @@ UNHONOURED: Final = (
     _no_part("discovery-password", _ANY),
     Unhonoured(
         "grpc-keepalive-min-time",
-        "clients may ping as often as they like, short of a flood",
+        "clients may ping at any rate below the flood limit",
         ("", "5s"),
         kind=_DURATION,
     ),
     _either(
         "experimental-enable-lease-checkpoint-persist",
-        "a checkpoint always outlasts the leader that made it",
+        "lease checkpoints are always persisted",
     ),
     _either(
         "experimental-stop-grpc-service-on-defrag",
-        "a defragmentation has nothing to do",
+        "defragmentation is a no-op in kvd",
     ),
     _either(
         "experimental-initial-corrupt-check",
-        "records and snapshots are checked whenever they are read",
+        "WAL records and snapshots are verified whenever they are read",
     ),
     _either("experimental-compact-hash-check-enabled", _COMPARED),
     Unhonoured("compact-hash-check-time", _COMPARED, ("", "1m"), kind=_DURATION),
     Unhonoured("corrupt-check-time", _COMPARED, ("", "0s"), kind=_DURATION),
     Unhonoured(
         "max-learners",
-        "one member at a time stays a learner",
+        "the cluster allows one learner at a time",
         ("", "1"),
         kind=_COUNT,
     ),
-    _switch("memory-mlock", "kvd's memory can be swapped out: run it without swap"),
+    _switch("memory-mlock", "kvd does not lock its memory; run it without swap"),
     *(
         Unhonoured(
             f"peer-client-{name}-file",
-            "members show peer-cert-file to each other, whoever dials: it must be a "
-            "certificate for clients, too",
+            "kvd uses peer-cert-file for outgoing peer connections too, so that "
+            "certificate must also be valid for client authentication",
             refused=True,
         )
         for name in ("cert", "key")
     ),
     _switch(
         "peer-skip-client-san-verification",
-        "names of members that dial are looked at only if peer-cert-allowed-* say so",
+        "names in the certificates of connecting peers are checked only if a "
+        "peer-cert-allowed-* option is set",
     ),
     Unhonoured(
         "self-signed-cert-validity",
-        "certificates of auto-tls are valid for a year, and renewed in time",
+        "auto-tls certificates are valid for one year and are renewed automatically",
         ("", "1"),
         kind=_COUNT,
     ),
-    _either("socket-reuse-address", "a port can always be opened again at once"),
-    _switch("socket-reuse-port", "a port belongs to one process"),
+    _either("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
+    _switch("socket-reuse-port", "kvd does not share a port between processes"),
     Unhonoured("warning-apply-duration", _LOUD, ("", "100ms"), kind=_DURATION),
     Unhonoured("warning-unary-request-duration", _LOUD, ("", "300ms"), kind=_DURATION),
-    _switch("unsafe-no-fsync", "an acknowledged write is on the disk"),
-    _switch("enable-pprof", "it is a profiler for Go programs"),
+    _switch("unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"),
+    _switch("enable-pprof", "pprof profiles only Go programs"),
     Unhonoured(
         "log-format",
-        "logger says it: zap for JSON, capnslog for lines of text",
+        "use the logger option: zap for JSON, capnslog for plain text",
         kind=Choice(("json", "console")),
     ),
     _switch("enable-log-rotation", _ROTATION),

@@ -103,9 +103,9 @@ class Text(ValueType):
 
     def read(self, text: str) -> str:
         if (_NO_PATH if self.path else _CONTROL).search(text):
-            raise ValueError("expected text in UTF-8 without control characters")
+            raise ValueError("expected UTF-8 text without control characters")
         if not text and not self.empty:
-            raise ValueError("expected a text that is not empty")
+            raise ValueError("expected a non-empty value")
         return text
 
 
@@ -116,7 +116,9 @@ class MemberName(ValueType):
 
     def read(self, text: str) -> str:
         if not text or _CONTROL.search(text) or "," in text or "=" in text:
-            raise ValueError('expected a name without "=", "," and control characters')
+            raise ValueError(
+                'expected a non-empty name without "=", "," or control characters'
+            )
         return text
 
 
@@ -206,7 +208,7 @@ class Milliseconds(ValueType):
     def read(self, text: str) -> int:
         seconds = _seconds(text)
         if seconds < 0:
-            raise ValueError("expected a duration that is not negative")
+            raise ValueError("expected a non-negative duration")
         return max(round(seconds * 1000), int(seconds > 0))  # 0 may mean never
 
     def show(self, value: object) -> str:
@@ -241,7 +243,9 @@ class Words(ValueType):
 
     def read(self, text: str) -> tuple[str, ...]:
         if _CONTROL.search(text):
-            raise ValueError("expected texts in UTF-8 without control characters")
+            raise ValueError(
+                "expected a comma-separated list in UTF-8 without control characters"
+            )
         return tuple(piece.strip() for piece in text.split(",") if piece.strip())
 
 
@@ -254,7 +258,7 @@ class Suites(ValueType):
         names = tuple(piece.strip() for piece in text.split(",") if piece.strip())
         for name in names:
             if name in REFUSED:
-                raise UnfitError(f"cipher suite {name} is not secure any more")
+                raise UnfitError(f"cipher suite {name} is insecure and not supported")
             if name not in SUITES and name not in SUITES_1_3:
                 raise UnfitError(f'unexpected TLS cipher suite "{name}"')
         return names
@@ -279,18 +283,21 @@ class AuthToken(ValueType):
             if name not in _SIGNED_PARTS or name in given or not value:
                 parts_text = ", ".join(_SIGNED_PARTS)
                 raise ValueError(
-                    f"expected {parts_text}, each once and with =, not {part}"
+                    f"invalid JWT parameter {part}; expected name=value, at most once "
+                    f"each for {parts_text}"
                 )
             given[name] = value
         method = given.get("sign-method", "")
         if method not in _SIGN_METHODS:
-            raise ValueError(f"expected sign-method= one of {', '.join(_SIGN_METHODS)}")
+            raise ValueError(
+                f"expected sign-method to be one of {', '.join(_SIGN_METHODS)}"
+            )
         public, private = given.get("pub-key", ""), given.get("priv-key", "")
         if not private and (method.startswith("HS") or not public):
-            raise ValueError(f"expected priv-key=FILE beside {method}")
+            raise ValueError(f"sign-method {method} requires priv-key=FILE")
         ttl = _seconds(given.get("ttl", "5m"))
         if ttl < 1:
-            raise ValueError("expected a ttl of at least 1s")
+            raise ValueError("expected a token ttl of at least 1s")
         return TokenSigning(method, public, private, ttl)
 
     def show(self, value: object) -> str:
@@ -326,8 +333,8 @@ class PackageLevels(ValueType):
             level = _LEVELS.get(word.strip().upper())
             if not equals or level is None or not _PACKAGE.fullmatch(package.strip()):
                 raise ValueError(
-                    "expected package=LEVEL pairs, the levels being CRITICAL, ERROR, "
-                    f"WARNING, NOTICE, INFO, DEBUG and TRACE, not {piece!r}"
+                    "expected package=LEVEL pairs, where LEVEL is CRITICAL, ERROR, "
+                    f"WARNING, NOTICE, INFO, DEBUG or TRACE, not {piece!r}"
                 )
             levels[package.strip()] = level
         return tuple(levels.items())
@@ -358,7 +365,7 @@ class Urls(ValueType):
             else:
                 check_url(url, bind=self.bind)
         if len(set(urls)) != len(urls):
-            raise ValueError("expected different URLs")
+            raise ValueError("the list contains the same URL more than once")
         return urls
 
 
@@ -376,11 +383,13 @@ class Members(ValueType):
         for piece in filter(None, map(str.strip, text.split(","))):
             name, _, url = piece.partition("=")
             if not name or not url:
-                raise ValueError(f'expected name=url, not "{piece}"')
+                raise ValueError(
+                    f'expected a member in the form name=url, not "{piece}"'
+                )
             check_url(url.strip(), bind=False)
             members.setdefault(MemberName().read(name), []).append(url.strip())
         if not members:
-            raise ValueError("expected at least one name=url")
+            raise ValueError("expected at least one member in the form name=url")
         return tuple((name, tuple(urls)) for name, urls in members.items())
 
     def show(self, value: Any) -> str:  # noqa: ANN401 -- what it has read
@@ -394,19 +403,25 @@ def check_url(url: str, *, bind: bool) -> None:
     :raises ValueError: why.
     """
     if _CONTROL.search(url) or " " in url:
-        raise ValueError("expected a URL without spaces and control characters")
+        raise ValueError("expected a URL without spaces or control characters")
     scheme, colon, _ = url.partition(":")
     if not colon or scheme not in _SCHEMES:
         raise ValueError(f"URL scheme must be http, https, unix, or unixs: {url}")
     if scheme == "unix":
-        raise UnfitError(f"members are reached over TCP, expected http: {url}")
+        raise UnfitError(
+            f"Unix sockets are not supported for this option; use http or https: {url}"
+        )
     if scheme not in {"http", "https"}:
-        raise UnfitError(f"{scheme} is not supported yet, expected http: {url}")
+        raise UnfitError(
+            f"URL scheme {scheme} is not supported; use http or https: {url}"
+        )
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise ValueError(f"expected http://host:port, {error}: {url}") from None
+        raise ValueError(
+            f"expected a URL like http://host:port ({error}): {url}"
+        ) from None
     if parts.path or parts.query or parts.fragment:
         raise ValueError(f"URL must not contain a path: {url}")
     if port is None or "@" in parts.netloc:
@@ -416,7 +431,7 @@ def check_url(url: str, *, bind: bool) -> None:
     if not host:
         raise UnfitError(f'must be "host:port" (unexpected empty host ({url}))')
     if not address_of(host) and not _HOST.fullmatch(host):
-        raise ValueError(f"expected a host name or an address in URL: {url}")
+        raise ValueError(f"expected a host name or an IP address in URL: {url}")
     if port == 0 and not bind:
         raise ValueError(f"expected a port from 1 to {_PORT_MAX} in URL: {url}")
 
@@ -430,8 +445,11 @@ def check_unix_url(url: str) -> None:
     """
     path = socket_path(url)
     if _CONTROL.search(url) or len(path.encode()) > PATH_BYTES_MAX:
-        raise ValueError(f"expected {PATH_BYTES_MAX} printable bytes at most: {url}")
+        raise ValueError(
+            f"a Unix socket path must be at most {PATH_BYTES_MAX} bytes long and "
+            f"contain no control characters: {url}"
+        )
     if not path.startswith("/"):
         check_url(f"http://{path}", bind=False)
     elif path.endswith("/"):
-        raise ValueError(f"expected the name of a file in URL: {url}")
+        raise ValueError(f"a Unix socket URL must name a file, not a directory: {url}")

@@ -119,8 +119,8 @@ class Ports:
                 cause = getattr(error, "socketError", error)
                 reason = getattr(cause, "strerror", "") or cause
                 problems.append(
-                    f"{self._option}: cannot listen on {url}: {reason}; expected a free "
-                    "address of this machine"
+                    f"{self._option}: cannot listen on {url}: {reason}; use an "
+                    "address of this machine and a free port"
                 )
                 continue
             self._open.append(opened)
@@ -213,5 +213,5 @@ def endpoint(
 def _address(url: str) -> tuple[str, int]:
     _, host, port = place_of(url)
     if not host or port is None:
-        raise ValueError(f"expected http://host:port: {url}")
+        raise ValueError(f"expected a URL like http://host:port: {url}")
     return host, port

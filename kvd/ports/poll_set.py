@@ -105,7 +105,7 @@ class PollSet:
             try:
                 connection.answer_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "while writing")
+                self._broken(connection, "internal error while writing to a connection")
 
     def _write(self) -> None:
         self.turn += 1
@@ -114,7 +114,7 @@ class PollSet:
             try:
                 connection.write_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "while writing")
+                self._broken(connection, "internal error while writing to a connection")
 
     def _broken(self, connection: PolledServer, when: str) -> None:
         _log.failure("{when}", when=when)
@@ -150,7 +150,9 @@ class PollSet:
             try:
                 connection.read_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "while reading")
+                self._broken(
+                    connection, "internal error while reading from a connection"
+                )
             if readable and self._reactor.seconds() >= until:
                 break
         self._is_reading = False
@@ -162,7 +164,7 @@ class PollSet:
             try:
                 connection.connectionLost(reason)
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "while closing")
+                self._broken(connection, "internal error while closing a connection")
 
 
 classImplements(PollSet, IReadDescriptor)

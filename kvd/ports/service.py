@@ -117,7 +117,7 @@ class PortService(MultiService):
         for line in lines:
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
-            self._log.failure("cannot start", failure)
+            self._log.failure("cannot start because of an unexpected error", failure)
         self._end()
 
     def _lines_about(self, error: BaseException | None) -> Sequence[str]:

@@ -206,7 +206,8 @@ class PortTls:
             option = settings.option("auto-tls")
             raise ConfigError([f"{option}: {settings.folder}: {reason}"]) from error
         self._log.info(
-            "made a self-signed certificate in {folder}; no authority vouches for it",
+            "generated a self-signed certificate in {folder}; it encrypts traffic but "
+            "does not prove this member's identity",
             folder=settings.folder,
         )
 

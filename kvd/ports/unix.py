@@ -33,7 +33,7 @@ def remove_stale_socket(path: str) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise FileExistsError(errno.EEXIST, "there is a file that is no socket", path)
+        raise FileExistsError(errno.EEXIST, "the path exists and is not a socket", path)
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         try:

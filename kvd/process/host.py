@@ -214,7 +214,10 @@ class Standalone:
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         give_large_pieces_back()
         self._pauses.begin()
-        timers = Timers(self._reactor, partial(self._log.failure, "while collecting"))
+        timers = Timers(
+            self._reactor,
+            partial(self._log.failure, "internal error during garbage collection"),
+        )
         timers.every(_GC_LOOK_SECONDS, self._pauses.catch_up)
         main_loop.dispatch_directly(self._reactor)
         main_loop.skip_idle_timers(self._reactor)
@@ -238,7 +241,7 @@ class Standalone:
         self._tell_supervisor(f"STATUS=waiting for {what}")
 
     def serving(self) -> None:
-        self._tell_supervisor("READY=1\nSTATUS=answering clients")
+        self._tell_supervisor("READY=1\nSTATUS=serving client requests")
 
     def _tell_supervisor(self, message: str) -> None:
         if self._notify is None:
@@ -247,7 +250,8 @@ class Standalone:
             self._notify(message)
         except OSError as problem:
             self._log.warn(
-                "cannot tell the supervisor how this member is: {why}", why=problem
+                "cannot send a status notification to systemd (NOTIFY_SOCKET): {why}",
+                why=problem,
             )
 
     def set_log_level(self, level: str) -> bool:
@@ -288,9 +292,10 @@ class Standalone:
         )
         if room.clients < clients:
             self._log.warn(
-                "connections-max: {clients} clients need {wanted} file descriptors, the "
-                "process may have {had}, so there is room for {fitting}; raise its limit "
-                "(ulimit -n, LimitNOFILE=) or set connections-max to {fitting} at most",
+                "connections-max: {clients} clients need {wanted} file descriptors, "
+                "but the process limit is {had}, which allows {fitting} clients; "
+                "raise the limit (ulimit -n, LimitNOFILE=) or set connections-max to "
+                "at most {fitting}",
                 clients=clients,
                 wanted=wanted,
                 had=had,
@@ -338,7 +343,11 @@ class StallWatchdog:
     def __attrs_post_init__(self) -> None:
         self._last = 0.0
         self._timers = Timers(
-            self._clock, partial(self._log.failure, "the stall watchdog ended")
+            self._clock,
+            partial(
+                self._log.failure,
+                "internal error: event-loop stalls are no longer detected",
+            ),
         )
         self.stalls = 0
         self.longest_seconds = 0.0
@@ -364,6 +373,6 @@ class StallWatchdog:
             self.stalls += 1
             self.longest_seconds = max(self.longest_seconds, late)
             self._log.warn(
-                "the event loop stood still for {milliseconds} ms",
+                "the event loop was blocked for {milliseconds} ms",
                 milliseconds=round(late * 1000),
             )

@@ -230,8 +230,8 @@ class Logs:
                 self._available.open_again(path, file)
             except OSError as error:
                 self._log.error(
-                    "log-outputs: cannot open {path} again, lines go where they went: "
-                    "{why}",
+                    "log-outputs: cannot reopen {path}, still writing to the old "
+                    "file: {why}",
                     path=path,
                     why=error.strerror or error,
                 )
@@ -336,7 +336,7 @@ def release() -> str:
     return f"{kvd.__version__}+g{commit[:8].decode()}"
 
 
-EMBEDDING: Final = "the program around it"
+EMBEDDING: Final = "the embedding application"
 """The source of a configuration that the embedding program made."""
 
 

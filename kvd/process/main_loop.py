@@ -49,7 +49,7 @@ def dispatch_directly(reactor: Reactor) -> None:
             try:
                 ended, was_read = selectable.doRead(), True
             except BaseException as error:  # noqa: BLE001 -- as Twisted's own dispatch
-                _log.failure("while reading")
+                _log.failure("internal error while reading from a socket")
                 ended, was_read = error, False
             if ended:
                 disconnect(selectable, ended, was_read)
@@ -84,7 +84,7 @@ def _main_loop(reactor: Reactor) -> None:
                 timeout = reactor.timeout()
                 reactor.doIteration(reactor.running and timeout)
         except BaseException:  # noqa: BLE001 -- as Twisted's own loop
-            _log.failure("in the main loop")
+            _log.failure("internal error in the event loop")
 
 
 def _idle_seconds(reactor: Reactor) -> float:

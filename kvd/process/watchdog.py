@@ -88,17 +88,25 @@ class Watchdog:
         self._timer = ctypes.c_void_p()
         # The kernel may call at any time, so that this text must stay in memory.
         self._words = ctypes.create_string_buffer(
-            f"kvd: one turn of the event loop has computed for {seconds:g} s "
-            "(hang-timeout), so the process is ended; what it did follows".encode()
+            f"kvd: the event loop has been blocked for {seconds:g} s of CPU time "
+            "(hang-timeout); exiting with the following stack trace".encode()
         )
-        self._timers = Timers(clock, partial(self._log.failure, "the watchdog ended"))
+        self._timers = Timers(
+            clock,
+            partial(
+                self._log.failure, "internal error: the hang-timeout watchdog stopped"
+            ),
+        )
 
     def start(self) -> None:
         """Watch from now on, to the end of the process."""
         try:
             self._make_timer()
         except (AttributeError, OSError) as error:  # another system than Linux
-            self._log.warn("nothing will end a member that hangs: {why}", why=error)
+            self._log.warn(
+                "hang-timeout is disabled because its watchdog could not start: {why}",
+                why=error,
+            )
             return
         exit_on(signal.SIGABRT)  # with which Py_FatalError ends
         # Stop the timer at exit: the interpreter's shutdown is no turn of the event loop, and it
@@ -118,7 +126,7 @@ class Watchdog:
             _OWN_TIME, ctypes.byref(event), ctypes.byref(self._timer)
         )
         if made != 0:
-            raise OSError(ctypes.get_errno(), "the kernel has no such timer")
+            raise OSError(ctypes.get_errno(), "cannot create a CPU-time timer")
 
     def _begin_anew(self) -> None:
         self._set_timer(round(self._seconds * _SECOND_NS))

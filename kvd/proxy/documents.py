@@ -53,7 +53,7 @@ def decode_members(data: bytes) -> MemberUrls:
     """
     document = _read(data)
     if not isinstance(document, list):
-        raise ValueError("expected a list of members")  # noqa: TRY004 -- the data is wrong
+        raise ValueError("expected a JSON list of members")  # noqa: TRY004 -- the data is wrong
     return MemberUrls(
         tuple(url for member in document for url in _texts(member, "peerURLs")),
         tuple(
@@ -66,11 +66,11 @@ def decode_members(data: bytes) -> MemberUrls:
 
 def _read(data: bytes) -> object:
     if len(data) > BYTES_MAX:
-        raise ValueError(f"longer than {BYTES_MAX} bytes")
+        raise ValueError(f"the JSON document is larger than {BYTES_MAX} bytes")
     try:
         document: object = json.loads(data)
     except RecursionError:
-        raise ValueError("nested too deeply") from None
+        raise ValueError("the JSON document is nested too deeply") from None
     return document
 
 

@@ -51,7 +51,10 @@ class Endpoints:
         """Replace all URLs; one that is held for its failure stays so."""
         listed = sorted(set(urls))
         if set(listed) != set(self.urls):
-            self._log.info("endpoints found: {urls}", urls=", ".join(listed) or "none")
+            self._log.info(
+                "forwarding requests to these endpoints: {urls}",
+                urls=", ".join(listed) or "none",
+            )
         self._held = {url: end for url, end in self._held.items() if url in listed}
         self._shuffle(listed)
         self.urls = tuple(listed)
@@ -69,7 +72,7 @@ class Endpoints:
             return
         self._held[url] = self._clock.seconds() + self._failure_wait_seconds
         self._log.warn(
-            "endpoint {url} is left out for {seconds:g} s: {why}",
+            "marking endpoint {url} unavailable for {seconds:g} s: {why}",
             url=url,
             seconds=self._failure_wait_seconds,
             why=why,
@@ -140,7 +143,7 @@ class EndpointRefresh:
             except CancelledError:
                 raise
             except Exception:  # noqa: BLE001 -- our bug: ask again all the same
-                self._log.failure("while asking for the members")
+                self._log.failure("internal error while refreshing the member list")
             if not first.called:
                 first.callback(None)
             await deferLater(self._clock, self._wait_seconds())
@@ -155,7 +158,7 @@ class EndpointRefresh:
         try:
             listed = await self._ask(self.peer_urls)
         except PeerError as problem:
-            self._log_problem(f"cannot learn where the members are: {problem}")
+            self._log_problem(f"cannot fetch the member list: {problem}")
             return
         self._log_problem("")
         client_urls = self._usable(listed.client_urls)
@@ -166,7 +169,7 @@ class EndpointRefresh:
             return
         if set(peer_urls) != set(self.peer_urls):
             self._log.info(
-                "peer URLs are {new}, no longer {old}",
+                "the cluster's peer URLs changed from {old} to {new}",
                 new=", ".join(peer_urls),
                 old=", ".join(self.peer_urls),
             )
@@ -179,7 +182,9 @@ class EndpointRefresh:
             await self._keep(peer_urls)
         except StorageError as problem:
             # It matters at the next start only: forwarding goes on.
-            self._log.error("cannot write the peer URLs: {why}", why=problem)
+            self._log.error(
+                "cannot save the peer URLs in the data directory: {why}", why=problem
+            )
         else:
             self._kept = peer_urls
 
@@ -189,7 +194,7 @@ class EndpointRefresh:
             try:
                 check_url(url, bind=False)
             except ValueError as problem:
-                self._log.warn("a member's URL is of no use: {why}", why=problem)
+                self._log.warn("ignoring an invalid member URL: {why}", why=problem)
             else:
                 usable.append(url)
         return tuple(usable)

@@ -56,7 +56,9 @@ class ProxyFolder:
             return decode_peer_urls(data)
         except ValueError as error:
             raise StorageError(
-                f"{error}; without this file the proxy begins anew", path=self._path
+                f"{error}; delete this file to make the proxy start from its "
+                "configured peer URLs",
+                path=self._path,
             ) from error
 
     def write(self, peer_urls: tuple[str, ...]) -> None:

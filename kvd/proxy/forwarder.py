@@ -149,7 +149,7 @@ class Forwarder:
                 counts.dropped[label, Dropped.NOT_SENT] += 1
                 if isinstance(problem, Lost) and upstream_request.method not in SAFE:
                     counts.dropped[label, Dropped.NO_ANSWER] += 1
-                    return _no_answer(tried, "; it may have been carried out")
+                    return _no_answer(tried, "; the request may have taken effect")
             else:
                 counts.handled[label, response.code] += 1
                 if not endless:

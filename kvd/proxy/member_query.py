@@ -95,7 +95,7 @@ class MemberQuery:
         try:
             return await collected.addTimeout(ASK_SECONDS, self._clock)
         except DeferredTimeout:
-            raise PeerError(f"no answer within {ASK_SECONDS:g} seconds") from None
+            raise PeerError(f"no response within {ASK_SECONDS:g} seconds") from None
 
     async def _collected(self, url: str) -> MemberUrls:
         try:
@@ -103,17 +103,17 @@ class MemberQuery:
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await answered(collected, self._clock, None)
         except TooLong:
-            raise PeerError("an endless list of members") from None
+            raise PeerError("the member list in the response is too large") from None
         except (NotSent, Lost) as problem:
             raise PeerError(str(problem)) from None
         if response.code != 200:
-            raise PeerError(f"status {response.code}")
+            raise PeerError(f"unexpected HTTP status {response.code}")
         try:
             listed = decode_members(body)
         except ValueError as problem:
-            raise PeerError(
-                f"a list of members that cannot be read: {problem}"
-            ) from None
+            raise PeerError(f"cannot parse the member list: {problem}") from None
         if not listed.peer_urls:
-            raise PeerError("it does not know the members (yet)")
+            raise PeerError(
+                "the peer returned an empty member list; it may still be starting"
+            )
         return listed

@@ -17,12 +17,12 @@ from kvd.proxy.forwarder import Forwarder
 from kvd.proxy.port import ProxyPort
 
 PROXY: Final = described("""
-counter   etcd_proxy_requests_total{method}                   requests that came to be forwarded
-counter   etcd_proxy_handled_total{method,code}               requests that a member has answered
-counter   etcd_proxy_dropped_total{method,proxying_error}     failed attempts to send a request on, and requests that got no answer
-histogram etcd_proxy_handling_duration_seconds{method}        how long members took to answer requests, without watches
-gauge     kvd_proxy_endpoints                                 client URLs of members
-gauge     kvd_proxy_endpoints_available                       client URLs of members that may be asked: they have not failed lately
+counter   etcd_proxy_requests_total{method}                   Number of requests received for forwarding
+counter   etcd_proxy_handled_total{method,code}               Number of forwarded requests that received a response
+counter   etcd_proxy_dropped_total{method,proxying_error}     Number of failed forwarding attempts and of requests that received no response
+histogram etcd_proxy_handling_duration_seconds{method}        Latency of forwarded requests, excluding watches
+gauge     kvd_proxy_endpoints                                 Number of member client URLs known to the proxy
+gauge     kvd_proxy_endpoints_available                       Number of member client URLs that have not failed recently
 """)
 
 

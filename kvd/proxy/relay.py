@@ -142,13 +142,15 @@ class Relay(Protocol, TimeoutMixin):
 
     def timeoutConnection(self) -> None:
         self._drop()
-        self._break_off(f"nothing came for {self._read_seconds:g} s")
+        self._break_off(
+            f"no data received for {self._read_seconds:g} s (proxy-read-timeout)"
+        )
 
     def _break_off(self, why: str) -> None:
         # The client must see that something lacks, so the body gets no proper end.
         if not self._over:
             self._end()
-            self._log.info("an answer broke off: {why}", why=why)
+            self._log.info("a member's response was interrupted: {why}", why=why)
             self._outlet.abort()
 
     def _pause_if_blocked(self) -> None:

@@ -162,9 +162,9 @@ class ProxyService(PortService):
             self._discovery = Deferred.fromCoroutine(self._find())
             peer_urls = await self._discovery
         self._log.info(
-            "proxy for the cluster with the peer URLs {urls}{origin}",
+            "running as a proxy for the cluster at peer URLs {urls}{origin}",
             urls=", ".join(peer_urls),
-            origin=", as written in the data folder" if kept else "",
+            origin=" (read from the data directory)" if kept else "",
         )
         await self._endpoint_refresh.start(peer_urls, kept=kept)
         if self._stopping:
@@ -175,13 +175,11 @@ class ProxyService(PortService):
 
     def _log_configuration(self) -> None:
         if self.config.listen_metrics_urls:
-            self._log.warn(
-                "listen-metrics-urls is ignored: a proxy opens no such ports"
-            )
+            self._log.warn("listen-metrics-urls is ignored in proxy mode")
         self._log.info(
-            "clients on {listen}{mode}",
+            "listening for clients on {listen}{mode}",
             listen=",".join(self.config.client_urls),
-            mode=", which may only read" if self.config.proxy == "readonly" else "",
+            mode=" (read-only)" if self.config.proxy == "readonly" else "",
         )
 
     async def _write_peer_urls(self, peer_urls: tuple[str, ...]) -> None:

@@ -83,7 +83,7 @@ def _unpack(form: struct.Struct, data: Data, at: int) -> tuple[int, ...]:
     try:
         found: tuple[int, ...] = form.unpack_from(data, at)
     except struct.error as error:
-        raise PeerError(f"cut short: {len(data)} bytes") from error
+        raise PeerError(f"truncated Raft message: only {len(data)} bytes") from error
     return found
 
 
@@ -96,7 +96,7 @@ def _check(condition: object, problem: str) -> None:
 def _number_of(value: int) -> int:
     """Check an index or a term, 0..2^63-1."""
     if value >> 63:
-        raise PeerError(f"number out of range: {value}")
+        raise PeerError(f"Raft index or term is out of range: {value}")
     return value
 
 
@@ -112,8 +112,11 @@ def decode_change(data: bytes) -> ConfigChange:
     :raises PeerError: not a membership change.
     """
     version, kind, member_id = _unpack(_CHANGE, data, 0)
-    _check(version == _VERSION and kind < len(_CHANGES), "not a membership change")
-    _check(member_id != NOBODY, "a change of no member")
+    _check(
+        version == _VERSION and kind < len(_CHANGES),
+        "unknown version or type of membership change",
+    )
+    _check(member_id != NOBODY, "membership change has member ID 0")
     return ConfigChange(_CHANGES[kind], member_id, data[_CHANGE.size :])
 
 
@@ -133,13 +136,22 @@ def decode_configuration(data: Data) -> Configuration:
     :raises PeerError: not a configuration.
     """
     version, voters, learners = _unpack(_CONFIGURATION, data, 0)
-    _check(version == _VERSION, "unknown version of a configuration")
+    _check(version == _VERSION, "unknown version of the Raft configuration format")
     count = voters + learners
-    _check(len(data) == _CONFIGURATION.size + 8 * count, "not a configuration")
+    _check(
+        len(data) == _CONFIGURATION.size + 8 * count,
+        "Raft configuration has the wrong length",
+    )
     ids = struct.unpack_from(f">{count}Q", data, _CONFIGURATION.size)
-    _check(len(set(ids)) == count and NOBODY not in ids, "a member twice, or the id 0")
+    _check(
+        len(set(ids)) == count and NOBODY not in ids,
+        "Raft configuration contains a duplicate or zero member ID",
+    )
     for group in (ids[:voters], ids[voters:]):
-        _check(list(group) == sorted(group), "members out of order")
+        _check(
+            list(group) == sorted(group),
+            "member IDs in the Raft configuration are not sorted",
+        )
     return Configuration(frozenset(ids[:voters]), frozenset(ids[voters:]))
 
 
@@ -157,7 +169,7 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
     :raises PeerError: not a description of a snapshot.
     """
     version, index, term = _unpack(_META, data, 0)
-    _check(version == _VERSION, "unknown version of a snapshot's description")
+    _check(version == _VERSION, "unknown version of the snapshot metadata format")
     configuration = decode_configuration(data[_META.size :])
     return SnapshotMeta(_number_of(index), _number_of(term), configuration)
 
@@ -181,12 +193,14 @@ def decode_message(data: Data) -> Message:
     """
     version, number, to, sender, term = _unpack(_HEAD, data, 0)
     if version != _VERSION:
-        raise PeerError(f"unknown version of a message: {version}")
+        raise PeerError(f"unknown Raft message version {version}")
     if not 0 < number <= len(_DECODERS):
-        raise PeerError(f"unknown type of message: {number}")
+        raise PeerError(f"unknown Raft message type {number}")
     message, end = _DECODERS[number - 1](to, sender, _number_of(term), data, _HEAD.size)
     if end != len(data):
-        raise PeerError(f"{len(data) - end} bytes after the message")
+        raise PeerError(
+            f"{len(data) - end} unexpected bytes after the end of a Raft message"
+        )
     return message
 
 
@@ -211,20 +225,25 @@ def _decode_append(
     at += _APPEND.size
     _number_of(prev_index + count)
     _number_of(commit)
-    _check(prev_term <= term, "an entry of a later term than the leader's")
+    _check(
+        prev_term <= term, "the previous entry's term is higher than the leader's term"
+    )
     entries: tuple[Entry, ...] = ()
     if count == 1:  # as in the encoder
         entry_term, length, kind = _unpack(_COLUMNS_OF_ONE, data, at)
         _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
-        _check(kind < len(_KINDS), "unknown kind of entry")
+        _check(kind < len(_KINDS), "unknown Raft entry type")
         start = at + _COLUMNS_OF_ONE.size
         at = start + length
-        _check(at <= len(data), "cut short: more data than bytes")
+        _check(at <= len(data), "truncated Raft message: entry data is incomplete")
         body = bytes(data[start:at])
         entries = (new_entry((prev_index + 1, entry_term, _KINDS[kind], body)),)
     elif count:
-        _check(count * 13 <= len(data) - at, "more entries than bytes")
-        _check(count <= ENTRIES_MAX, f"{count} entries in one message")
+        _check(
+            count * 13 <= len(data) - at,
+            "the entry count exceeds the size of the message",
+        )
+        _check(count <= ENTRIES_MAX, f"too many entries in one message: {count}")
         columns = struct.unpack_from(f">{count}Q{count}I", data, at)
         terms = columns[:count]
         _check(
@@ -244,9 +263,9 @@ def _decode_datas(
 ) -> tuple[list[EntryKind], list[bytes], int]:
     """Decode kinds and data of entries; the third result is the offset behind them."""
     numbers = data[at : at + len(lengths)]
-    _check(max(numbers) < len(_KINDS), "unknown kind of entry")
+    _check(max(numbers) < len(_KINDS), "unknown Raft entry type")
     ends = list(accumulate(lengths, initial=at + len(lengths)))
-    _check(ends[-1] <= len(data), "cut short: more data than bytes")
+    _check(ends[-1] <= len(data), "truncated Raft message: entry data is incomplete")
     if isinstance(data, bytes):
         datas = [data[start:end] for start, end in pairwise(ends)]
     else:
@@ -262,7 +281,7 @@ def _decode_install(
     to: int, sender: int, term: int, data: Data, at: int
 ) -> tuple[Message, int]:
     meta = decode_snapshot_meta(data[at:])
-    _check(meta.term <= term, "a snapshot of a later term than the leader's")
+    _check(meta.term <= term, "the snapshot's term is higher than the leader's term")
     return m.InstallSnapshot(to, sender, term, meta), len(data)
 
 
@@ -279,12 +298,18 @@ def _decode_propose(
 ) -> tuple[Message, int]:
     (count,) = _unpack(_COUNT, data, at)
     at += _COUNT.size
-    _check(0 < count * 5 <= len(data) - at, "no proposals, or more than bytes")
-    _check(count <= ENTRIES_MAX, f"{count} proposals in one message")
+    _check(
+        0 < count * 5 <= len(data) - at,
+        "the proposal count is zero or exceeds the size of the message",
+    )
+    _check(count <= ENTRIES_MAX, f"too many proposals in one message: {count}")
     lengths = struct.unpack_from(f">{count}I", data, at)
     kinds, datas, at = _decode_datas(data, at + 4 * count, lengths)
     for kind, body in zip(kinds, datas, strict=True):
-        _check(kind is not EntryKind.NOOP, "a leader's own entry, forwarded")
+        _check(
+            kind is not EntryKind.NOOP,
+            "a forwarded proposal is a no-op entry, which only a leader creates",
+        )
         if kind is EntryKind.CHANGE:
             decode_change(body)
     return m.Propose(to, sender, term, tuple(zip(kinds, datas, strict=True))), at
@@ -298,7 +323,7 @@ def _decode_refused(
     to: int, sender: int, term: int, data: Data, at: int
 ) -> tuple[Message, int]:
     (number,) = _unpack(_REFUSAL, data, at)
-    _check(number < len(_REFUSALS), "unknown refusal of a change")
+    _check(number < len(_REFUSALS), "unknown reason for rejecting a membership change")
     change = bytes(data[at + _REFUSAL.size :])
     decode_change(change)
     return m.ChangeRefused(to, sender, term, _REFUSALS[number], change), len(data)
@@ -337,7 +362,7 @@ def _numbers(
         values: list[object] = [to, sender, term, *numbers[:count]]
         if places:
             bits = numbers[count]
-            _check(not bits >> len(places), "unknown flags")
+            _check(not bits >> len(places), "unknown flags in a Raft message")
             for place in places:
                 values.insert(place, bits & 1 == 1)
                 bits >>= 1

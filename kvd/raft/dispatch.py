@@ -113,7 +113,7 @@ def _refuse_term(state: State, message: Message) -> None:
             "term_refused",
             sender=f"{message.sender:x}",
             term=message.term,
-            reason="no election can have brought it about",
+            reason="the term is too far ahead to result from elections",
         )
 
 

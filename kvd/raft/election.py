@@ -50,7 +50,7 @@ def _tick_leader(state: State) -> None:
     if state.election_elapsed >= config.election_ticks:
         state.election_elapsed = 0
         if config.check_quorum and not is_quorum_active(state):
-            state.notice("stepped_down", reason="no majority is heard from")
+            state.notice("stepped_down", reason="lost contact with a quorum")
             roles.become_follower(state, state.term, NOBODY)
             return
         for progress in state.progress.values():

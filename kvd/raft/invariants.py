@@ -25,12 +25,12 @@ def commit_may_advance(state: State, index: int) -> None:
     """
     if index < state.commit:
         raise InvariantViolated(
-            f"the commit index went back from {state.commit} to {index}"
+            f"the Raft commit index decreased from {state.commit} to {index}"
         )
     if index > state.log.last:
         raise EntriesLost(
-            f"index {index} is committed but the log ends at {state.log.last}: entries "
-            "that were acknowledged have been lost"
+            f"index {index} is committed, but the Raft log ends at {state.log.last}: "
+            "acknowledged entries have been lost"
         )
 
 
@@ -38,19 +38,25 @@ def truncation_allowed(state: State, index: int) -> None:
     """Check that nothing committed is replaced, and nothing at all by a leader."""
     if index <= state.commit:
         raise InvariantViolated(
-            f"conflict at {index}, but everything to {state.commit} is committed"
+            f"cannot truncate the Raft log at index {index}: entries up to "
+            f"{state.commit} are committed"
         )
     if state.role is Role.LEADER:
-        raise InvariantViolated("a leader replaced an entry of its own log")
+        raise InvariantViolated(
+            "a leader tried to overwrite an entry in its own Raft log"
+        )
 
 
 def entries_follow(log: Log, first: Entry) -> None:
     """Check that entries leave no gap, and that terms never fall."""
     if first[0] != log.last + 1:
-        raise InvariantViolated(f"entry {first[0]} after the last, {log.last}")
+        raise InvariantViolated(
+            f"Raft entry {first[0]} does not directly follow the last entry, {log.last}"
+        )
     if first[1] < log.last_term:
         raise InvariantViolated(
-            f"the term falls from {log.last_term} to {first[1]} at {first[0]}"
+            f"the term decreases from {log.last_term} to {first[1]} at Raft log index "
+            f"{first[0]}"
         )
 
 
@@ -58,22 +64,23 @@ def entries_are_neighbours(entry: Entry, after: Entry) -> None:
     """Check that ``after`` may follow ``entry`` in a log read back from the disk."""
     if after[0] != entry[0] + 1 or after[1] < entry[1]:
         raise InvariantViolated(
-            f"entry {after[0]} of term {after[1]} follows entry {entry[0]} of term "
-            f"{entry[1]}"
+            f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "
+            f"follows entry {entry[0]} (term {entry[1]})"
         )
 
 
 def term_may_advance(state: State, term: int) -> None:
     """Check that terms only grow, so that a vote is given once in each."""
     if term < state.term:
-        raise InvariantViolated(f"the term went back from {state.term} to {term}")
+        raise InvariantViolated(f"the Raft term decreased from {state.term} to {term}")
 
 
 def vote_may_be_given(state: State, candidate: int) -> None:
     """Check that there is one vote in a term (raft paper 5.2)."""
     if state.vote not in {NOBODY, candidate}:
         raise InvariantViolated(
-            f"a second vote in term {state.term}: {state.vote:x}, then {candidate:x}"
+            f"tried to vote twice in term {state.term}: for {state.vote:x}, then for "
+            f"{candidate:x}"
         )
 
 
@@ -81,7 +88,7 @@ def leader_may_be_followed(state: State, leader: int) -> None:
     """Check that there is at most one leader in a term (election safety)."""
     if state.role is Role.LEADER or state.leader not in {NOBODY, leader}:
         raise InvariantViolated(
-            f"two leaders in term {state.term}: {state.leader:x} and {leader:x}"
+            f"two leaders in Raft term {state.term}: {state.leader:x} and {leader:x}"
         )
 
 
@@ -89,8 +96,8 @@ def match_may_advance(progress: Progress, index: int, last: int) -> None:
     """Check that a member keeps what it has stored, and has no more than the leader."""
     if index < progress.match or index > last:
         raise InvariantViolated(
-            f"match index of {progress.member_id:x} from {progress.match} to {index} "
-            f"where the leader's log ends at {last}"
+            f"the match index of follower {progress.member_id:x} cannot move from "
+            f"{progress.match} to {index}; the leader's last index is {last}"
         )
 
 
@@ -99,13 +106,14 @@ def state_is_sound(state: State) -> None:
     log = state.log
     if not state.applied_index <= state.handed_out <= state.commit <= log.last:
         raise InvariantViolated(
-            f"applied {state.applied_index}, handed out {state.handed_out}, "
-            f"commit {state.commit}, last {log.last} are out of order"
+            f"Raft indexes are out of order: expected applied ({state.applied_index}) "
+            f"<= applying ({state.handed_out}) <= committed ({state.commit}) <= last "
+            f"({log.last})"
         )
     if not log.stable <= log.handed <= log.last:
         raise InvariantViolated(
-            f"durable {log.stable}, on the way to the disk {log.handed}, "
-            f"last {log.last} are out of order"
+            f"Raft indexes are out of order: expected persisted ({log.stable}) <= "
+            f"persisting ({log.handed}) <= last ({log.last})"
         )
 
 
@@ -114,6 +122,7 @@ def snapshot_covering(state: State) -> SnapshotMeta:
     snapshot = state.snapshot
     if snapshot is None or snapshot.index < state.log.offset:
         raise InvariantViolated(
-            f"everything to {state.log.offset} is compacted and no snapshot has it"
+            f"the Raft log is compacted up to index {state.log.offset}, but no "
+            "snapshot covers that index"
         )
     return snapshot

@@ -102,7 +102,7 @@ class Log:
         if sliced[0] == first and sliced[1] == last:
             return sliced[2]  # two followers at the same place share one tuple
         start = first - self.offset - 1
-        invariant(start >= 0, "an entry was asked for that is compacted")
+        invariant(start >= 0, "requested a Raft entry that has been compacted")
         entries = tuple(self.entries[start : last - self.offset])
         self._sliced = (first, last, entries)
         return entries
@@ -183,7 +183,10 @@ class Log:
         """Drop everything up to ``index``, which a snapshot holds."""
         if index <= self.offset:
             return
-        invariant(index <= self.stable, f"{index} is not durable and cannot go")
+        invariant(
+            index <= self.stable,
+            f"cannot compact the Raft log to index {index}, which is not yet persisted",
+        )
         count = index - self.offset
         self.offset_term = self.entries[count - 1][1]
         self._base = self._ends[count - 1]

@@ -225,7 +225,7 @@ def _lead_on(state: State, member_id: int) -> None:
         added.active = True  # so that it is given an election timeout to answer
         state.progress[member_id] = added
     if state.transferring_to not in {NOBODY, *state.configuration.voters}:
-        transfer.abort(state, "the target is not a voter any more")
+        transfer.abort(state, "the target is no longer a voting member")
     state.send_wanted = True
     # The majority may be smaller now.
     replication.maybe_commit(state)

@@ -253,13 +253,13 @@ class ChangeRefusal(Enum):
 
     NO_LEADER = "no leader"
     TRANSFERRING = "leadership is being transferred"
-    NOT_READY = "the leader has not yet committed an entry of its term"
-    PENDING = "another membership change is not yet applied"
-    TOO_MUCH_UNCOMMITTED = "too much is not yet committed"
-    LAST_VOTER = "the last voter cannot be taken away"
+    NOT_READY = "the leader has not yet committed an entry in its term"
+    PENDING = "another membership change is in progress"
+    TOO_MUCH_UNCOMMITTED = "too many entries are uncommitted"
+    LAST_VOTER = "the last voting member cannot be removed"
     NOT_CAUGHT_UP = "the learner has not yet caught up with the leader"
-    UNHEALTHY = "too few voters would be in touch with the leader"
-    NO_SPACE = "the leader's disk has too little room"
+    UNHEALTHY = "too few voting members would be reachable to form a quorum"
+    NO_SPACE = "the leader is low on disk space"
 
 
 class ChangeRefused(NamedTuple):

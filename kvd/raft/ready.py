@@ -124,7 +124,9 @@ def _next_committed(state: State) -> tuple[Entry, ...]:
 
 def persisted(state: State, persist: Persist) -> None:
     """Note that ``persist`` is durable, and release the messages in its ``after``."""
-    invariant(persist is state.persisting, "another Persist was under way")
+    invariant(
+        persist is state.persisting, "the completed Persist is not the one in progress"
+    )
     state.persisting = None
     if persist.hard_state is not None:
         settled = state.settled_commit
@@ -153,7 +155,7 @@ def applied(state: State, index: int) -> None:
     """
     invariant(
         state.applied_index <= index <= state.handed_out,
-        "applied something that was not handed out, or went back",
+        "the applied index decreased or passed the last entry handed out",
     )
     left = [each for each in state.log.changes if index < each <= state.handed_out]
     invariant(

@@ -42,7 +42,10 @@ def durable(state: State, meta: SnapshotMeta) -> None:
 
 def restored(state: State, meta: SnapshotMeta) -> None:
     """Put the configuration of a restored snapshot into force."""
-    invariant(state.restoring == meta, f"no restore was begun to {meta.index}")
+    invariant(
+        state.restoring == meta,
+        f"no restore is in progress for the snapshot at index {meta.index}",
+    )
     state.restoring = None
     state.applied_index = state.handed_out = meta.index
     state.configuration = meta.configuration
@@ -52,7 +55,7 @@ def made(state: State, meta: SnapshotMeta) -> None:
     """Note that a snapshot of our own is durable and may be sent."""
     invariant(
         meta.index <= state.commit,
-        f"a snapshot at {meta.index}, but only {state.commit} is committed",
+        f"snapshot index {meta.index} is beyond the commit index {state.commit}",
     )
     if state.snapshot is None or meta.index > state.snapshot.index:
         state.snapshot = meta

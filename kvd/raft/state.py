@@ -104,11 +104,13 @@ class State:
         self._commit_what_the_changes_prove()
         invariant(
             self.commit <= self.log.last,
-            f"index {self.commit} is committed but the log ends at {self.log.last}",
+            f"index {self.commit} is committed, but the Raft log ends at "
+            f"{self.log.last}",
         )
         invariant(
             self.log.last_term <= self.term,
-            f"entries of term {self.log.last_term} in term {self.term}",
+            f"the Raft log has entries of term {self.log.last_term}, but the current "
+            f"term is {self.term}",
         )
 
         self.configuration = (

@@ -58,10 +58,14 @@ def role_of(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
     wants_proxy = config.proxy != "off"
     if member and wants_proxy:
         return ProcessRole.MEMBER, (
-            f"proxy: {config.proxy} is ignored: {folder} is a member's, which it stays"
+            f"proxy: {config.proxy} is ignored because {folder} contains a member's "
+            "data; starting as a member"
         )
     if proxy and not wants_proxy:
-        return ProcessRole.PROXY, f"{folder} is a proxy's, which it stays"
+        return (
+            ProcessRole.PROXY,
+            f"{folder} contains a proxy's data; starting as a proxy",
+        )
     return (ProcessRole.PROXY if proxy or wants_proxy else ProcessRole.MEMBER), ""
 
 
@@ -136,7 +140,9 @@ class Daemon(MultiService):
         """Become a proxy of the cluster that others founded, as etcd does."""
         self._falling_back = Deferred.fromCoroutine(self._become_proxy(peer_urls))
         self._falling_back.addErrback(
-            lambda failure: self._log.failure("falling back to proxy", failure)
+            lambda failure: self._log.failure(
+                "internal error while falling back to proxy mode", failure
+            )
         )
 
     async def _become_proxy(self, peer_urls: Sequence[str]) -> None:

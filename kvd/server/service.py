@@ -51,8 +51,8 @@ from kvd.v2.expiry import EARLIEST_NS, SECOND_NS
 
 _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
 _DAMAGED: Final = (
-    "; keep the folder as it is, and replace this member, or restore the cluster if no "
-    "majority of the others is left (docs/recovery.rst)"
+    "; leave the data directory unchanged and replace this member, or restore the "
+    "cluster from a backup if the other members have no quorum (docs/recovery.rst)"
 )
 
 
@@ -163,7 +163,7 @@ class KvdService(PortService):
         parts.make()
         self._parts = parts
         self._log.info(
-            "member {name}, id {member_id:x}, of cluster {cluster_id:x}",
+            "starting member {name} (ID {member_id:x}) of cluster {cluster_id:x}",
             name=self.config.name,
             member_id=identity.member_id,
             cluster_id=identity.cluster_id,
@@ -185,7 +185,7 @@ class KvdService(PortService):
             parts.page.start()
         parts.node.on_log_compacted(self._process.freed)
         await parts.node.start()
-        self._process.waiting("a majority of the members")
+        self._process.waiting("a quorum of members")
         ready = parts.node.when_ready().addCallback(lambda _: self._serve(parts))
         ready.addErrback(lambda failure: self._fatal(failure.value or RuntimeError()))
 
@@ -253,35 +253,39 @@ class KvdService(PortService):
         config = self.config
         settings = storage_settings(config)
         self._log.info(
-            "data in {data}{log}",
+            "using data directory {data}{log}",
             data=settings.data_folder,
-            log=f", log in {settings.wal_folder}" if settings.wal_folder else "",
+            log=f" and WAL directory {settings.wal_folder}"
+            if settings.wal_folder
+            else "",
         )
         self._log.info(
-            "members on {listen}, known to them as {advertise}",
+            "listening for peers on {listen}, advertising {advertise}",
             listen=",".join(config.listen_peer_urls),
             advertise=",".join(config.initial_advertise_peer_urls),
         )
         self._log.info(
-            "clients on {listen}, known to them as {advertise}",
+            "listening for clients on {listen}, advertising {advertise}",
             listen=",".join(config.client_urls),
             advertise=",".join(config.advertise_client_urls),
         )
         if open_urls := open_peer_urls(config):
             self._log.warn(
-                "members need no certificate at {urls}: a process that can read their "
-                "traffic can change all data; let only members reach it, or set "
-                "peer-client-cert-auth",
+                "peer certificates are not required on {urls}, so anyone who can read "
+                "peer traffic can modify all data; restrict access to cluster "
+                "members, or set peer-client-cert-auth",
                 urls=",".join(open_urls),
             )
         if config.listen_metrics_urls:
             listen = ",".join(config.listen_metrics_urls)
-            self._log.info("metrics and health on {listen}", listen=listen)
+            self._log.info(
+                "serving metrics and health checks on {listen}", listen=listen
+            )
         now_ns = time.time_ns()
         if now_ns < EARLIEST_NS:
             self._log.warn(
-                "the clock says {day}: until it is set, keys live for ever, whatever "
-                "their ttl",
+                "the system clock is set to {day}; keys with a TTL will not expire "
+                "until the clock is corrected",
                 day=time.strftime("%Y-%m-%d", time.gmtime(now_ns // SECOND_NS)),
             )
 
@@ -316,7 +320,7 @@ class KvdService(PortService):
 
     def _fatal(self, error: BaseException) -> None:
         self._log.critical(
-            "{kind}: {error}; the member stops{way_out}",
+            "{kind}: {error}; stopping this member{way_out}",
             kind=type(error).__name__,
             error=error,
             way_out=_advice(error),
@@ -325,9 +329,9 @@ class KvdService(PortService):
 
     def _removed(self, reason: str) -> None:
         self._log.critical(
-            "{reason}; this member stops for good: set its data folder {data} aside "
-            "before it is added again, and keep it until nothing is missed "
-            "(docs/recovery.rst, Two clusters of one id)",
+            "{reason}; stopping this member permanently. Move its data directory "
+            "{data} aside before adding the member again, and keep it until you are "
+            "sure that no data is missing (docs/recovery.rst, Two clusters of one id)",
             reason=reason,
             data=storage_settings(self.config).data_folder,
         )
@@ -379,9 +383,9 @@ class KvdService(PortService):
         if target:
             done = await parts.node.transfer_leadership(target)
             self._log.info(
-                "leadership handed to {target:x}"
+                "transferred leadership to {target:x}"
                 if done
-                else "{target:x} did not take the leadership in time",
+                else "leadership transfer to {target:x} timed out",
                 target=target,
             )
 
@@ -391,18 +395,21 @@ def _advice(error: BaseException) -> str:
     match error:
         case StateDiffers():
             return (
-                ", nothing is lost, the others have everything: set its data-dir aside, "
-                "and replace it (docs/recovery.rst, A wrong state)"
+                ". No data is lost, because the other members have all of it. Move "
+                "this member's data directory aside and replace the member "
+                "(docs/recovery.rst, A wrong state)"
             )
         case EntriesLost():
             return (
-                " and must not be started on this data-dir again; the others have "
-                "everything: set it aside, and replace the member (docs/clusters.rst, "
-                "Replacing a dead member)"
+                ". Do not restart it on this data directory. The other members have "
+                "all the data, so move the directory aside and replace the member "
+                "(docs/clusters.rst, Replacing a dead member)"
             )
         case DataLost():
             return ""  # the error says it
         case UpgradeRequired():
-            return ", nothing is lost, and the newer one goes on with its data-dir"
+            return (
+                ". No data is lost: the newer release can use the same data directory"
+            )
         case _:
-            return ", start it again once the cause is gone"
+            return "; fix the cause and restart it"

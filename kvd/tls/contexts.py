@@ -94,7 +94,7 @@ def _context(settings: TlsSettings, material: Material) -> SSL.Context:
     except (SSL.Error, crypto.Error, TypeError) as error:
         option = settings.option("cert-file")
         raise ConfigError(
-            [f"{option}: {settings.cert_file} is of no use: {error_text(error)}"]
+            [f"{option}: cannot use {settings.cert_file}: {error_text(error)}"]
         ) from error
     store = context.get_cert_store()
     if store is not None:
@@ -111,7 +111,7 @@ def _trust(
     except crypto.Error as error:
         option, path = settings.option("trusted-ca-file"), settings.trusted_ca_file
         raise ConfigError(
-            [f"{option}: {path} is of no use: {error_text(error)}"]
+            [f"{option}: cannot use {path}: {error_text(error)}"]
         ) from error
 
 
@@ -143,9 +143,9 @@ def _verifier(material: Material) -> _Verify:
             if error_number == SIGNED_BY_ITSELF and is_namesake(certificate):
                 reason = ""
             if not reason and revoked and _key_of(certificate) in revoked:
-                reason = "it was revoked"
+                reason = "it has been revoked"
         except UNREADABLE:
-            reason = reason or "it cannot be read"
+            reason = reason or "it cannot be parsed"
         if reason and isinstance(connection, VerifiedConnection):
             connection.rejection.against(certificate, reason)
         return not reason

@@ -86,7 +86,7 @@ class PendingConnection(Protocol):
         self._late = rules.clock.callLater(
             rules.seconds,
             self.give_up,
-            f"no handshake within {rules.seconds:g} seconds",
+            f"timed out after {rules.seconds:g} seconds",
         )
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
@@ -126,7 +126,7 @@ class PendingFactory(Factory):
         if len(self.pending) >= self.rules.pending_max:
             oldest = next(iter(self.pending))
             del self.pending[oldest]
-            oldest.give_up("too many handshakes at one time")
+            oldest.give_up("too many concurrent handshakes (tls-handshakes-max)")
         made = self.connection(self, addr)
         self.pending[made] = None
         return made
@@ -157,7 +157,9 @@ class Handshake(PendingConnection):
         heard = self._heard_bytes
         if heard > _USUAL_BYTES and heard * len(self._factory.pending) > BYTES_MAX:
             self._forget()  # other handshakes get its place at once
-            self.give_up("it is too long while there are many others")
+            self.give_up(
+                "the handshake is unusually large, and many others are in progress"
+            )
 
     def give_up(self, why: str) -> None:
         self._why = self._why or why

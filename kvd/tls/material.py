@@ -70,7 +70,9 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> Material:
     authorities = reading.certificates("trusted-ca-file", settings.trusted_ca_file)
     revocations = reading.revocations(settings.crl_file, authorities)
     if chain and key is not None and not _fits(chain[0], key):
-        reading.wrong("key-file", settings.key_file, "is not the key of cert-file")
+        reading.wrong(
+            "key-file", settings.key_file, "does not match the certificate in cert-file"
+        )
     if reading.problems:
         raise ConfigError(reading.problems)
     return Material(
@@ -128,13 +130,13 @@ class _Reading:
         try:
             found = tuple(x509.load_pem_x509_certificates(data))
         except UNREADABLE:
-            self.wrong(option, path, "holds no certificates in PEM form")
+            self.wrong(option, path, "contains no PEM certificates")
             return ()
         try:
             for each in found:
                 _read_through(each)
         except UNREADABLE:
-            self.wrong(option, path, "holds a certificate that cannot be read")
+            self.wrong(option, path, "contains a certificate that cannot be parsed")
             return ()
         return found
 
@@ -145,9 +147,11 @@ class _Reading:
         try:
             key = serialization.load_pem_private_key(data, None)
         except TypeError:
-            self.wrong("key-file", path, "is protected by a password; expected none")
+            self.wrong(
+                "key-file", path, "is encrypted; use a private key without a password"
+            )
         except (ValueError, SSL.Error, UnsupportedAlgorithm):
-            self.wrong("key-file", path, "holds no private key in PEM form")
+            self.wrong("key-file", path, "contains no PEM private key")
         else:
             return key
         return None
@@ -163,7 +167,9 @@ class _Reading:
             for each in found:
                 _read_list_through(each)
         except UNREADABLE:
-            self.wrong("crl-file", path, "holds no revocation list")
+            self.wrong(
+                "crl-file", path, "contains no valid certificate revocation list (CRL)"
+            )
             return []
         for each in found:
             if authorities and not any(_signed(each, one) for one in authorities):
@@ -171,7 +177,8 @@ class _Reading:
                 self.wrong(
                     "crl-file",
                     path,
-                    f"holds a list of {issuer}, which is not in trusted-ca-file",
+                    f"contains a CRL issued by {issuer}, which is not in "
+                    "trusted-ca-file",
                 )
         return found
 
@@ -187,10 +194,10 @@ class _Reading:
             self.wrong(option, path, f"cannot be read: {reason}")
             return None
         if len(data) > FILE_BYTES_MAX:
-            self.wrong(option, path, f"is longer than {FILE_BYTES_MAX} bytes")
+            self.wrong(option, path, f"is larger than {FILE_BYTES_MAX} bytes")
             return None
         if _is_cut(data):
-            self.wrong(option, path, "is cut off: a block in it has no end")
+            self.wrong(option, path, "is truncated: a PEM block has no END line")
             return None
         self.digest.update(hashlib.sha256(data).digest())
         return data

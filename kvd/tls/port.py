@@ -233,7 +233,7 @@ class TlsPort:
             return
         logged[why] = now
         self._log.warn(
-            "refused a {what} at {address}: TLS handshake: {why}",
+            "rejected a {what} connection from {address}: TLS handshake failed: {why}",
             what=self._what,
             address=address,
             why=why,
@@ -298,13 +298,13 @@ class TlsEndpoint:
         def cancel(_: object) -> None:
             attempt.cancel()
             for each in list(handshakes.pending):
-                each.give_up("given up")
+                each.give_up("the connection attempt was canceled")
 
         secured: Deferred[IProtocol] = Deferred(cancel)
 
         def ended(_address: str, why: str) -> None:
             if not secured.called:
-                secured.errback(HandshakeError(f"TLS handshake: {why}"))
+                secured.errback(HandshakeError(f"TLS handshake failed: {why}"))
 
         def done(protocol: IProtocol) -> None:
             if not secured.called:

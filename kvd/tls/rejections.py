@@ -17,21 +17,21 @@ SIGNED_BY_ITSELF: Final = 18
 # OpenSSL's numbers (X509_V_ERR_...), which have no public table in Python.
 _WORDS: Final = {
     2: "its issuer's certificate is missing",
-    7: "its signature is wrong",
+    7: "its signature is invalid",
     9: "it is not yet valid",
     10: "it has expired",
-    SIGNED_BY_ITSELF: "it is signed by itself",
-    19: "an authority that is not ours has signed it",
-    20: "an authority that is not ours has signed it",
-    21: "an authority that is not ours has signed it",
+    SIGNED_BY_ITSELF: "it is self-signed",
+    19: "it is signed by an untrusted CA",
+    20: "it is signed by an untrusted CA",
+    21: "it is signed by an untrusted CA",
     22: "its chain is too long",
-    24: "it is signed by what is no authority",
-    25: "its chain is longer than its authority allows",
-    26: "it is not meant for this use",
+    24: "it is signed by a certificate that is not a CA",
+    25: "its chain exceeds the CA's path length constraint",
+    26: "its key usage does not allow this purpose",
     66: "its key is too weak",
-    67: "its authority's key is too weak",
-    68: "its signature's hash is too weak",
-    79: "it is signed by what is no authority",
+    67: "its CA's key is too weak",
+    68: "its signature uses a weak hash algorithm",
+    79: "it is signed by a certificate that is not a CA",
 }
 _TEXT_MAX: Final = 200
 
@@ -95,15 +95,19 @@ def check_names(
         return
     shown = connection.get_peer_certificate(as_cryptography=True)
     if shown is None:
-        raise UnwantedCertificate("no certificate was shown")
+        raise UnwantedCertificate("no certificate was presented")
     name = read_common_name(shown)
     if allowed_cn and name not in allowed_cn:
         expected = " or ".join(map(repr, allowed_cn))
-        raise UnwantedCertificate(f"its common name is {name!r}, expected {expected}")
+        raise UnwantedCertificate(
+            f"the certificate's common name is {name!r}, expected {expected}"
+        )
     if allowed_hostname and not any(is_for(shown, host) for host in allowed_hostname):
         expected = " or ".join(map(repr, allowed_hostname))
         names = ", ".join(dns_names(shown)) or "none"
-        raise UnwantedCertificate(f"it is not for {expected}, but for: {names}")
+        raise UnwantedCertificate(
+            f"the certificate is not valid for {expected}; it is valid for: {names}"
+        )
 
 
 def check_host(connection: SSL.Connection, host: str) -> None:
@@ -115,7 +119,9 @@ def check_host(connection: SSL.Connection, host: str) -> None:
     shown = connection.get_peer_certificate(as_cryptography=True)
     if shown is None or not is_for(shown, host):
         whose = read_name(shown) if shown is not None else "an unknown server"
-        raise UnwantedCertificate(f"the certificate of {whose} is not for {host}")
+        raise UnwantedCertificate(
+            f"the certificate of {whose} is not valid for host {host}"
+        )
 
 
 def error_text(error: BaseException) -> str:

@@ -47,7 +47,10 @@ class Rotation:
     _timers: Timers = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        failed = partial(self._log.failure, "the certificates are not watched any more")
+        failed = partial(
+            self._log.failure,
+            "internal error: TLS certificates are no longer reloaded automatically",
+        )
         self._timers = Timers(self._clock, failed)
 
     def start(self) -> None:
@@ -73,7 +76,8 @@ class Rotation:
                     self._logged_problems[port_name] = error.problems
                     for line in error.problems:
                         self._log.error(
-                            "{port_name} TLS: {line}; what was read before stays in force",
+                            "{port_name} TLS: {line}; still using the previously "
+                            "loaded files",
                             port_name=port_name,
                             line=line,
                         )
@@ -81,7 +85,8 @@ class Rotation:
             self._logged_problems.pop(port_name, None)
             if is_new:
                 self._log.info(
-                    "{port_name} TLS: new files are in force for new connections",
+                    "{port_name} TLS: reloaded the certificate files; new connections "
+                    "will use them",
                     port_name=port_name,
                 )
                 self._warn(port_name, port)

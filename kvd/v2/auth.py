@@ -318,7 +318,9 @@ class Auth(BookkeepingMachine):
     def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
         """Read a snapshot; version 0 is one from before there was authentication."""
         if version not in {0, _VERSION}:
-            raise StorageError(f"auth snapshot of unknown version {version}")
+            raise StorageError(
+                f"the snapshot's v2 auth section has unknown version {version}"
+            )
         yield
         captured = decode_auth(chunks) if version else Captured(False, 0, False, ())
         size = sum([len(encode_account(account)) for account in captured.accounts])

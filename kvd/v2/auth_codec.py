@@ -98,7 +98,7 @@ def decode_auth_request(body: bytes) -> AuthRequest:
                 return AuthRequest(Principal(user, index), _change(op, shown))
     except (ValueError, RecursionError):
         pass
-    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable auth request")
+    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a v2 auth request")
 
 
 # What JSON holds is anything until it has been matched.
@@ -176,7 +176,7 @@ def decode_auth(chunks: Iterable[bytes]) -> Captured:
                 return Captured(enabled, index, done, tuple(map(_read_account, rest)))
     except (ValueError, TypeError, RecursionError):
         pass
-    raise StorageError("auth snapshot cannot be read")
+    raise StorageError("the snapshot's v2 auth section is corrupt")
 
 
 def _read_account(shown: Any) -> User | Role:  # noqa: ANN401

@@ -161,7 +161,8 @@ def encode_command(command: Command) -> bytes:
         )
     except struct.error:
         raise RequestError(
-            ErrorCode.RAFT_INTERNAL_ERROR, "a number of the command is too big"
+            ErrorCode.RAFT_INTERNAL_ERROR,
+            "a number in the v2 command is too large to encode",
         ) from None
     return b"".join((checked, user, *parts))
 
@@ -187,19 +188,19 @@ def decode_command(body: bytes) -> Command:
             prev_size,
         ) = _HEAD.unpack_from(body)
     except struct.error:
-        raise _undecodable("too short") from None
+        raise _undecodable("it is truncated") from None
     op = _OPS.get(number)
     if version != _VERSION or op is None or flags > _ALL_FLAGS:
-        raise _undecodable("version, operation or flags unknown")
+        raise _undecodable("unknown version, operation or flags")
     path_end = _HEAD.size + path_size
     prev_at = path_end + value_size
     if prev_at + prev_size != len(body):
-        raise _undecodable("length wrong")
+        raise _undecodable("its length is wrong")
     path = body[_HEAD.size : path_end].decode("utf-8", "surrogateescape")
     if op is not Op.SYNC and (
         path[:1] != "/" or "//" in path or (path[-1] == "/" and path != "/")
     ):
-        raise _undecodable("path not clean")
+        raise _undecodable("its path is not normalized")
     value: Value
     if len(body) < LONG_BYTES:  # as most are
         value = body[path_end:prev_at]
@@ -226,11 +227,11 @@ def _decode_checked(body: bytes) -> Command:
     try:
         _, slash, index, size = _CHECKED_HEAD.unpack_from(body)
     except struct.error:
-        raise _undecodable("too short") from None
+        raise _undecodable("it is truncated") from None
     at = _CHECKED_HEAD.size + size
     inner = body[at:]
     if slash > 1 or inner[:1] == b"\2":
-        raise _undecodable("slash or version unknown")
+        raise _undecodable("unknown version or trailing-slash flag")
     user = body[_CHECKED_HEAD.size : at].decode("utf-8", "surrogateescape")
     return decode_command(inner)._replace(by=Principal(user, index), slash=slash == 1)
 
@@ -241,4 +242,6 @@ def _expiration(op: Op, instant: int) -> int | None:
 
 
 def _undecodable(why: str) -> RequestError:
-    return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, f"undecodable command: {why}")
+    return RequestError(
+        ErrorCode.RAFT_INTERNAL_ERROR, f"cannot decode a v2 command: {why}"
+    )

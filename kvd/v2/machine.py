@@ -158,7 +158,9 @@ class V2:
         would miss some are ended (called with None), never skipped silently.
         """
         if version != snapshot.VERSION:
-            raise StorageError(f"v2 snapshot of unknown version {version}")
+            raise StorageError(
+                f"the snapshot's v2 section has unknown version {version}"
+            )
         replace_store = yield from snapshot.restoring(self._store, chunks)
         return partial(self._replace, replace_store)
 

@@ -220,9 +220,11 @@ def restoring(store: Store, chunks: Iterable[bytes]) -> Restoring:
                 yield
         root, expiries = yield from _read_tree(source, shared, store.epoch + 1)
     except struct.error:
-        raise StorageError("v2 snapshot has a node of impossible size") from None
+        raise StorageError("corrupt v2 snapshot: a node has an invalid size") from None
     if source.take(1) != _END or source.rest():
-        raise StorageError("v2 snapshot does not end where it should")
+        raise StorageError(
+            "corrupt v2 snapshot: the end marker is missing or misplaced"
+        )
 
     def replace() -> None:
         """Replace the store's content; the old one is freed bit by bit."""
@@ -298,7 +300,9 @@ class _Source(ChunkReader):
         """Read a file of the history, as :meth:`node` does."""
         found = self.node()
         if len(found[2]) < FILE_BYTES_MIN:
-            raise StorageError("v2 snapshot has an impossible event")
+            raise StorageError(
+                "corrupt v2 snapshot: the event history has an invalid event"
+            )
         return found
 
 
@@ -309,7 +313,9 @@ def _read_tree(
     budget = _NODES_MAX
     flags, name, body = source.node()
     if name or not flags & _DIR:
-        raise StorageError("v2 snapshot does not begin with the root")
+        raise StorageError(
+            "corrupt v2 snapshot: the first node is not the root directory"
+        )
     root = directory = _directory(body, epoch)
     # Directories on the way down: the length of their path, the children left to read,
     # all they have, and how many links of a chain they may be the last of.
@@ -320,7 +326,9 @@ def _read_tree(
     while True:
         while not left:
             if len(directory) != count:
-                raise StorageError("v2 snapshot repeats a node")
+                raise StorageError(
+                    "corrupt v2 snapshot: a directory contains a duplicate key"
+                )
             if not above:
                 return root, expiries
             complete, chained = directory, links
@@ -335,7 +343,9 @@ def _read_tree(
         flags, name, body = source.node()
         budget -= _cost(len(body))
         if not name or "/" in name or len(body) < FILE_BYTES_MIN:
-            raise StorageError("v2 snapshot has an impossible node")
+            raise StorageError(
+                "corrupt v2 snapshot: a node has an invalid name or size"
+            )
         if flags & _EXPIRES:
             expiries.add(_STAMPS.unpack_from(body)[2], f"{path}/{name}")
         if flags & _DIR:
@@ -371,7 +381,7 @@ def _read_place(source: _Source, shared: _SharedFiles) -> PastEvent | None:
         return None
     action, flags, time_ns = _PLACE.unpack(source.take(_PLACE.size))
     if action >= len(_ACTIONS):
-        raise StorageError("v2 snapshot has an unknown action")
+        raise StorageError("corrupt v2 snapshot: an event has an unknown action")
     node_flags, key, node = source.file()
     prev_flags, prev = 0, None
     if flags & _PREV:

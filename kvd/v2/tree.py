@@ -224,7 +224,9 @@ class Directory:
     def _chain(self, name: str) -> Chain:
         chain = self.kept(name)
         if not isinstance(chain, Chain):
-            raise InvariantViolated("no chain begins here")
+            raise InvariantViolated(
+                "expected a chain of nested v2 directories at this node"
+            )
         return chain
 
     def fold(self, name: str, child: Directory, path: str, links: int) -> None:
@@ -257,7 +259,9 @@ class Directory:
     def _large(self) -> _Table:
         table = self.table
         if table is None:
-            raise InvariantViolated("a directory has a dict or a table of buckets")
+            raise InvariantViolated(
+                "a v2 directory has neither a dict nor a hash table of children"
+            )
         return table
 
 

@@ -565,12 +565,14 @@ def test_the_log_says_what_authentication_leaves_open(port, log_lines):
     ask(port, "PUT", f"{USERS}/root", body={"user": "root", "password": "x"})
     ask(port, "PUT", SWITCH)
     ask(port, "DELETE", SWITCH, "root:x")
-    on, off = (line for line in log_lines if "turned authentication" in line)
+    on, off = (line for line in log_lines if "v2 authentication" in line)
     assert on.startswith(
-        "info a client turned authentication of the v2 API on; root may "
+        "info a client enabled v2 authentication; users with full access: root"
     )
-    assert on.endswith("until that has users, too: etcdctl --user root auth enable")
-    assert off == "info root turned authentication of the v2 API off"
+    assert on.endswith(
+        "until you enable v3 authentication too: etcdctl --user root auth enable"
+    )
+    assert off == "info root disabled v2 authentication"
 
 
 def test_too_many_checks_are_answered_500_with_the_reason(make_port):

@@ -19,7 +19,10 @@ from tests.api_v2.accounts import basic, guard
 CLUSTER_ID = "d141b266ca1a82cc"
 SECONDS = "1700000000"
 FOUNDER = MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",))
-NO_URL = "expected http, https, unix or unixs://host:port without a path"
+NO_URL = (
+    "expected a peer URL like http://host:port (scheme http, https, unix or unixs, "
+    "and no path)"
+)
 BODY = b'{"peerURLs":["http://b:1"]}'
 
 
@@ -180,7 +183,7 @@ def test_an_id_that_was_removed_is_not_given_again(ask, warnings):
     assert ask() == (500, "Internal Server Error")
     (line,) = warnings
     assert "add a member at http://b:1" in line
-    assert "ids are never used again" in line
+    assert "cannot be reused" in line
 
 
 def test_a_members_peer_urls_are_changed(port, ask, warnings):
@@ -197,7 +200,7 @@ def test_a_members_peer_urls_are_changed(port, ask, warnings):
     assert ask("DELETE", f"/v2/members/{told['id']}") == (204, "")
     assert not warnings
     assert ask("PUT", f"/v2/members/{told['id']}") == (500, "Internal Server Error")
-    assert f"move member {told['id']} to http://b:1" in warnings[0]
+    assert f"change the peer URLs of member {told['id']} to http://b:1" in warnings[0]
 
 
 def test_the_last_voter_and_unknown_members_are_not_removed(ask, warnings):
@@ -209,21 +212,21 @@ def test_the_last_voter_and_unknown_members_are_not_removed(ask, warnings):
     assert ask("DELETE", "/v2/members/a1") == (500, "Internal Server Error")
     (line,) = warnings
     assert "remove member a1" in line
-    assert "no voter would be left" in line
+    assert "the cluster would have no voting members left" in line
 
 
 FAILURES = [
     (
-        ReconfigurationRefused("another membership change is not yet applied"),
-        "another membership change is not yet applied; nothing was done",
+        ReconfigurationRefused("another membership change is in progress"),
+        "another membership change is in progress; nothing was changed",
     ),
     (
         Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True),
-        "request timed out; it may still be done",
+        "request timed out; it may still take effect",
     ),
     (
         Unavailable(UnavailableReason.STOPPED, may_take_effect=False),
-        "server stopped; nothing was done",
+        "server stopped; nothing was changed",
     ),
 ]
 
@@ -243,7 +246,7 @@ def test_only_the_log_says_why_a_change_failed(
     assert line.endswith(f": {why}")
     assert (
         "add a member at http://b:1" in line
-        or "move member a1 to http://b:1" in line
+        or "peer URLs of member a1 to http://b:1" in line
         or "remove member a1" in line
     )
 
@@ -259,8 +262,14 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
         port.settle()
     # Ann is not root, and was told so.
     assert warnings == [
-        "a client at 10.0.0.9 asked to remove member a1: no leader; nothing was done",
-        "root at 10.0.0.8 asked to remove member a1: no leader; nothing was done",
+        (
+            "request from a client at 10.0.0.9 to remove member a1 failed: no leader; "
+            "nothing was changed"
+        ),
+        (
+            "request from root at 10.0.0.8 to remove member a1 failed: no leader; nothing "
+            "was changed"
+        ),
     ]
 
 
@@ -378,8 +387,13 @@ def test_json_depth_and_size(ask, port, read):
             body = opening * depth + "1" + closing * depth
             status, told = ask(body=body)
             assert status == 400
-            assert (told == "exceeded max depth") == (depth > 64), depth
-        assert ask(body=opening * (60_000 // len(opening))) == (400, "too many values")
+            assert (told == "the JSON document is nested too deeply") == (depth > 64), (
+                depth
+            )
+        assert ask(body=opening * (60_000 // len(opening))) == (
+            400,
+            "the JSON document has too many values",
+        )
     with pytest.raises(json_struct.BadDocumentError):
         json_struct.read_first(b"[" * 40_000 + b"]" * 40_000, depth_max=64)
     # Brackets in strings are no depth.

@@ -42,7 +42,7 @@ def v3_alone(port):
 def test_nobody_else_writes(v3_alone, method, target, user):
     refused = ask(v3_alone, method, target, user)
     assert refused.status == 401
-    assert b"their root alone writes here" in refused.body
+    assert b"only v3 root users can write through the v2 API" in refused.body
     assert not (v3_alone.v2.index or v3_alone.auth.index or v3_alone.member.changes)
 
 

@@ -474,7 +474,7 @@ def test_a_snapshot_of_other_machines_is_refused(machines):
     more = Applier([V2(), Other()], ClusterMachine())
     with pytest.raises(StorageError, match="unknown"):
         at_once(machines.applier.restoring(list(more.snapshot())))()
-    with pytest.raises(StorageError, match="lacks"):
+    with pytest.raises(StorageError, match="is missing section"):
         at_once(more.restoring(list(Applier([V2()], ClusterMachine()).snapshot())))()
 
 

@@ -118,7 +118,7 @@ def level(machines, known, to):
 def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, new):
     for machines in (old, new):
         machines.bootstrap(2)
-    assert "no state machine 'later'" in both(old, new, "later", b"x")
+    assert "unknown state machine 'later'" in both(old, new, "later", b"x")
     assert new.everything() == old.everything()
     assert list(new.applier.snapshot()) == list(old.applier.snapshot())
     assert new.checksum() == old.checksum()

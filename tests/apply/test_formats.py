@@ -103,9 +103,9 @@ def test_every_truncation_is_refused():
     for size in range(len(EXAMPLE)):
         with pytest.raises(StorageError):
             read([EXAMPLE[:size]])
-    with pytest.raises(StorageError, match="goes on"):
+    with pytest.raises(StorageError, match="unexpected data after"):
         read([EXAMPLE + b"x"])
-    with pytest.raises(StorageError, match="goes on"):
+    with pytest.raises(StorageError, match="unexpected data after"):
         read([EXAMPLE, b"", b"x"])
 
 
@@ -178,7 +178,7 @@ def test_frames_that_make_no_sense_are_refused(frames):
 
 def test_a_machine_that_does_not_read_its_section_is_noticed():
     reader = SectionReader([EXAMPLE])
-    with pytest.raises(StorageError, match="not read to its end"):
+    with pytest.raises(StorageError, match="unexpected trailing data"):
         list(reader.sections())
 
 

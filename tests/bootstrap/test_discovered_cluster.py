@@ -94,7 +94,7 @@ def test_a_stop_ends_the_discovery_and_nothing_was_begun(house, discovery):
     discovery.put("_config/size", "2")
     house.start(DISCOVERED)
     house.run(0.1)
-    house.line(level="info", text="1 of 2 members are there, waiting for 1 more")
+    house.line(level="info", text="1 of 2 members have registered; waiting for 1 more")
     ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # whoever asks us is turned away
     house.stop()
@@ -121,7 +121,7 @@ def test_a_member_stopped_while_it_waited_goes_on(house, discovery):
     for _ in range(2):
         house.start(DISCOVERED)
         house.run(0.1)
-        house.line(level="info", text="1 of 2 members are there")
+        house.line(level="info", text="1 of 2 members have registered")
         house.stop()
         house.lines.clear()
     discovery.put("1", "other=http://10.0.0.9:2380")
@@ -168,7 +168,7 @@ def test_a_joining_member_may_find_the_others_in_the_dns(house, monkeypatch):
         )
     )
     house.run(0.1)
-    house.line(level="info", text="the DNS names 0=http://10.0.0.9:2380")
+    house.line(level="info", text="found member 0=http://10.0.0.9:2380")
     house.line(level="info", text="asking the members of the cluster about this one")
     assert [client[:2] for client in house.reactor.tcpClients] == [("10.0.0.9", 2380)]
     house.stop()

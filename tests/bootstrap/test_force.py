@@ -255,7 +255,9 @@ def test_a_backup_starts_only_by_force(house):
         house.lines.clear()
         house.start(attrs.evolve(config, name="restored"))
         house.run()
-        house.line(level="info", text="member restored, id 1234, of cluster 5678")
+        house.line(
+            level="info", text="starting member restored (ID 1234) of cluster 5678"
+        )
         after = house.ask(GET)
         assert after.split(b"\r\n\r\n")[1] == before.split(b"\r\n\r\n")[1]
         assert b'"id":"1234","name":"restored"' in members(house)
@@ -312,7 +314,7 @@ def test_without_data_there_is_nothing_to_make_a_cluster_of(house):
         house.run()
         assert house.process.said == ["prepare", 1]
         line = house.line(level="critical", text="cannot start: force-new-cluster: ")
-        assert "there is no member's data to make a cluster of" in line
+        assert "contains no member data" in line
         house.stop()
     assert house.disk.list("/data/member") == ["snap", "wal"]
 

@@ -215,7 +215,7 @@ def test_a_member_that_lost_its_data_does_not_join_again():
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
     line = refusal(running(ONE, TWO, started))
     assert line.startswith("data-dir: member 7 has already been bootstrapped")
-    assert "an older copy of the data must not be started" in line
+    assert "Never start it from an older copy of its data" in line
     assert asked(running(ONE, TWO, started), begun=IDENTITY).identity == IDENTITY
 
 

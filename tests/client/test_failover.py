@@ -141,7 +141,7 @@ def test_an_endless_answer_is_dropped(cluster):
         response.piece(b"x")
         assert response.dropped
         # No other member's would be shorter.
-        with pytest.raises(BadResponse, match="more than 10 bytes"):
+        with pytest.raises(BadResponse, match="larger than 10 bytes"):
             result(asked)
 
 

@@ -88,5 +88,5 @@ def test_a_server_must_have_a_certificate_for_its_host(hosts, is_taken):
     )
     wire.carry()
     wire.end()
-    refusal = "the certificate of server is not for localhost"
+    refusal = "the certificate of server is not valid for host localhost"
     assert outcome[0] == (b"echo hello" if is_taken else refusal)

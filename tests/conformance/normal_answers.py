@@ -28,7 +28,7 @@ _WORDS = {
     ),
     b"<bad type>": re.compile(rb'mime: [^"]*'),
     b"<bad URL>": re.compile(
-        rb'(?:parse |URL (?:scheme|address|must) |expected http, )(?:[^"\\]|\\.)*'
+        rb'(?:parse |URL (?:scheme|address|must) |expected a peer URL )(?:[^"\\]|\\.)*'
     ),
 }
 _DATE = re.compile(r"[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT")

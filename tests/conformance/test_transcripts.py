@@ -42,7 +42,10 @@ class Operator:
             'parse "http://127.0.0.1:x": invalid port ":x" after host': (
                 "<no URL>: http://127.0.0.1:x"
             ),
-            "expected http, https, unix or unixs://host:port without a path": "<no URL>",
+            (
+                "expected a peer URL like http://host:port (scheme http, https, unix or "
+                "unixs, and no path)"
+            ): "<no URL>",
         }
         self.ids: dict[str, str] = {}
         members = json.loads(servers[0].ask("/v2/members")[2])["members"]

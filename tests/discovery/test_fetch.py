@@ -118,7 +118,8 @@ def test_a_redirect_to_https_is_not_given_to_a_proxy():
     )
     asked = Asked("/", server=server, is_proxied=True)
     assert str(asked.result) == (
-        "discovery: redirected to https://safe/token, which discovery-proxy does not carry"
+        "discovery: redirected to https://safe/token, but discovery-proxy does not "
+        "support https"
     )
 
 
@@ -136,7 +137,7 @@ def test_an_answer_is_bounded():
     assert len(Asked(f"/long/{BYTES_MAX}").result.body) == BYTES_MAX
     asked = Asked(f"/long/{BYTES_MAX + 1}")
     assert isinstance(asked.result, DiscoveryFailed)
-    assert f"more than {BYTES_MAX} bytes" in str(asked.result)
+    assert f"larger than {BYTES_MAX} bytes" in str(asked.result)
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
@@ -146,7 +147,7 @@ def test_a_request_has_a_time_limit(path):
     assert asked.result is None
     asked.clock.advance(0.1)
     assert isinstance(asked.result, TimedOut)
-    assert str(asked.result) == "no answer within 5 s"
+    assert str(asked.result) == "no response within 5 s"
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
@@ -236,7 +237,7 @@ def test_a_silent_address_is_late(proxy):
     dialling.reactor.advance(0.1)
     (failure,) = dialling.outcomes
     assert isinstance(failure.value, TimedOut)
-    assert str(failure.value) == "no answer within 5 s"
+    assert str(failure.value) == "no response within 5 s"
     assert not dialling.is_connecting()
 
 

@@ -110,11 +110,11 @@ def test_the_hosts_file_goes_first(tmp_path):
 @pytest.mark.parametrize(
     ("what", "name", "why"),
     [
-        ("targets", "unknown", "is not known to the DNS"),
-        ("targets", "nothing", "has no SRV records"),
-        ("addresses", "unknown", "is not known to the DNS"),
-        ("addresses", "refused", "could not be looked up: DNSQueryRefusedError"),
-        ("addresses", "empty", "has no address"),
+        ("targets", "unknown", "the name does not exist in DNS"),
+        ("targets", "nothing", "the DNS lookup found no SRV records"),
+        ("addresses", "unknown", "the name does not exist in DNS"),
+        ("addresses", "refused", "DNS lookup failed: DNSQueryRefusedError"),
+        ("addresses", "empty", "the DNS lookup found no IP address"),
     ],
 )
 def test_what_cannot_be_looked_up_has_a_reason(tmp_path, what, name, why):
@@ -126,11 +126,11 @@ def test_what_cannot_be_looked_up_has_a_reason(tmp_path, what, name, why):
 @pytest.mark.parametrize(
     ("what", "name", "why"),
     [
-        ("targets", "slow", "slow could not be looked up: DNSQueryTimeoutError"),
+        ("targets", "slow", "DNS lookup of slow failed: DNSQueryTimeoutError"),
         # An answer that is too long for a datagram, and no connection for it.
-        ("targets", "long", "long could not be looked up: TCPTimedOutError"),
-        ("addresses", "broken", "broken could not be looked up: DNSServerError"),
-        ("addresses", "half", "half could not be looked up: DNSServerError"),
+        ("targets", "long", "DNS lookup of long failed: TCPTimedOutError"),
+        ("addresses", "broken", "DNS lookup of broken failed: DNSServerError"),
+        ("addresses", "half", "DNS lookup of half failed: DNSServerError"),
     ],
 )
 def test_what_no_name_server_tells_may_be_known_later(tmp_path, what, name, why):

@@ -134,8 +134,8 @@ def test_a_target_without_address_is_a_member_all_the_same():
 def test_own_url_must_have_an_address():
     error = asked(Dns(), own=("http://nowhere.example:2380",))
     assert str(error) == (
-        "initial-advertise-peer-urls: http://nowhere.example:2380: nowhere.example is "
-        "unknown"
+        "initial-advertise-peer-urls: http://nowhere.example:2380: cannot resolve "
+        "nowhere.example: is unknown"
     )
 
 
@@ -166,8 +166,8 @@ def test_the_scheme_of_ours_must_be_ours():
 def test_no_records_at_all_are_two_reasons():
     error = asked(Dns({}))
     assert str(error) == (
-        "error querying DNS SRV records for _etcd-server-ssl is not known; "
-        "error querying DNS SRV records for _etcd-server is not known"
+        "error querying DNS SRV records for _etcd-server-ssl: is not known; error "
+        "querying DNS SRV records for _etcd-server: is not known"
     )
 
 
@@ -212,14 +212,14 @@ def test_a_silent_answer_about_another_member_does_not_matter():
 def test_records_are_bounded():
     many = [Target(0, "127.0.0.1", port) for port in range(1, TARGETS_MAX + 2)]
     error = asked(Dns({HTTP: many}))
-    assert "name 101 members, expected 100 at most" in str(error)
+    assert "list 101 members, but at most 100 are allowed" in str(error)
     assert asked(Dns({HTTP: many[:-1]}), own=("http://127.0.0.1:1",)).startswith("me=")
 
 
 def test_of_too_many_records_none_is_looked_up():
     many = Dns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
     many.addresses = None
-    assert "name 101 members" in str(asked(many, look=True))
+    assert "list 101 members" in str(asked(many, look=True))
 
 
 def test_a_target_that_is_no_host_is_refused():

@@ -80,9 +80,12 @@ def test_founders_are_told_of_each_other(service, log_lines):
     assert service.keys["b2"][0] == B
     for there in (1, 2):
         missing = 3 - there
-        line = f"discovery service {URL}: {there} of 3 members are there, waiting for {missing} more"
+        line = (
+            f"discovery service {URL}: {there} of 3 members have registered; waiting "
+            f"for {missing} more"
+        )
         assert line in log_lines
-    assert f"registered at the discovery service {URL} as a1" in log_lines
+    assert f"registered with the discovery service {URL} as a1" in log_lines
     assert service.clock.getDelayedCalls() != []  # the watches' own, in the service
 
 
@@ -190,7 +193,8 @@ def test_a_service_that_cannot_be_reached_is_asked_again_and_again(service, log_
     for number, seconds in enumerate(pauses, start=1):
         assert len(service.asked) == number
         assert log_lines[-1] == (
-            f"discovery service at {URL}: no route; asking again in {seconds} s"
+            f"cannot reach the discovery service at {URL}: no route; retrying in "
+            f"{seconds} s"
         )
         one.clock.advance(seconds - 0.1)
         assert len(service.asked) == number
@@ -204,8 +208,8 @@ def test_a_service_in_trouble_is_asked_again(service, log_lines, status):
     one = Member(service)
     assert log_lines == [
         (
-            f"discovery service at {URL}: HTTP status {status}: 300: Raft Internal Error "
-            "(c) [9]; asking again in 2 s"
+            f"cannot reach the discovery service at {URL}: the server returned HTTP "
+            f"status {status}: 300: Raft Internal Error (c) [9]; retrying in 2 s"
         )
     ]
     one.clock.advance(2)
@@ -248,7 +252,10 @@ def test_our_entry_is_waited_for_at_a_service_that_lags(service):
 def test_a_removed_entry_is_not_waited_for(service):
     one = Member(service)
     service.remove("a1")
-    assert one.failure == "discovery: the entry of this member (a1) was removed"
+    assert (
+        one.failure
+        == "discovery: this member's entry (a1) was removed from the discovery service"
+    )
 
 
 def test_entries_of_others_may_go_and_come(service):

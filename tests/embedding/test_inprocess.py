@@ -187,7 +187,7 @@ def test_a_late_answer_is_unknown_and_not_waited_for(inside):
     client = inside.client(limits=Limits(request_seconds=3))
     late = client.set("/a", "1")
     inside.clock.advance(3)
-    with pytest.raises(OutcomeUnknown, match="no answer within 3 s"):
+    with pytest.raises(OutcomeUnknown, match="no response within 3 s"):
         result(late)
     assert inside.member.cancelled == 1
     assert not inside.site.calls
@@ -291,7 +291,7 @@ def test_a_queue_keeps_requests_until_there_is_a_member(inside):
     client = inside.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
     inside.clock.advance(0)
-    with pytest.raises(NoResponse, match="2 requests wait already"):
+    with pytest.raises(NoResponse, match="too many requests: 2 are already queued"):
         result(third)
     first.addErrback(lambda failure: None)
     first.cancel()
@@ -321,7 +321,7 @@ def test_no_more_are_under_way_than_connections_may_be():
     client = inside.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
     inside.clock.advance(0)
-    with pytest.raises(NoResponse, match="2 requests are under way already"):
+    with pytest.raises(NoResponse, match="too many requests: 2 are already in flight"):
         result(writes[2])
     assert [each.node.key for each in inside.settle(*writes[:2])] == ["/0", "/1"]
 
@@ -338,7 +338,7 @@ def test_limits_of_members_and_clients_hold():
         inside.settle(client.set("/a", "x" * 200))
     for number in range(8):
         inside.settle(client.set(f"/{number}", ""))
-    with pytest.raises(BadResponse, match="an answer of more than 300 bytes"):
+    with pytest.raises(BadResponse, match="the response is larger than 300 bytes"):
         inside.settle(client.get("/"))
     first = client.get("/0")
     with pytest.raises(LimitExceeded):

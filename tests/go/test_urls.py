@@ -138,7 +138,7 @@ def test_a_url_is_shown_as_go_prints_it(url, shown):
 def test_a_bad_url_is_refused_and_named(url):
     with pytest.raises(BadUrlError) as caught:
         peer_urls(["http://a:1", url, "bad"])
-    assert str(caught.value).endswith(f" without a path: {url}")
+    assert str(caught.value).endswith(f", and no path): {url}")
 
 
 def test_there_must_be_one():
@@ -151,7 +151,7 @@ def test_a_member_has_no_more_of_them_than_a_list_can_bear():
     room = 4096 - len("http://:1")
     assert peer_urls([f"http://{'a' * room}:1"])
     for urls in ([f"http://{'a' * (room + 1)}:1"], ["http://a:1"] * 410):
-        with pytest.raises(BadUrlError, match="more than 4096 characters"):
+        with pytest.raises(BadUrlError, match="longer than 4096 characters"):
             peer_urls(urls)
 
 

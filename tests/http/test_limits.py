@@ -93,7 +93,7 @@ REACHED = {
     "path-depth-max": (
         3,
         lambda port: port.ask(get("/v2/keys/a/b/c/d")),
-        "path has more names than path-depth-max=3",
+        "path has more components than path-depth-max=3",
     ),
     "path-bytes-max": (
         64,
@@ -130,7 +130,7 @@ def test_what_a_client_sees_is_what_the_table_says(make_port, option):
     if code:
         assert f'"errorCode":{code},'.encode() in said
     assert words.encode() in said
-    assert (end != "open") == ("the connection ends" in option.reached)
+    assert (end != "open") == ("the connection is closed" in option.reached)
 
 
 # -- keys ---------------------------------------------------------------------------

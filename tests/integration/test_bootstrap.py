@@ -118,7 +118,7 @@ def found(service, tmp_path_factory) -> Iterator[list[Server]]:
     try:
         for each in members[:2]:
             each.start()
-        text = "2 of 3 members are there, waiting for 1 more"
+        text = "2 of 3 members have registered; waiting for 1 more"
         until(lambda: text in log_of(members[0]), members[0].last_words)
         members[1].kill()  # it goes on where it was
         members[1].start()
@@ -162,7 +162,7 @@ def test_a_member_too_many_becomes_a_proxy(found, started):
     for proxy in (late, asked_to):
         proxy.wait_ready()
         assert b'"value":"yes"' in proxy.ask("/v2/keys/found")[2]
-        assert "proxy for the cluster with the peer URLs" in log_of(proxy)
+        assert "running as a proxy for the cluster at peer URLs" in log_of(proxy)
     assert late.stop() == 0
     late.start()  # its folder is a proxy's now
     late.wait_ready()
@@ -314,7 +314,7 @@ def test_a_service_that_comes_later_is_waited_for_through_a_proxy(started, tmp_p
             discovery=url,
             **{"discovery-proxy": f"{HOST}:{proxy.server_port}"},
         )
-        until(lambda: "asking again in 2 s" in log_of(member), member.last_words)
+        until(lambda: "retrying in 2 s" in log_of(member), member.last_words)
         late.start()
         member.wait_ready()
         assert any(path.startswith(f"{url}/") for path in Forwarding.seen)

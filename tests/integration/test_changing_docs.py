@@ -16,7 +16,7 @@ def wait_removed(reader: Reader, member: Running) -> None:
     """Wait for the end of a member that was removed."""
     reader.servers.remove(member)
     assert member.process.wait(PATIENCE_SECONDS) == 1
-    assert "this member stops for good" in member.said()
+    assert "stopping this member permanently" in member.said()
 
 
 def is_healthy(port: str) -> bool:

@@ -76,7 +76,7 @@ ROWS = (
         "--advertise-client-urls http://127.0.0.1:{taken} "
         "--listen-peer-urls http://127.0.0.1:{free} --data-dir {data}/a",
         "cannot start: listen-client-urls: cannot listen on http://127.0.0.1:{taken}:",
-        "Address already in use; expected a free address of this machine",
+        "Address already in use; use an address of this machine and a free port",
     ),
     Row(
         "the peer port is in use",
@@ -84,7 +84,7 @@ ROWS = (
         "--listen-client-urls http://127.0.0.1:{free} "
         "--advertise-client-urls http://127.0.0.1:{free}",
         "cannot start: listen-peer-urls: cannot listen on http://127.0.0.1:{taken}:",
-        "Address already in use; expected a free address of this machine",
+        "Address already in use; use an address of this machine and a free port",
     ),
     Row(
         "the address is another machine's",
@@ -92,7 +92,8 @@ ROWS = (
         "--listen-client-urls http://127.0.0.1:{free} "
         "--advertise-client-urls http://127.0.0.1:{free}",
         "cannot start: listen-peer-urls: cannot listen on http://192.0.2.77:",
-        "Cannot assign requested address; expected a free address of this machine",
+        "Cannot assign requested address; use an address of this machine and a free "
+        "port",
     ),
     Row(
         "the data folder cannot be made",

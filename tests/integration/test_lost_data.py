@@ -105,7 +105,7 @@ def test_an_empty_member_waits_for_founders_that_are_silent(make_cluster):
     first, second, third = with_a_write_that_second_has_not(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)
     second.start()
-    until(lambda: "members on" in log_of(second), second.last_words)
+    until(lambda: "listening for peers on" in log_of(second), second.last_words)
     time.sleep(1)
     os.kill(second.pid, signal.SIGSTOP)
     third.start()

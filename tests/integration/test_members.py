@@ -88,12 +88,12 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     check_all_there(written, survivor)
     for removed in growing.gone:
         log = log_of(removed)
-        assert "this member stops for good" in log
+        assert "stopping this member permanently" in log
         assert "Traceback" not in log
     # What was removed does not come back with what it has.
     growing.gone[0].start()
     assert exit_status(growing.gone[0]) == 1
-    assert log_of(growing.gone[0]).count("this member stops for good") == 2
+    assert log_of(growing.gone[0]).count("stopping this member permanently") == 2
     assert survivor.ask("/v2/keys/after", "PUT", "value=1")[0] == 201
 
 

@@ -58,10 +58,10 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
     for words in (
         f"kvd {__version__}",
         f"configuration from {tmp_path / 'config.json'}",
-        f"data in {tmp_path / 'data'}",
-        f"members on {server.options['listen-peer-urls']}",
+        f"using data directory {tmp_path / 'data'}",
+        f"listening for peers on {server.options['listen-peer-urls']}",
         f"clients on {server.url}",
-        "member alone, id ",
+        "starting member alone (ID ",
         "ready to serve",
     ):
         assert said.count(words) == 1, words
@@ -362,7 +362,7 @@ def test_a_low_limit_of_descriptors_leaves_room_for_clients(started, tmp_path):
     server.start()
     resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (256, 256))
     server.wait_ready()
-    assert "so there is room for 128" in text_of(server)
+    assert "which allows 128 clients" in text_of(server)
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     with contextlib.ExitStack() as stack:
         clients = []

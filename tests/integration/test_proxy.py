@@ -209,7 +209,7 @@ def test_it_follows_a_cluster_that_grows_and_starts_again_without_being_told(
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
     proxy.start()
     until(lambda: has(proxy, 2), proxy.last_words)
-    assert "is a proxy's, which it stays" in log_of(proxy)
+    assert "contains a proxy's data; starting as a proxy" in log_of(proxy)
     assert put(proxy, "/a", 1) == 201
     assert "Traceback" not in log_of(proxy)
 
@@ -250,7 +250,7 @@ def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
     finally:
         os.kill(member.pid, signal.SIGCONT)
     assert answer.code == 502
-    assert b"it may have been carried out" in answer.body
+    assert b"the request may have taken effect" in answer.body
     until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.last_words)
 
 

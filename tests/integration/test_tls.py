@@ -100,7 +100,7 @@ def test_rotation_and_revocation_under_load_disturb_nobody_else(files, members):
     follower.start()
     follower.wait_ready()
     assert any(
-        "certificate of bert: it was revoked"
+        "certificate of bert: it has been revoked"
         in (server.location.folder / "log").read_text()
         for server in servers
     )
@@ -241,7 +241,7 @@ def test_a_stop_does_not_wait_for_hanging_clients(files, members):
         assert passive.recv(1) == b""  # a goodbye; who is cut off gets an error
         with contextlib.suppress(ConnectionResetError):
             assert silent.recv(1) == b""
-    assert "refused" not in server.last_words()
+    assert "rejected" not in server.last_words()
     assert "Traceback" not in server.last_words()
 
 
@@ -264,7 +264,7 @@ def test_a_plain_or_foreign_member_is_no_peer(files, members, tmp_path):
         if not secure.recv(1):
             raise ConnectionError("closed")
     until(
-        lambda: "an authority that is not ours has signed it" in server.last_words(),
+        lambda: "it is signed by an untrusted CA" in server.last_words(),
         "who was refused is in the log",
     )
     assert server.healthy()

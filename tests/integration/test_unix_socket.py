@@ -91,8 +91,8 @@ def test_systemd_is_told_once_clients_are_answered(reader, name):
             supervisor.bind(f"\0{mine[1:]}" if mine.startswith("@") else mine)
         supervisor.settimeout(PATIENCE_SECONDS)
         running = reader.start("kvd --config conf/single.yml", NOTIFY_SOCKET=mine)
-        assert supervisor.recv(100) == b"STATUS=waiting for a majority of the members"
-        assert supervisor.recv(100) == b"READY=1\nSTATUS=answering clients"
+        assert supervisor.recv(100) == b"STATUS=waiting for a quorum of members"
+        assert supervisor.recv(100) == b"READY=1\nSTATUS=serving client requests"
         assert "ready to serve" in running.said()
     assert reader.end_one(running) == 0
 

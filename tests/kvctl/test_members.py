@@ -105,9 +105,9 @@ def test_a_member_that_was_added_is_told_even_if_the_list_then_fails():
     ("line", "said"),
     [
         ("member add two", "Provide a name and a single member peerURL"),
-        ("member add two b:1", "expected http, https, unix or unixs://host:port"),
-        ("member update b2 http://b:1/x", "expected http, https, unix or unixs://"),
-        ("member update b2 http://b", "expected http, https, unix or unixs://"),
+        ("member add two b:1", "expected a peer URL like http://host:port"),
+        ("member update b2 http://b:1/x", "expected a peer URL like http://host:port"),
+        ("member update b2 http://b", "expected a peer URL like http://host:port"),
         ("member update b2", "Provide an ID and a list of comma separated peerURL"),
         ("member remove", "Provide a single member ID"),
         ("member list all", "No arguments accepted"),

@@ -277,7 +277,7 @@ def test_a_leader_without_room_refuses_a_forwarded_membership_change():
     leader, asker = world.leader, world.followers[0]
     leader.node.room.measured(0)
     refused = world.result(asker.node.reconfigure(learner_9()[1]))
-    assert str(refused) == "the leader's disk has too little room"
+    assert str(refused) == "the leader is low on disk space"
 
 
 def test_a_leader_submits_nothing_for_which_there_is_no_room():

@@ -184,7 +184,9 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     newcomer = One(World(1).start(), 2).start()
     newcomer.node.bootstrapped(LOST)
     (error,) = newcomer.fatal
-    assert str(error).startswith(f"{LOST}, but nothing of it is here: is data-dir")
+    assert str(error).startswith(
+        f"{LOST}, but this member has no data. Check that data-dir"
+    )
 
 
 def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():

@@ -88,7 +88,7 @@ def test_a_hanging_disk_costs_lines_and_no_request(lines, log_lines):
     assert [each.split()[0] for each in log_lines] == ["error"]
     lines.worker.go_on()
     assert written(lines) == [str(number) for number in range(7)]
-    assert log_lines[1].endswith("13 were lost since the start")
+    assert log_lines[1].endswith("13 lines have been lost since startup")
     write(lines, "later")
     assert written(lines) == ["later"]
 
@@ -143,7 +143,7 @@ def test_logrotate_may_rename_the_file(lines, log_lines):
     os.unlink(lines.path)
     os.mkdir(lines.path)
     lines.log.reopen()
-    assert "cannot open" in log_lines[0]
+    assert "cannot reopen" in log_lines[0]
 
 
 def test_a_file_that_cannot_be_written_is_a_bad_option(tmp_path):

@@ -32,7 +32,7 @@ def test_a_disk_is_stuck_when_one_job_takes_too_long():
             said.append(told.disk_problem())
 
     busyness.during(job)
-    assert said == ["", "the disk has been at work on one job for 7 s"]
+    assert said == ["", "a disk operation has been running for 7 s"]
     assert told.disk_problem() == ""
 
 

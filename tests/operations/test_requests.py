@@ -202,7 +202,14 @@ def test_a_learner_is_not_ready(port):
 @pytest.mark.parametrize(
     ("name", "value", "line"),
     [
-        ("ready", False, "[-]published failed: the cluster does not know it yet"),
+        (
+            "ready",
+            False,
+            (
+                "[-]published failed: this member has not yet published its name and "
+                "client URLs"
+            ),
+        ),
         (
             "out_of_space",
             True,
@@ -223,8 +230,7 @@ def test_readiness_waits_a_second_for_a_majority(port, read):
     (answer,) = read(client.said)
     assert answer.status == 503
     assert (
-        b"[-]linearizable_read failed: no majority has answered within 1 s\n"
-        in answer.body
+        b"[-]linearizable_read failed: no quorum responded within 1 s\n" in answer.body
     )
     assert port.member.cancelled == 1
 
@@ -344,7 +350,7 @@ def test_the_log_of_an_embedding_program_is_left_alone(port, read):
     port.diagnosis.owns_log = False
     (answer,) = read(put(port, '{"Level":"DEBUG"}')[0])
     assert answer.status == 501
-    assert b"belongs to the program" in answer.body
+    assert b"controlled by the application" in answer.body
 
 
 @pytest.mark.parametrize(

@@ -23,8 +23,8 @@ def test_peers_are_told_the_address_of_the_default_route_and_the_port():
     assert config.initial_cluster == (("m1", ("http://192.0.2.7:3380",)),)
     assert config.advertise_client_urls == Config().advertise_client_urls
     assert line == (
-        "initial-advertise-peer-urls: http://192.0.2.7:3380, the address of the default "
-        "route"
+        "initial-advertise-peer-urls: advertising http://192.0.2.7:3380, "
+        "the address of the default route"
     )
 
 
@@ -34,7 +34,7 @@ def test_clients_are_told_it_where_localhost_is_what_was_said():
     )
     assert config.advertise_client_urls == ("http://192.0.2.7:3379",)
     assert config.initial_cluster == Config().initial_cluster
-    assert "advertise-client-urls: http://192.0.2.7:3379" in line
+    assert "advertise-client-urls: advertising http://192.0.2.7:3379" in line
 
 
 def test_an_initial_cluster_that_was_given_stays():
@@ -61,7 +61,7 @@ def test_chosen_urls_are_not_changed(fields):
 def test_without_a_default_route_there_is_a_warning():
     config, (line,) = reachable(host="", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == Config().initial_advertise_peer_urls
-    assert "other machines cannot reach localhost" in line
+    assert "localhost, which other machines cannot reach" in line
 
 
 def test_the_line_is_a_warning_of_the_loaded_configuration():

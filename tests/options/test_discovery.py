@@ -30,20 +30,20 @@ def test_a_discovery_url_is_kept_as_it_is(text):
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("ftp://d.example/1", "expected http://host/v2/keys"),
-        ("d.example/1", "expected http://host/v2/keys"),
-        ("http:///1", "expected http://host/v2/keys"),
-        ("http://d.example:x/1", "expected http://host/v2/keys"),
-        ("http://d.example:0/1", "expected http://host/v2/keys"),
-        ("http://[::1/1", "expected http://host/v2/keys"),
-        ("http://d.example/a b", "expected http://host/v2/keys"),
-        ("http://d.example/ä", "expected http://host/v2/keys"),
-        ("http://d.example/" + "a" * 2048, "expected http://host/v2/keys"),
+        ("ftp://d.example/1", "URL like http://host/v2/keys"),
+        ("d.example/1", "URL like http://host/v2/keys"),
+        ("http:///1", "URL like http://host/v2/keys"),
+        ("http://d.example:x/1", "URL like http://host/v2/keys"),
+        ("http://d.example:0/1", "URL like http://host/v2/keys"),
+        ("http://[::1/1", "URL like http://host/v2/keys"),
+        ("http://d.example/a b", "URL like http://host/v2/keys"),
+        ("http://d.example/ä", "URL like http://host/v2/keys"),
+        ("http://d.example/" + "a" * 2048, "URL like http://host/v2/keys"),
         ("http://d.example", "with a token"),
         ("http://d.example//", "with a token"),
-        ("http://d.example/1?x", "nothing behind it"),
-        ("http://d.example/1#x", "nothing behind it"),
-        ("http://u:p@d.example/1", "without user and password"),
+        ("http://d.example/1?x", "no query or fragment"),
+        ("http://d.example/1#x", "no query or fragment"),
+        ("http://u:p@d.example/1", "without a user name or password"),
     ],
 )
 def test_a_bad_discovery_url(text, why):
@@ -60,10 +60,10 @@ def test_a_proxy_needs_no_scheme():
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("https://p.example", "expected http"),
-        ("http://p.example/x", "nothing behind it"),
-        ("u:p@p.example:1", "without user and password"),
-        ("p.example:99999", "expected http://host:port"),
+        ("https://p.example", "use an http"),
+        ("http://p.example/x", "no path or query"),
+        ("u:p@p.example:1", "without a user name or password"),
+        ("p.example:99999", "URL like http://host:port"),
     ],
 )
 def test_a_bad_proxy(text, why):
@@ -81,7 +81,7 @@ def test_a_domain_has_labels():
 def test_the_suffix_of_a_service_is_one_word():
     assert SrvSuffix().read("blue-2") == "blue-2"
     for text in ("-a", "a.b", "a" * 43):
-        with pytest.raises(ValueError, match="expected letters, digits"):
+        with pytest.raises(ValueError, match="letters, digits and hyphens"):
             SrvSuffix().read(text)
 
 
@@ -93,7 +93,7 @@ def test_name_servers_have_addresses_and_ports():
     for text in ("ns.example", "10.0.0.2:0", "10.0.0.2:x", "10.0.0.2/x", "a@10.0.0.2"):
         with pytest.raises(ValueError, match="expected IPv4 addresses of name servers"):
             NameServers().read(text)
-    with pytest.raises(ValueError, match="expected 10 name servers at most"):
+    with pytest.raises(ValueError, match="expected at most 10 name servers"):
         NameServers().read(",".join(["10.0.0.2"] * 11))
 
 
@@ -141,7 +141,7 @@ def test_a_bad_discovery_url_is_one_line():
         "initial-advertise-peer-urls: http://10.0.0.1:2380\n"
     )
     (line,) = problems(file)
-    assert line.startswith("discovery: expected http://host/v2/keys")
+    assert line.startswith("discovery: expected a URL like http://host/v2/keys")
 
 
 def test_a_joining_member_ignores_discovery():

@@ -97,11 +97,11 @@ def test_mistakes_in_a_section_have_their_places():
         "kvd.yml",
     )
     assert problems == [
-        "kvd.yml:3: peer-cert-file is given twice, first at kvd.yml:1",
-        "kvd.yml:4: expected an option's name",
+        "kvd.yml:3: peer-cert-file is set twice, first at kvd.yml:1",
+        "kvd.yml:4: expected an option name",
         (
-            "kvd.yml:5: client-transport-security: expected lines such as "
-            "cert-file: path"
+            "kvd.yml:5: client-transport-security: expected a mapping with lines such "
+            "as cert-file: path"
         ),
     ]
 
@@ -119,12 +119,18 @@ def test_a_byte_order_mark_is_skipped():
     ("data", "line"),
     [
         (b"a: 1\nname: \xff", "kvd.yml:2:7: expected UTF-8, found byte 0xff"),
-        (b"a: 1\n\x01", "kvd.yml:2:1: a character that YAML does not allow"),
-        (b"- a", "kvd.yml:1:1: expected lines such as name: value"),
-        (b"text", "kvd.yml:1:1: expected lines such as name: value"),
+        (b"a: 1\n\x01", "kvd.yml:2:1: this character is not allowed in YAML"),
+        (b"- a", "kvd.yml:1:1: expected a YAML mapping with lines such as name: value"),
+        (
+            b"text",
+            "kvd.yml:1:1: expected a YAML mapping with lines such as name: value",
+        ),
         (b"a: &x 1\nb: *x", "kvd.yml:2:4: aliases are not supported"),
         (b"[" * 60000, "kvd.yml:1:9: nested too deeply"),
-        (b"#" * (BYTES_MAX + 1), f"kvd.yml: longer than {BYTES_MAX} bytes"),
+        (
+            b"#" * (BYTES_MAX + 1),
+            f"kvd.yml: the configuration file is larger than {BYTES_MAX} bytes",
+        ),
     ],
 )
 def test_what_is_not_a_configuration_file_is_one_line(data, line):
@@ -148,9 +154,9 @@ def test_every_repeated_or_odd_name_is_reported():
     options, problems = read_document(b"a: 1\na: 2\n[b]: 3\na: 4\n", "kvd.yml")
     assert options["a"].text == "1"
     assert problems == [
-        "kvd.yml:2: a is given twice, first at kvd.yml:1",
-        "kvd.yml:3: expected an option's name",
-        "kvd.yml:4: a is given twice, first at kvd.yml:1",
+        "kvd.yml:2: a is set twice, first at kvd.yml:1",
+        "kvd.yml:3: expected an option name",
+        "kvd.yml:4: a is set twice, first at kvd.yml:1",
     ]
 
 

@@ -109,7 +109,7 @@ def test_flags_go_before_environment_before_file():
     assert result.config.snapshot_count == 3
     assert result.config.name == "flag"
     assert (
-        "name: flag --name goes before environment variable KVD_NAME" in result.warnings
+        "name: flag --name overrides environment variable KVD_NAME" in result.warnings
     )
 
 
@@ -169,8 +169,11 @@ def test_every_mistake_is_reported_at_once_with_value_and_place():
         flags=[("log-level", "loud")],
     )
     assert lines == [
-        "kvd.yml:7: max-wals is given twice, first at kvd.yml:6",
-        'name: expected a value, not a mapping (got "a=b", kvd.yml:5)',
+        "kvd.yml:7: max-wals is set twice, first at kvd.yml:6",
+        (
+            'name: expected a single value or a list, not a YAML mapping (got "a=b", '
+            "kvd.yml:5)"
+        ),
         (
             "snapshot-count: expected a whole number from 0 to 1000000000 "
             '(got "1,000", kvd.yml:1)'
@@ -215,8 +218,8 @@ def test_warnings_stand_after_the_mistakes_that_they_may_explain():
             "initial-cluster? (kvd.yml:1)"
         ),
         (
-            "warning: option enable-pprof is known but not honoured (it is a profiler "
-            "for Go programs; kvd.yml:3)"
+            "warning: option enable-pprof is not supported and has no effect (pprof "
+            "profiles only Go programs; kvd.yml:3)"
         ),
         (
             'warning: unknown option "namee" is ignored, did you mean name? '
@@ -339,7 +342,10 @@ def test_of_two_files_the_other_one_may_say_more():
     [
         ("heartbeat-interval: 0", "--heartbeat-interval must be >0 (set to 0ms)"),
         ("election-timeout: 0", "--election-timeout must be >0 (set to 0ms)"),
-        ("hang-timeout: 999", "hang-timeout: expected 0 for none, or 1000 ms at least"),
+        (
+            "hang-timeout: 999",
+            "hang-timeout: expected at least 1000 ms, or 0 to disable the timeout",
+        ),
         (
             "election-timeout: 60000",
             (
@@ -363,11 +369,11 @@ def test_of_two_files_the_other_one_may_say_more():
         ),
         (
             "listen-peer-urls: http://localhost:2379",
-            "clients and members cannot share an address",
+            "clients and members cannot both use",
         ),
         (
             "listen-metrics-urls: http://localhost:2379",
-            "clients and metrics cannot share an address",
+            "clients and metrics cannot both use",
         ),
         (
             "listen-metrics-urls: https://127.0.0.1:9",
@@ -378,7 +384,7 @@ def test_of_two_files_the_other_one_may_say_more():
         ),
         (
             "listen-metrics-urls: http://127.0.0.1:9,http://localhost:2380",
-            "members and metrics cannot share an address",
+            "members and metrics cannot both use",
         ),
         (
             "initial-cluster: a=http://127.0.0.1:1",
@@ -461,8 +467,8 @@ def test_kvds_own_options_have_no_etcd_variable():
     assert result.config == Config()
     assert result.warnings == (
         (
-            "environment variable ETCD_SEGMENT_BYTES is ignored: it is kvd's own, set "
-            "KVD_SEGMENT_BYTES"
+            "environment variable ETCD_SEGMENT_BYTES is ignored because this is not "
+            "an etcd option; set KVD_SEGMENT_BYTES instead"
         ),
     )
     assert loaded(environ={"KVD_SEGMENT_BYTES": "65536"}).config.segment_bytes == 65536
@@ -491,11 +497,12 @@ def test_known_options_that_are_not_honoured_are_never_silently_ignored(option):
         assert line.startswith(f"{option.name}: {option.why}")
     elif option.noted:
         (line,) = loaded(file).warnings
-        assert line == f"accepted, but {option.why}: {option.name} (kvd.yml:1)"
+        assert line == f"these options are {option.why}: {option.name} (kvd.yml:1)"
     else:
         (line,) = loaded(file).warnings
         assert line == (
-            f"option {option.name} is known but not honoured ({option.why}; kvd.yml:1)"
+            f"option {option.name} is not supported and has no effect ({option.why}; "
+            "kvd.yml:1)"
         )
 
 
@@ -506,10 +513,9 @@ def test_one_line_names_all_options_that_have_nothing_to_change():
         environ={"ETCD_BACKEND_BATCH_LIMIT": "9"},
     ).warnings
     assert line == (
-        f"accepted, but {NO_PART}: "
-        "compaction-batch-limit (kvd.yml:1), backend-batch-limit (environment "
-        "variable ETCD_BACKEND_BATCH_LIMIT), backend-batch-interval (flag "
-        "--backend-batch-interval)"
+        f"these options are {NO_PART}: compaction-batch-limit (kvd.yml:1), "
+        "backend-batch-limit (environment variable ETCD_BACKEND_BATCH_LIMIT), "
+        "backend-batch-interval (flag --backend-batch-interval)"
     )
 
 
@@ -761,7 +767,7 @@ def test_every_option_can_be_set_by_each_source(option):
 
 def test_a_founding_option_that_is_refused_is_not_checked_further():
     (line,) = problems("initial-cluster: nonsense")
-    assert line.startswith("initial-cluster: expected name=url")
+    assert line.startswith("initial-cluster: expected a member in the form name=url")
 
 
 def test_the_nearest_name_is_found_or_none():

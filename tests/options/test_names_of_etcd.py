@@ -251,7 +251,7 @@ def test_an_option_of_etcd_without_effect_gets_a_line(name, text):
     for sources in set_in_each_way(name, text):
         (line,) = told(loaded(**sources))
         assert name_of_today(name) in line
-        assert re.match(r"accepted, but without effect, since|option .* \(\w", line)
+        assert re.match(r"these options are ignored, because|option .* \(\w", line)
 
 
 @pytest.mark.parametrize(("name", "text"), rows(REFUSED))

@@ -53,12 +53,12 @@ def test_https_needs_a_certificate():
 )
 def test_certificate_and_key_go_together(given, missing):
     (line,) = refusals((given, "x.pem"))
-    assert line.startswith(f"{missing}: expected together with {given}")
+    assert line.startswith(f"{missing}: must be set together with {given}")
 
 
 def test_requiring_certificates_needs_an_authority():
     (line,) = refusals(*CLIENT, *PAIR, ("client-cert-auth", "true"))
-    assert line.startswith("trusted-ca-file: expected with client-cert-auth")
+    assert line.startswith("trusted-ca-file: must be set when client-cert-auth")
     for option in ("trusted-ca-file", "ca-file"):
         assert loaded(*CLIENT, *PAIR, ("client-cert-auth", "true"), (option, "a.pem"))
 
@@ -68,11 +68,11 @@ def test_certificates_beside_http_urls_are_only_warned_about():
     files, asking = loaded(*given).warnings
     assert files == (
         "the scheme of client url http://localhost:2379 is HTTP while key/cert files "
-        "are presented: they are of no use there"
+        "are set; this URL does not use TLS"
     )
     assert asking == (
         "the scheme of client url http://localhost:2379 is HTTP while "
-        "client-cert-auth is enabled: clients are not asked for a certificate there"
+        "client-cert-auth is enabled; this URL does not check client certificates"
     )
 
 
@@ -108,7 +108,7 @@ peer-transport-security:
 @pytest.mark.parametrize(
     ("suite", "why"),
     [
-        ("TLS_RSA_WITH_RC4_128_SHA", "is not secure any more"),
+        ("TLS_RSA_WITH_RC4_128_SHA", "is insecure and not supported"),
         ("TLS_NONSENSE", 'unexpected TLS cipher suite "TLS_NONSENSE"'),
     ],
 )

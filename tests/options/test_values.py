@@ -66,14 +66,14 @@ def test_a_choice_lists_its_words():
 def test_text_has_no_control_characters():
     with pytest.raises(ValueError, match="control characters"):
         Text().read("a\nb")
-    with pytest.raises(ValueError, match="not empty"):
+    with pytest.raises(ValueError, match="non-empty"):
         Text(empty=False).read("")
     assert Text().read("") == ""
 
 
 @pytest.mark.parametrize("name", ["", "a=b", "a,b", "a\x00"])
 def test_a_name_cannot_confuse_initial_cluster(name):
-    with pytest.raises(ValueError, match="expected a name"):
+    with pytest.raises(ValueError, match="expected a non-empty name"):
         MemberName().read(name)
 
 
@@ -100,15 +100,15 @@ def test_urls_are_kept_as_given():
         ("http://a@127.0.0.1:1", 'does not have the form "host:port"'),
         ("http://127.0.0.1:1/path", "URL must not contain a path"),
         ("http://127.0.0.1:1?q", "URL must not contain a path"),
-        ("http://127.0.0.1:x", "expected http://host:port"),
-        ("http://127.0.0.1:70000", "expected http://host:port"),
-        ("http://[::1:1", "expected http://host:port"),
-        ("unix://a:1", "members are reached over TCP"),
+        ("http://127.0.0.1:x", "URL like http://host:port"),
+        ("http://127.0.0.1:70000", "URL like http://host:port"),
+        ("http://[::1:1", "URL like http://host:port"),
+        ("unix://a:1", "Unix sockets are not supported"),
         ("http://example.com:1", "expected IP in URL for binding"),
         ("http://:1", "expected IP in URL for binding"),
-        ("http://127.0.0.1:1\x7f", "without spaces and control characters"),
+        ("http://127.0.0.1:1\x7f", "without spaces or control characters"),
         ("", "expected at least one URL"),
-        ("http://127.0.0.1:1,http://127.0.0.1:1", "expected different URLs"),
+        ("http://127.0.0.1:1,http://127.0.0.1:1", "the same URL more than once"),
     ],
 )
 def test_a_bad_url_to_bind_is_named(url, said):
@@ -122,7 +122,7 @@ def test_a_bad_url_to_bind_is_named(url, said):
     [
         ("http://:1", r'must be "host:port" \(unexpected empty host \(http://:1\)\)'),
         ("http://a:0", "expected a port from 1 to 65535"),
-        ("http://ä:1", "expected a host name or an address"),
+        ("http://ä:1", "expected a host name or an IP address"),
     ],
 )
 def test_a_bad_url_to_advertise_is_named(url, said):
@@ -153,7 +153,7 @@ def test_initial_cluster_is_pairs_of_name_and_url(text):
 )
 def test_sockets_in_the_file_system_are_urls_for_clients(url):
     assert Urls(bind=True, unix=True).read(f"http://127.0.0.1:1,{url}")[1] == url
-    with pytest.raises(UnfitError, match="members are reached over TCP"):
+    with pytest.raises(UnfitError, match="Unix sockets are not supported"):
         Urls(bind=True).read(url)
 
 
@@ -163,9 +163,9 @@ def test_sockets_in_the_file_system_are_urls_for_clients(url):
         ("unix://", "host:port"),
         ("unix://kvd.sock", "host:port"),
         ("unix://localhost:m1", "host:port"),
-        ("unix:///run/", "expected the name of a file"),
-        ("unix:///" + "x" * 107, "107 printable bytes at most"),
-        ("unixs://localhost:1", "unixs is not supported yet"),
+        ("unix:///run/", "must name a file"),
+        ("unix:///" + "x" * 107, "at most 107 bytes long"),
+        ("unixs://localhost:1", "unixs is not supported"),
     ],
 )
 def test_a_socket_needs_a_name_that_the_file_system_takes(url, said):
@@ -186,15 +186,15 @@ def test_signed_tokens_have_a_method_and_keys():
     [
         ("jvt", "expected simple or jwt"),
         ("simple,ttl=5m", "expected simple or jwt"),
-        ("jwt", "expected sign-method= one of RS256"),
-        ("jwt,sign-method=none,priv-key=a", "expected sign-method= one of RS256"),
-        ("jwt,sign-method=RS256", "expected priv-key=FILE beside RS256"),
-        ("jwt,sign-method=HS256,pub-key=a", "expected priv-key=FILE beside HS256"),
-        ("jwt,ttl", "each once and with =, not ttl"),
-        ("jwt,ttl=5m,ttl=5m", "each once and with =, not ttl=5m"),
-        ("jwt,kid=5", "each once and with =, not kid=5"),
+        ("jwt", "expected sign-method to be one of RS256"),
+        ("jwt,sign-method=none,priv-key=a", "expected sign-method to be one of RS256"),
+        ("jwt,sign-method=RS256", "RS256 requires priv-key=FILE"),
+        ("jwt,sign-method=HS256,pub-key=a", "HS256 requires priv-key=FILE"),
+        ("jwt,ttl", "invalid JWT parameter ttl;"),
+        ("jwt,ttl=5m,ttl=5m", "invalid JWT parameter ttl=5m;"),
+        ("jwt,kid=5", "invalid JWT parameter kid=5;"),
         ("jwt,sign-method=RS256,priv-key=a,ttl=5", "expected a duration"),
-        ("jwt,sign-method=RS256,priv-key=a,ttl=5ms", "a ttl of at least 1s"),
+        ("jwt,sign-method=RS256,priv-key=a,ttl=5ms", "a token ttl of at least 1s"),
     ],
 )
 def test_signed_tokens_that_cannot_be(text, expected):

@@ -107,12 +107,12 @@ def test_each_port_that_cannot_be_opened_is_a_line():
     )
     assert ports.open() == [
         (
-            "option: cannot listen on http://127.0.0.1:1: no; expected a free address "
-            "of this machine"
+            "option: cannot listen on http://127.0.0.1:1: no; use an address of this "
+            "machine and a free port"
         ),
         (
-            "option: cannot listen on http://127.0.0.1:2: strange; expected a free "
-            "address of this machine"
+            "option: cannot listen on http://127.0.0.1:2: strange; use an address of "
+            "this machine and a free port"
         ),
     ]
 
@@ -160,7 +160,7 @@ def test_what_is_no_socket_is_not_removed(tmp_path):
     urls = (f"unix://{tmp_path}/notes", f"unix://{tmp_path}/none/kvd.sock")
     ports = Ports(reactor, "listen-client-urls", urls)
     there, nowhere = ports.open()
-    assert "there is a file that is no socket" in there
+    assert "the path exists and is not a socket" in there
     assert "No such file or directory" in nowhere
     ports.close()
     assert [each.name for each in tmp_path.iterdir()] == ["notes"]

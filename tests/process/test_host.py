@@ -49,7 +49,7 @@ def test_the_supervisor_is_told_that_clients_are_answered():
     process = Standalone(FakeReactor(), notify=said.append)
     process.waiting("kvd2")
     process.serving()
-    expected = ["STATUS=waiting for kvd2", "READY=1\nSTATUS=answering clients"]
+    expected = ["STATUS=waiting for kvd2", "READY=1\nSTATUS=serving client requests"]
     assert said == expected
     for silent in (Standalone(FakeReactor()), Embedded(said.append)):
         silent.waiting("kvd2")
@@ -249,9 +249,9 @@ def test_what_was_recovered_is_out_of_the_collectors_sight():
             Descriptors(1024, 4096),
             ConnectionLimits(clients=3270, handshakes=100),
             (
-                "connections-max: 10000 clients need 10600 file descriptors, the process "
-                "may have 4096, so there is room for 3270; raise its limit (ulimit -n, "
-                "LimitNOFILE=) or set connections-max to 3270 at most"
+                "connections-max: 10000 clients need 10600 file descriptors, but the "
+                "process limit is 4096, which allows 3270 clients; raise the limit "
+                "(ulimit -n, LimitNOFILE=) or set connections-max to at most 3270"
             ),
         ),
     ],

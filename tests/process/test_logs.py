@@ -243,7 +243,7 @@ def test_a_file_that_cannot_be_opened_again_goes_on(tmp_path, outputs):
         globalLogPublisher.removeObserver(lines.append)
     (line,) = lines
     assert formatEvent(line).endswith(
-        "lines go where they went: No such file or directory"
+        "still writing to the old file: No such file or directory"
     )
     Logger("kvd.server.service", observer=publisher).info("on")
     assert "on" in (tmp_path / "old/kvd.log").read_text()

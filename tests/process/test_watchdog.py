@@ -75,7 +75,7 @@ def run(does, *before):
 def test_a_process_that_hangs_says_at_what_and_ends(does):
     ended = run(does)
     assert ended.returncode in ENDED
-    assert "one turn of the event loop has computed for 0.2 s" in ended.stderr
+    assert "the event loop has been blocked for 0.2 s of CPU time" in ended.stderr
     assert f"in {does}" in ended.stderr
 
 
@@ -103,5 +103,5 @@ def test_a_system_without_such_a_timer_is_told_of(monkeypatch):
     finally:
         globalLogPublisher.removeObserver(lines.append)
     (line,) = lines
-    assert "nothing will end a member that hangs" in line["log_format"]
+    assert "hang-timeout is disabled" in line["log_format"]
     assert clock.getDelayedCalls() == []

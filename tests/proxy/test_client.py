@@ -279,7 +279,9 @@ def test_a_body_that_breaks_off_is_told(members, head, log_lines):
     members.last.break_off()
     assert taken.pieces == [b"a"]
     assert taken.end_seen == "broken"
-    assert log_lines[-1].startswith("info an answer broke off: Connection was closed")
+    assert log_lines[-1].startswith(
+        "info a member's response was interrupted: Connection was closed"
+    )
 
 
 def test_cancelling_closes_the_connection_and_is_no_failure_of_the_member(members):
@@ -342,7 +344,7 @@ def test_an_answer_that_does_not_begin_in_time_is_lost():
         assert got == []
         members.clock.advance(0.1)
         assert isinstance(problem(got), Lost)
-        assert "no answer within 3 s" in str(problem(got))
+        assert "no response within 3 s" in str(problem(got))
         assert members.last.end == "aborted"
 
 
@@ -364,7 +366,10 @@ def test_a_silent_body_breaks_off_but_not_while_it_is_paused(log_lines):
     assert taken.end_seen == "open"
     members.clock.advance(0.1)
     assert taken.end_seen == "broken"
-    assert log_lines[-1] == "info an answer broke off: nothing came for 2 s"
+    assert log_lines[-1] == (
+        "info a member's response was interrupted: no data received for 2 s "
+        "(proxy-read-timeout)"
+    )
     assert members.last.end == "closed"
     members.clock.advance(0)
     assert not members.clock.getDelayedCalls()

@@ -32,7 +32,7 @@ def test_the_file_is_etcds():
         (b'{"PeerURLs":[1]}', "PeerURLs"),
         (b'{"PeerURLs":["ftp://a:1"]}', "URL scheme"),
         (b"[" * 100_000, "nested too deeply"),
-        (b" " * (BYTES_MAX + 1), "longer than"),
+        (b" " * (BYTES_MAX + 1), "larger than"),
     ],
 )
 def test_anything_else_is_refused_with_the_reason(data, said):

@@ -95,7 +95,7 @@ def test_an_unreadable_file_is_named_and_leaves_no_lock(disk, data):
     file = disk.create(PATH)
     file.append(data)
     file.close()
-    with pytest.raises(StorageError, match="begins anew") as caught:
+    with pytest.raises(StorageError, match="delete this file") as caught:
         opened(disk)
     assert caught.value.path == PATH
     disk.remove(PATH)

@@ -122,8 +122,8 @@ def test_a_write_that_may_have_been_carried_out_is_never_sent_twice(
     (answer,) = read(client.said)
     assert answer.status == 502
     assert message(answer) == (
-        "httpproxy: unable to get response from 1 endpoint(s); it may have been "
-        "carried out"
+        "httpproxy: unable to get response from 1 endpoint(s); the request may have "
+        "taken effect"
     )
     assert len(house.upstream.asked) == 1
     assert house.endpoints.available() == (TWO, THREE)

@@ -109,9 +109,9 @@ def test_without_an_answer_each_members_error_is_given():
     house = House(()).ask()
     house.upstream.last.fail(NotSent("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
-    assert "http://m1:2380: it does not know the members (yet)" in house.problem
+    assert ("http://m1:2380: it does not know the members (yet)") in house.problem
     assert "http://m1:2380/members: refused" in house.problem
-    assert "http://m2:2380/members: status 404" in house.problem
+    assert "http://m2:2380/members: unexpected HTTP status 404" in house.problem
     house.ask(())
     assert "no peer URL is known" in house.problem
 
@@ -119,10 +119,10 @@ def test_without_an_answer_each_members_error_is_given():
 @pytest.mark.parametrize(
     ("body", "said"),
     [
-        (b"nonsense", "cannot be read"),
-        (b"{}", "cannot be read"),
+        (b"nonsense", "cannot parse"),
+        (b"{}", "cannot parse"),
         (b"[]", "does not know"),
-        (b" " * (BYTES_MAX + 1), "endless"),
+        (b" " * (BYTES_MAX + 1), "too large"),
     ],
 )
 def test_what_is_no_list_of_members_is_none(body, said):
@@ -139,7 +139,7 @@ def test_an_endless_list_is_cut():
         assert source.said == []
     source.taker.piece(b" ")
     assert source.said == ["drop"]
-    assert "endless" in house.problem
+    assert "too large" in house.problem
     source.taker.ended()
 
 
@@ -161,7 +161,7 @@ def test_each_has_its_time():
     assert house.upstream.last.url == URLS[1]
     house.world.run(ASK_SECONDS)
     assert house.upstream.last.cancelled
-    assert "no answer within 3 seconds" in house.problem
+    assert "no response within 3 seconds" in house.problem
 
 
 def test_cancelling_gives_up_at_once():

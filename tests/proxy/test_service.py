@@ -182,7 +182,7 @@ def test_the_next_start_asks_the_peers_that_were_written_down(house):
     house.stop()
     house.lines.clear()
     house.start()
-    house.line("info", "http://10.0.0.2:2380, as written in the data folder")
+    house.line("info", "http://10.0.0.2:2380 (read from the data directory)")
     assert house.dialled() == [("10.0.0.2", 2380)]
     house.stop()
 
@@ -195,7 +195,7 @@ def test_peers_can_be_given(house):
 
 def test_a_mode_that_only_reads_is_said(house):
     house.start(Config(**{**_fields(CONFIG), "proxy": "readonly"}))
-    house.line("info", "which may only read")
+    house.line("info", "(read-only)")
     house.stop()
 
 
@@ -334,7 +334,7 @@ def test_peers_that_cannot_be_written_down_are_no_reason_to_stop(house):
     house.disk.failing_syncs = 1
     house.tell_members()
     assert house.served == [None]
-    house.line("error", "cannot write the peer URLs")
+    house.line("error", "cannot save the peer URLs")
     house.stop()
 
 

@@ -120,7 +120,7 @@ def test_every_message_survives_the_wire(message):
 
 def test_a_number_that_no_log_reaches_is_refused():
     for wrong in (Heartbeat(1, 2, 1 << 63, 0, 0), Heartbeat(1, 2, 3, 1 << 63, 0)):
-        with pytest.raises(PeerError, match="number out of range"):
+        with pytest.raises(PeerError, match="out of range"):
             codec.decode_message(codec.encode_message(wrong))
 
 
@@ -128,7 +128,7 @@ def test_a_snapshot_of_a_later_term_than_its_leaders_is_refused():
     # Written down, it would keep the member from ever starting again.
     meta = SnapshotMeta(9, 8, Configuration(frozenset((1, 2))))
     decoded_or_refused(codec.encode_message(InstallSnapshot(1, 2, 8, meta)))
-    with pytest.raises(PeerError, match="later term"):
+    with pytest.raises(PeerError, match="higher than the leader's term"):
         codec.decode_message(codec.encode_message(InstallSnapshot(1, 2, 7, meta)))
 
 
@@ -229,9 +229,9 @@ def test_an_entry_that_is_alone_has_the_layout_and_the_checks_of_several(count, 
     decoded = codec.decode_message(view(whole)).entries
     assert decoded == entries
     assert type(decoded[0].data) is bytes
-    with pytest.raises(PeerError, match="unknown kind"):
+    with pytest.raises(PeerError, match="unknown Raft entry type"):
         codec.decode_message(view(head + b"\3" * count + b"abc" * count))
-    with pytest.raises(PeerError, match="more data than bytes"):
+    with pytest.raises(PeerError, match="entry data is incomplete"):
         codec.decode_message(view(whole[:-1]))
 
 
@@ -239,7 +239,9 @@ def test_a_count_beyond_the_bytes_costs_nothing():
     head = struct.pack(">BBQQQ", 1, 3, 1, 2, 3) + struct.pack(
         ">QQQI", 0, 0, 0, 0xFFFFFFFF
     )
-    with pytest.raises(PeerError, match="more entries than bytes"):
+    with pytest.raises(
+        PeerError, match="the entry count exceeds the size of the message"
+    ):
         codec.decode_message(head + b"\0" * 100)
     head = struct.pack(">BBQQQI", 1, 9, 1, 2, 3, 0xFFFFFFFF)
     with pytest.raises(PeerError):

@@ -15,7 +15,7 @@ def state():
 
 
 def test_the_commit_index_neither_goes_back_nor_beyond_the_log(state):
-    for index, why in ((1, "went back"), (4, "lost")):
+    for index, why in ((1, "decreased"), (4, "lost")):
         with pytest.raises(InvariantViolated, match=why):
             invariants.commit_may_advance(state, index)
     with pytest.raises(EntriesLost):  # its disk, not a mistake of the program's
@@ -24,9 +24,9 @@ def test_the_commit_index_neither_goes_back_nor_beyond_the_log(state):
 
 
 def test_terms_and_votes_are_not_taken_back(state):
-    with pytest.raises(InvariantViolated, match="went back"):
+    with pytest.raises(InvariantViolated, match="decreased"):
         invariants.term_may_advance(state, 1)
-    with pytest.raises(InvariantViolated, match="second vote"):
+    with pytest.raises(InvariantViolated, match="vote twice"):
         invariants.vote_may_be_given(state, 3)
     invariants.vote_may_be_given(state, 2)
 

@@ -185,7 +185,7 @@ def test_never_truncate_below_commit():  # R09
         with pytest.raises(InvariantViolated, match=why):
             invariants.truncation_allowed(member.state, index)
     lead(member)
-    with pytest.raises(InvariantViolated, match="own log"):
+    with pytest.raises(InvariantViolated, match="own Raft log"):
         invariants.truncation_allowed(member.state, 4)
 
 
@@ -853,7 +853,7 @@ def test_what_the_driver_had_no_time_for_is_handed_out_again():
 
 def test_the_driver_is_held_to_its_contract():
     member = lone((1, 1))
-    with pytest.raises(InvariantViolated, match="another Persist"):
+    with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.persisted(Persist(None, (), None, ()))
     with pytest.raises(InvariantViolated, match="handed out"):
         member.raft.applied(2)

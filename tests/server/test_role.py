@@ -45,12 +45,22 @@ KEPT = "/data/proxy/"
             (MEMBER,),
             PROXY,
             ProcessRole.MEMBER,
-            "proxy: on is ignored: /data is a member's",
+            "proxy: on is ignored because /data contains a member's data",
         ),
-        ((KEPT,), CONFIG, ProcessRole.PROXY, "/data is a proxy's, which it stays"),
+        (
+            (KEPT,),
+            CONFIG,
+            ProcessRole.PROXY,
+            "/data contains a proxy's data; starting as a proxy",
+        ),
         ((KEPT,), PROXY, ProcessRole.PROXY, ""),
         # A member that never began has left nothing that counts.
-        (("/data/member/snap/", KEPT), CONFIG, ProcessRole.PROXY, "/data is a proxy's"),
+        (
+            ("/data/member/snap/", KEPT),
+            CONFIG,
+            ProcessRole.PROXY,
+            "/data contains a proxy's data",
+        ),
     ],
 )
 def test_the_folder_decides_and_if_it_is_new_the_option(paths, config, role, note):
@@ -128,7 +138,10 @@ def test_a_note_is_among_the_warnings():
     made, _ = daemon(CONFIG, disk_with(KEPT))
     made.startService()
     assert type(made.inner) is AsProxy
-    assert made.inner.given["warnings"] == ("w", "/data is a proxy's, which it stays")
+    assert made.inner.given["warnings"] == (
+        "w",
+        "/data contains a proxy's data; starting as a proxy",
+    )
 
 
 def test_a_folder_of_both_ends_the_process():

@@ -326,12 +326,12 @@ def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monke
 def test_a_clock_that_was_never_set_is_told(house, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: 5 * 10**9)
     house.start()
-    house.line(level="warn", text="the clock says 1970-01-01: until it is set, keys")
+    house.line(level="warn", text="the system clock is set to 1970-01-01; keys")
     house.stop()
     house.lines.clear()
     monkeypatch.undo()
     house.start()
-    assert not any("the clock says" in text for _, text in house.lines)
+    assert not any("the system clock is set to" in text for _, text in house.lines)
     house.stop()
 
 
@@ -352,10 +352,15 @@ def test_a_new_member_founds_its_cluster_and_serves(house):
     assert house.process.said == ["prepare", "recovered", "serving"]
     assert house.line(level="warn", text="odd") == "option x is odd"
     house.line(level="info", text="configuration from kvd.yml")
-    house.line(level="info", text="data in /data")
-    house.line(level="info", text="members on http://127.0.0.1:2380,http://[::1]:2380")
+    house.line(level="info", text="using data directory /data")
+    house.line(
+        level="info",
+        text="listening for peers on http://127.0.0.1:2380,http://[::1]:2380",
+    )
     house.line(level="info", text="clients on http://127.0.0.1:2379")
-    house.line(level="info", text="member default, id 8e9e05c52164694d, of cluster")
+    house.line(
+        level="info", text="starting member default (ID 8e9e05c52164694d) of cluster"
+    )
     house.line(level="info", text="new cluster of default")
     assert not any("recovered in" in text for _, text in house.lines)
     house.line(level="info", text="ready to serve")
@@ -366,13 +371,14 @@ def test_a_new_member_founds_its_cluster_and_serves(house):
 def test_a_peer_port_that_is_open_to_others_is_warned_of(house):
     house.start()
     house.run(0.1)
-    assert not any("need no certificate" in text for _, text in house.lines)
+    assert not any("certificates are not required" in text for _, text in house.lines)
     house.stop()
     urls = ("http://127.0.0.1:1", "http://0.0.0.0:2380")
     house.start(attrs.evolve(CONFIG, listen_peer_urls=urls))
     house.run(0.1)
     house.line(
-        level="warn", text="need no certificate at http://0.0.0.0:2380: a process"
+        level="warn",
+        text="certificates are not required on http://0.0.0.0:2380, so anyone",
     )
     house.stop()
 
@@ -394,7 +400,7 @@ def test_a_member_whose_parts_cannot_be_made_leaves_nothing_behind(house):
 def test_a_second_start_recovers(house):
     house.start()
     house.run()
-    house.line(level="info", text="configuration from the program around it")
+    house.line(level="info", text="configuration from the embedding application")
     house.ask(PUT)
     house.stop()
     assert house.lines[-1] == ("info", "stopped")
@@ -404,7 +410,9 @@ def test_a_second_start_recovers(house):
     house.run()
     assert not any("new cluster" in text for _, text in house.lines)
     house.line(level="info", text="recovered in 0.0 s: ")
-    house.line(level="info", text="member other, id 8e9e05c52164694d, of cluster")
+    house.line(
+        level="info", text="starting member other (ID 8e9e05c52164694d) of cluster"
+    )
     assert b'"value":"1"' in house.ask(GET)
     house.stop()
 
@@ -553,7 +561,9 @@ def test_metrics_and_probes_have_ports_of_their_own(house, monkeypatch):
     urls = ("http://127.0.0.1:9379",)
     house.start(attrs.evolve(THREE, listen_metrics_urls=urls))
     house.run(5.0)
-    house.line(level="info", text="metrics and health on http://127.0.0.1:9379")
+    house.line(
+        level="info", text="serving metrics and health checks on http://127.0.0.1:9379"
+    )
     page = house.ask(METRICS, 9379)
     assert b"\netcd_server_has_leader 0.0\n" in page
     assert page.count(b"\netcd_network_active_peers{") == 2
@@ -694,8 +704,10 @@ def test_ports_in_use_are_each_one_line_and_nothing_is_touched(house):
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
     assert [text for level, text in house.lines if level == "critical"] == [
-        f"cannot start: {option}: cannot listen on {url}: Address already in use; "
-        "expected a free address of this machine"
+        (
+            f"cannot start: {option}: cannot listen on {url}: Address already in use; use "
+            "an address of this machine and a free port"
+        )
         for option, url in (
             ("listen-peer-urls", "http://127.0.0.1:2380"),
             ("listen-peer-urls", "http://[::1]:2380"),
@@ -775,7 +787,10 @@ def test_damaged_data_are_kept_and_the_member_is_replaced(house):
     house.start()
     house.run(0.1)
     line = house.line(level="critical", text="cannot start: data-dir: /data/member/wal")
-    assert "the log is gone; keep the folder as it is, and replace this member" in line
+    assert (
+        "the log is gone; leave the data directory unchanged and replace this member"
+        in line
+    )
     house.stop()
 
 
@@ -935,7 +950,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.start(EXISTING)
     house.run(0.5)
     house.line(level="info", text="joining cluster c1 of 3 members")
-    house.line(level="info", text="member default, id 1, of cluster c1")
+    house.line(level="info", text="starting member default (ID 1) of cluster c1")
     parts = house.service._parts
     assert parts.cluster.members() == ()
     assert set(parts.transport._peers) == {2, 3}
@@ -948,7 +963,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining())
     house.start(EXISTING)
     house.run(0.5)
-    house.line(level="info", text="member default, id 1, of cluster c1")
+    house.line(level="info", text="starting member default (ID 1) of cluster c1")
     house.stop()
 
 
@@ -986,13 +1001,13 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
         house.start(options)
         house.run(0.5)
         assert house.process.said == ["prepare"]
-        house.line(level="info", text="member default, id 1, of cluster c1")
+        house.line(level="info", text="starting member default (ID 1) of cluster c1")
         house.stop()
         house.lines.clear()
     # And it is nothing yet that a cluster could be made of.
     house.start(attrs.evolve(CONFIG, force_new_cluster=True))
     house.run(0.5)
-    house.line(level="critical", text="there is no member's data to make a cluster of")
+    house.line(level="critical", text="contains no member data")
     house.stop()
 
 
@@ -1047,7 +1062,7 @@ def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
     house.run(0.5)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     line = house.line(level="critical", text="InvariantViolated: planted")
-    assert "start it again" in line
+    assert "restart it" in line
     assert all(failure.check(InvariantViolated) for failure in logged_failures)
     logged_failures.clear()
     house.stop()
@@ -1060,7 +1075,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
     house.service._fatal(error)
     line = house.line(level="critical", text="member 1 has already been bootstrapped")
     assert "remove the member, add it again" in line
-    assert line.endswith("; the member stops")
+    assert line.endswith("; stopping this member")
     house.stop()
 
 
@@ -1070,8 +1085,13 @@ def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
     house.service._parts.node._state_differs("the state at log index 7 is wrong")
     house.run(0.1)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
-    line = house.line(level="critical", text="the state at log index 7 is wrong; the")
-    assert "nothing is lost, the others have everything: set its data-dir aside" in line
+    line = house.line(
+        level="critical", text="the state at log index 7 is wrong; stopping"
+    )
+    assert (
+        "the other members have all of it. Move this member's data directory aside"
+        in line
+    )
     house.stop()
     house.start()
     house.run(0.1)
@@ -1087,8 +1107,8 @@ def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house)
     house.run(0.1)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     line = house.line(level="critical", text="EntriesLost: index 9 is committed but")
-    assert "must not be started on this data-dir again" in line
-    assert "start it again once" not in line
+    assert "Do not restart it on this data directory" in line
+    assert "fix the cause and restart it" not in line
     house.stop()
 
 
@@ -1116,7 +1136,10 @@ def test_a_release_that_is_too_old_for_its_data_says_so_and_leaves_it_as_it_is(
             house.run(0.5)
             assert house.process.said[-1] == 1
             assert "serving" not in house.process.said
-            text = f"is at feature level {NEWEST + 1}, and this kvd knows no higher one"
+            text = (
+                f"is at feature level {NEWEST + 1}, but this kvd release supports "
+                "only up to"
+            )
             line = house.line(level="critical", text=text)
             assert line.startswith(begins)
             assert "install a newer kvd" in line
@@ -1144,7 +1167,7 @@ def test_a_removed_member_ends_and_says_what_to_do(house):
     house.run()
     house.service._parts.node._removed("it was removed")
     assert house.process.said == ["prepare", "recovered", "serving", NOT_AGAIN]
-    house.line(level="critical", text="set its data folder /data")
+    house.line(level="critical", text="Move its data directory /data")
     house.stop()
 
 
@@ -1283,7 +1306,11 @@ def test_a_leader_hands_over_before_anything_is_closed(house, handed):
         ("threads.stop",),
         ("storage.close",),
     ]
-    text = "handed to 7" if handed else "7 did not take the leadership"
+    text = (
+        "transferred leadership to 7"
+        if handed
+        else "leadership transfer to 7 timed out"
+    )
     house.line(level="info", text=text)
     parts.node.stop()
 

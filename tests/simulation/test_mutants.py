@@ -300,8 +300,8 @@ def test_s11_a_log_trimmed_before_the_snapshot_is_durable():
             return NotYet()
 
     expect(
-        "released only up to a durable snapshot|there is no snapshot"
-        "|no snapshot has it|newest snapshot",
+        "released only up to a durable snapshot|there is no snapshot|no snapshot "
+        "covers that index|newest snapshot",
         parts=Parts(persistence=Lazy),
         faults=("power_cut", "partition"),
         sizes=MANY_SNAPSHOTS,

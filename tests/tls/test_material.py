@@ -40,40 +40,55 @@ def certificates():
             {"cert_file": "none"},
             ["cert-file: none cannot be read: No such file or directory"],
         ),
-        ({"cert_file": "huge"}, ["cert-file: huge is longer than 4194304 bytes"]),
+        ({"cert_file": "huge"}, ["cert-file: huge is larger than 4194304 bytes"]),
         (
             {"cert_file": "rubbish", "key_file": "rubbish"},
             [
-                "cert-file: rubbish holds no certificates in PEM form",
-                "key-file: rubbish holds no private key in PEM form",
+                "cert-file: rubbish contains no PEM certificates",
+                "key-file: rubbish contains no PEM private key",
             ],
         ),
         (
             {"key_file": "locked.key"},
-            ["key-file: locked.key is protected by a password; expected none"],
+            [
+                (
+                    "key-file: locked.key is encrypted; use a private key without a "
+                    "password"
+                )
+            ],
         ),
         (
             {"cert_file": "server.pem", "key_file": "peer.key"},
-            ["key-file: peer.key is not the key of cert-file"],
+            ["key-file: peer.key does not match the certificate in cert-file"],
         ),
         (
             {"trusted_ca_file": "server.key"},
-            ["trusted-ca-file: server.key holds no certificates in PEM form"],
+            ["trusted-ca-file: server.key contains no PEM certificates"],
         ),
         (
             {"crl_file": "rubbish"},
-            ["client-crl-file: rubbish holds no revocation list"],
+            [
+                (
+                    "client-crl-file: rubbish contains no valid certificate revocation "
+                    "list (CRL)"
+                )
+            ],
         ),
         (
             {"crl_file": "rubbish", "prefix": "peer-"},
-            ["peer-crl-file: rubbish holds no revocation list"],
+            [
+                (
+                    "peer-crl-file: rubbish contains no valid certificate revocation list "
+                    "(CRL)"
+                )
+            ],
         ),
         (
             {"crl_file": "other-crl.pem", "trusted_ca_file": "ca.pem"},
             [
                 (
-                    "client-crl-file: other-crl.pem holds a list of CN=another CA, which"
-                    " is not in trusted-ca-file"
+                    "client-crl-file: other-crl.pem contains a CRL issued by "
+                    "CN=another CA, which is not in trusted-ca-file"
                 )
             ],
         ),
@@ -129,7 +144,7 @@ def test_a_file_that_is_cut_anywhere_is_never_read_as_a_shorter_one(
             found = content((first + second)[:length])
         except ConfigError as error:
             (line,) = error.problems
-            assert line.endswith("is cut off: a block in it has no end")
+            assert line.endswith("is truncated: a PEM block has no END line")
         else:
             assert found == whole
             assert length == len(first + second) - 1  # its last line's end is missing
@@ -138,7 +153,7 @@ def test_a_file_that_is_cut_anywhere_is_never_read_as_a_shorter_one(
 def test_a_cut_file_in_front_of_a_whole_one_is_refused(certificates):
     cut = certificates.ca.certificate_pem[:-40]
     certificates.put("glued.pem", cut + b"\n" + certificates.other_ca.certificate_pem)
-    with pytest.raises(ConfigError, match=r"glued.pem is cut off"):
+    with pytest.raises(ConfigError, match=r"glued.pem is truncated"):
         read_material(TlsSettings(trusted_ca_file="glued.pem"), certificates.read)
 
 

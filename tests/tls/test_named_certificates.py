@@ -47,14 +47,14 @@ def certificates():
 
 GOOD = ["client", "both", "no usage", "with middle"]
 BAD = {
-    "server only": "certificate of dora: it is not meant for this use",
+    "server only": "certificate of dora: its key usage does not allow this purpose",
     "expired": "certificate of emil: it has expired",
     "not yet": "certificate of frida: it is not yet valid",
-    "other CA": "certificate of gero: an authority that is not ours has signed it",
-    "self-signed": "certificate of hanna: it is signed by itself",
-    "revoked": "certificate of ida: it was revoked",
-    "without middle": "certificate of karl: an authority that is not ours has signed it",
-    "by no authority": "certificate of no CA: it is signed by what is no authority",
+    "other CA": "certificate of gero: it is signed by an untrusted CA",
+    "self-signed": "certificate of hanna: it is self-signed",
+    "revoked": "certificate of ida: it has been revoked",
+    "without middle": "certificate of karl: it is signed by an untrusted CA",
+    "by no authority": "certificate of no CA: it is signed by a certificate that is not a CA",
     "CA of the same name": "certificate of mona",
     "": "peer did not return a certificate",
 }
@@ -103,5 +103,7 @@ def test_cert_table_bad(certificates, name, lines):
     assert meeting.heard == []
     assert meeting.said == []
     assert len(lines) == 1
-    assert lines[0].startswith("refused a client at 192.0.2.7:4711: TLS handshake: ")
+    assert lines[0].startswith(
+        "rejected a client connection from 192.0.2.7:4711: TLS handshake failed: "
+    )
     assert BAD[name] in lines[0]

@@ -147,7 +147,7 @@ def test_a_revoked_one_is_refused():
         "says nothing",
         "may not sign",
         "for servers",
-        "no authority",
+        "not a CA",
         "short key",
     ],
 )

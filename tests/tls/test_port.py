@@ -63,7 +63,7 @@ def test_a_dialled_member_must_have_the_name_that_was_dialled(certificates):
         meeting = Meeting(server(certificates), dialling, host=host)
         assert meeting.heard in ([], ["gone"])
         assert refusal(meeting) == (
-            f"TLS handshake: the certificate of server is not for {host}"
+            f"TLS handshake failed: the certificate of server is not valid for host {host}"
         )
 
 
@@ -113,7 +113,7 @@ def test_without_authorities_of_ours_the_machines_are_trusted(
     assert Meeting(server(certificates), dialling).said
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "none.pem"))
     stranger = certificates.port(TlsSettings(), Clock())
-    assert "TLS handshake: certificate of" in refusal(
+    assert "TLS handshake failed: certificate of" in refusal(
         Meeting(server(certificates), stranger)
     )
 
@@ -122,8 +122,7 @@ def test_a_dialled_member_needs_a_trusted_certificate(certificates):
     dialling = certificates.port(TlsSettings(trusted_ca_file="other-ca.pem"), Clock())
     message = refusal(Meeting(server(certificates), dialling))
     assert message == (
-        "TLS handshake: certificate of server: an authority that is not ours has "
-        "signed it"
+        "TLS handshake failed: certificate of server: it is signed by an untrusted CA"
     )
 
 
@@ -181,11 +180,14 @@ def test_a_port_with_suites_of_tls_1_3_only_speaks_nothing_older(certificates):
         ({"allowed_hostname": ("other.example", "peer.example")}, ""),
         (
             {"allowed_cn": ("pee", "other")},
-            "its common name is 'peer', expected 'pee' or 'other'",
+            "the certificate's common name is 'peer', expected 'pee' or 'other'",
         ),
         (
             {"allowed_hostname": ("other.example",)},
-            "it is not for 'other.example', but for: localhost, peer.example",
+            (
+                "the certificate is not valid for 'other.example'; it is valid for: "
+                "localhost, peer.example"
+            ),
         ),
     ],
 )
@@ -216,7 +218,7 @@ def test_a_slow_handshake_is_given_up(certificates):
     clock.advance(0.2)
     assert wire.ends[0][1].disconnecting
     wire.end()
-    assert list(port._refusals_logged) == ["no handshake within 5 seconds"]
+    assert list(port._refusals_logged) == ["timed out after 5 seconds"]
     assert heard == []
 
 
@@ -261,7 +263,9 @@ def test_many_long_handshakes_find_no_room(certificates):
     assert 1000 < ended < 3000
     for wire in wires:
         wire.end()
-    assert next(iter(port._refusals_logged)).startswith("it is too long")
+    assert next(iter(port._refusals_logged)).startswith(
+        "the handshake is unusually large"
+    )
 
 
 def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificates):
@@ -369,7 +373,9 @@ def test_a_bad_bundle_is_refused_and_the_old_one_serves(certificates):
     dialling = certificates.port(CA_ONLY, clock)
     assert Meeting(accepting, dialling).said
     certificates.put("server.pem", b"rubbish")
-    with pytest.raises(ConfigError, match=r"cert-file: server\.pem holds no cert"):
+    with pytest.raises(
+        ConfigError, match=r"cert-file: server\.pem contains no PEM cert"
+    ):
         accepting.load()
     assert Meeting(accepting, dialling).said
 
@@ -403,7 +409,9 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
     accepting.load()
     refused = Meeting(accepting, dialling).end()
     assert refused.said == []
-    assert list(accepting._refusals_logged) == ["certificate of anna: it was revoked"]
+    assert list(accepting._refusals_logged) == [
+        "certificate of anna: it has been revoked"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -438,7 +446,9 @@ def test_a_list_revokes_however_it_spells_its_authority(certificates, spelt):
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
     assert Meeting(accepting, dialling).end().said == []
-    assert list(accepting._refusals_logged) == ["certificate of anna: it was revoked"]
+    assert list(accepting._refusals_logged) == [
+        "certificate of anna: it has been revoked"
+    ]
 
 
 def test_a_certificate_that_openssl_alone_can_read_is_refused_as_any_other(

@@ -63,7 +63,8 @@ def test_changed_files_are_read_within_the_interval(world):
     world.clock.advance(1)
     assert world.port.material.ends()[0][0] == "renewed"
     assert world.lines[0] == (
-        "info: client TLS: new files are in force for new connections"
+        "info: client TLS: reloaded the certificate files; new connections will use "
+        "them"
     )
 
 
@@ -82,8 +83,8 @@ def test_bad_files_are_complained_about_once_and_change_nothing(world):
         world.clock.advance(10)
     assert world.lines == [
         (
-            "error: client TLS: key-file: server.key holds no private key in PEM form; "
-            "what was read before stays in force"
+            "error: client TLS: key-file: server.key contains no PEM private key; "
+            "still using the previously loaded files"
         )
     ]
     assert world.port.material.ends()[0][0] == "server"

@@ -362,7 +362,7 @@ def test_a_repeated_child_is_refused():
     history, found, tree_ = data.rpartition(b"/ac")
     twice = history + found + tree_.replace(b"ab", b"ac")
     assert twice != data
-    with pytest.raises(StorageError, match="repeats"):
+    with pytest.raises(StorageError, match="duplicate key"):
         restore(V2(), subject.v2, [twice])
 
 

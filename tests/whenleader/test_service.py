@@ -364,7 +364,7 @@ def test_a_cluster_that_does_not_answer_is_told_of_once(world):
     first = Candidate(world, "a").start()
     world.run(30)
     (line,) = world.said("cannot campaign: ")
-    assert "http://localhost:80: no answer within" in line
+    assert "http://localhost:80: no response within" in line
     world.cut = False
     world.run(AGAIN_SECONDS + 1)
     assert len(first.running) == 1

@@ -357,7 +357,7 @@ def test_a_delayed_request_whose_sender_has_gone_is_not_carried_out(member):
     client = member.client(limits=Limits(request_seconds=1.0))
     member.delay_next(4.0)
 
-    with pytest.raises(OutcomeUnknown, match="no answer within 1 s"):
+    with pytest.raises(OutcomeUnknown, match="no response within 1 s"):
         member.result_of(client.set("/a", "1"))
     member.advance(10)
     with pytest.raises(KeyNotFound):
