@@ -271,7 +271,9 @@ def test_every_metric_that_is_spoken_of_exists(page):
     assert len(names) > 5
 
 
-@pytest.mark.parametrize("page", ["operating.rst", "clusters.rst", "tuning.rst"])
+@pytest.mark.parametrize(
+    "page", ["operating.rst", "clusters.rst", "tuning.rst", "proxy.rst"]
+)
 def test_every_option_that_is_spoken_of_exists(page):
     text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     known = {option.name for option in OPTIONS}

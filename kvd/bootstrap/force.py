@@ -32,7 +32,7 @@ FORCED: Final = "force-new-cluster"
 _READ_BYTES: Final = 1 << 20
 _WAY_OUT: Final = (
     "; make a backup of its data-dir with kvd backup, and start that "
-    "(docs/recovery.rst, Making a backup)"
+    "(docs/backup.rst, Making a backup)"
 )
 _log = Logger()
 
@@ -42,7 +42,7 @@ def backup_problem(config: Config, member: Identity) -> str:
     return (
         f"data-dir {storage_settings(config).data_folder}: a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x}, whose members do not "
-        "know this one; start it once with --force-new-cluster (docs/recovery.rst, "
+        "know this one; start it once with --force-new-cluster (docs/backup.rst, "
         "Restoring a cluster)"
     )
 
@@ -152,7 +152,7 @@ def _log_result(
     _log.warn(
         "force-new-cluster: the only member is {name}, id {member_id:x}, on {urls}; "
         "start it without force-new-cluster from now on, and add the others anew "
-        "(docs/recovery.rst, Restoring a cluster)",
+        "(docs/backup.rst, Restoring a cluster)",
         name=names[record.member_id],
         member_id=record.member_id,
         urls=",".join(record.peer_urls),

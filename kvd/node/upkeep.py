@@ -112,7 +112,7 @@ class Upkeep:
         if self._cluster.feature_level >= level:
             _log.info(
                 "the cluster is at feature level {reached}; its members cannot go back to a "
-                "release without it (docs/clusters.rst, Upgrades and downgrades)",
+                "release without it (docs/upgrades.rst, Upgrades and downgrades)",
                 reached=level,
             )
 

@@ -249,7 +249,7 @@ def test_a_backup_starts_only_by_force(house):
     assert house.process.said == ["prepare", 1]
     line = house.line(level="critical", text="cannot start")
     assert "data-dir /backup: a backup of member 8e9e05c52164694d of cluster" in line
-    assert "start it once with --force-new-cluster (docs/recovery.rst" in line
+    assert "start it once with --force-new-cluster (docs/backup.rst" in line
     house.stop()
     for config in (RESTORED, attrs.evolve(RESTORED, force_new_cluster=False)):
         house.lines.clear()

@@ -57,7 +57,7 @@ NOT_TYPED: dict[tuple[str, str], str] = {
             "[--wal-dir W] [--backup-wal-dir BW]"
         ),
     ): "shows which flags there are",
-    ("docs/install.rst", "kvctl cluster-health"): "after an upgrade by two packages",
+    ("docs/upgrades.rst", "kvctl cluster-health"): "after an upgrade by two packages",
     ("docs/install.rst", "python3 -m venv /opt/kvd"): "as in the Dockerfile, which is",
     (
         "docs/install.rst",

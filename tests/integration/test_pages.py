@@ -35,7 +35,8 @@ FOLLOWED = (
     ("docs/v3.rst", ""),
     ("docs/operating.rst", ""),
     ("docs/clusters.rst", "Starting a new cluster"),
-    ("docs/clusters.rst", "Rolling restart and upgrade"),
+    ("docs/high-availability.rst", ""),
+    ("docs/upgrades.rst", ""),
     ("docs/authentication.rst", ""),
     ("docs/tls.rst", ""),
     ("docs/kvctl.rst", ""),
@@ -48,6 +49,8 @@ FOLLOWED = (
 # And those whose steps are taken by a test that looks at more than is shown.
 ELSEWHERE = (
     ("docs/clusters.rst", "Changing the members"),  # test_changing_docs.py
+    ("docs/clusters.rst", "Moving a member to another host"),  # test_recovery.py
+    ("docs/backup.rst", ""),  # test_recovery.py
     ("docs/recovery.rst", ""),  # test_recovery.py
     ("docs/load-balancers.rst", ""),  # test_load_balancers.py
     ("docs/install.rst", ""),  # tests/fresh
@@ -160,12 +163,11 @@ def test_the_steps_of_a_migration_are_the_same_with_etcd_3_5(reader, newer_etcd)
 
 def test_etcdctl_may_be_typed_for_kvctl(reader):
     needs_clients()
-    reader.terminal.type("export ETCDCTL_API=2")
     patient = "etcdctl --timeout 60s"  # a second, otherwise
     replaced = 0
     for step in steps("docs/authentication.rst"):
-        if step.chapter:
-            continue
+        if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
+            break
         if isinstance(step, Commands):
             replaced += sum(each.command.startswith("kvctl ") for each in step.lines)
             lines = (

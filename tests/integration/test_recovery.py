@@ -1,4 +1,4 @@
-"""The steps of docs/recovery.rst, typed as they stand, and what must come of them."""
+"""Runs the commands in docs/backup.rst and docs/recovery.rst, and checks the data."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from kvd import backup
 from kvd.kvctl import program
 from kvd.kvctl.streams import Streams
 from kvd.testing.servers import FORM
+from tests.integration.pages import steps
 from tests.integration.reader import Chapter, Reader, needs_clients
 from tests.patience import PATIENCE_SECONDS
 from tests.servers import HOST
@@ -157,7 +158,9 @@ def test_flags_and_statuses_are_etcdctls(
 
 
 def test_backup_restore_lost_majority_and_moving(operator):
-    page = Chapter(operator, "docs/recovery.rst")
+    page = Chapter(operator, "docs/backup.rst")
+    page.left += steps("docs/clusters.rst", "Moving a member to another host")
+    page.left += steps("docs/recovery.rst")
     operator.three()
     put = operator.ask
     assert put("12379", "/v2/keys/motto", "PUT", "value=two+of+three")[0] == 201
