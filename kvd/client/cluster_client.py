@@ -60,7 +60,7 @@ class ClusterClient:
             auth=self._auth if self._sends_password else None,
             http=self._http,
         )
-        self.retries = Retries(self.clock)
+        self.retries = Retries(self.clock, self._limits.release_seconds)
         self._failover = Failover(
             wire=self._wire,
             endpoints=Endpoints(self._given, self._limits),
@@ -80,10 +80,13 @@ class ClusterClient:
         closed.
 
         Watches end. Requests that are under way may come to their end; no new one is
-        begun.
+        begun. This waits at most ``release_seconds`` for unreachable members.
         """
         self._failover.close()
-        return self._wire.close()
+        # A TLS connection closes only when the member responds.
+        closed = self.retries.with_release_deadline(self._wire.close())
+        self.retries.cancel_overdue()
+        return closed
 
     def sync(self) -> Deferred[tuple[str, ...]]:
         """Learn the members' endpoints from one of them; fires with all endpoints."""

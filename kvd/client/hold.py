@@ -109,8 +109,9 @@ class Tenure:
         """
         Release it for the next one; fires when it is gone. Never fails.
 
-        If no member can be reached it fires when the time to live is over; if the
-        client is closed, or lacks the permission by now, at once, and it runs out.
+        If no member responds it fires after the client's ``release_seconds``, and the
+        release is retried in the background until the TTL expires or the client is
+        closed. It fires at once if the client is closed or permission is denied.
         Cancelling it does not stop the release.
         """
         self._backing.check()

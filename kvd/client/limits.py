@@ -26,6 +26,8 @@ class Limits:
     :ivar idle_max: unused connections kept for each endpoint.
     :ivar idle_seconds: time for which they are kept.
     :ivar endpoints_max: given and discovered.
+    :ivar release_seconds: how long releasing a lock, lease, claim or registration, or
+        closing the client, waits for an unreachable cluster.
 
     .. versionadded:: 1.0
     """
@@ -40,3 +42,4 @@ class Limits:
     idle_max: int = 8
     idle_seconds: float = 30.0
     endpoints_max: int = 64
+    release_seconds: float = 3.0

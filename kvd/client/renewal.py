@@ -100,8 +100,12 @@ class Renewal:
             self._lose(_NOT_RENEWED)
 
     async def withdraw(self) -> None:
-        """Remove it; returns at the latest when it has run out by itself."""
+        """Stop renewing and remove it, waiting at most ``release_seconds``."""
         self._stop()
+        removing = Deferred.fromCoroutine(self._remove_until_expired())
+        await self._retries.with_release_deadline(removing)
+
+    async def _remove_until_expired(self) -> None:
         await remove(self._retries, self._times.ttl, self._remove)
 
     async def _renew(self) -> bool:

@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from kvd.client.errors import (
     ClientError,
@@ -39,13 +40,19 @@ class Retries:
     wrong URL. So the log says what it waits for: once, then every ten minutes, and when that
     is over.
 
+    :param release_seconds: see :meth:`with_release_deadline`.
     :ivar clock: the client's.
     """
 
     _log = Logger()
 
-    def __init__(self, clock: IReactorTime) -> None:
+    def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
+        self._release_seconds = release_seconds
+        # Releases that continue in the background after their deadline.
+        self._overdue: set[Deferred[None]] = set()
+        # True from a missed deadline until the cluster responds or they all complete.
+        self._is_unreachable = False
         self._logged_seconds: float | None = None
 
     async def until_answered(
@@ -96,8 +103,45 @@ class Retries:
             self._log.warn("waiting for an answer of {problem}", problem=problem)
         return deferLater(self.clock, seconds)
 
+    def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
+        """
+        Wait for a release, but no longer than ``release_seconds``.
+
+        The release continues in the background after the deadline, and if the wait is
+        cancelled. Once a deadline is missed, later releases do not wait at all while
+        the cluster stays unreachable, so an application that releases many keys in
+        sequence waits for one deadline in total.
+        """
+        waiter: Deferred[None] = Deferred()
+
+        def missed() -> None:
+            self._overdue.add(releasing)
+            self._is_unreachable = True
+            waiter.callback(None)
+
+        def completed(result: Failure | None) -> Failure | None:
+            if deadline.active():
+                deadline.cancel()
+                waiter.callback(result)
+                return None
+            self._overdue.discard(releasing)
+            self._is_unreachable &= bool(self._overdue)
+            is_cancelled = result is not None and result.type is CancelledError
+            return None if is_cancelled else result
+
+        seconds = 0.0 if self._is_unreachable else self._release_seconds
+        deadline = self.clock.callLater(seconds, missed)
+        releasing.addBoth(completed)
+        return waiter
+
+    def cancel_overdue(self) -> None:
+        """Abandon the releases that missed their deadline; their keys will expire."""
+        for releasing in tuple(self._overdue):
+            releasing.cancel()
+
     def answered(self) -> None:
         """Note that what was tried again has an answer."""
+        self._is_unreachable = False
         if self._logged_seconds is not None:
             self._logged_seconds = None
             self._log.info("there is an answer again")

@@ -15,7 +15,6 @@ from typing import Any, Final
 import attrs
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
-from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -35,8 +34,6 @@ AGAIN_SECONDS: Final = 5.0
 
 # Number of checks that this process still leads, within the time that the guard gives it.
 _LOOKS: Final = 8
-_GONE_SECONDS: Final = 2.0
-"""Time in which the key of a candidate that gives up is removed."""
 
 
 class Alarm:
@@ -166,9 +163,7 @@ class WhenLeader(MultiService):
                 held: Held = await self._wait(self._election.campaign(self._name))
             except CancelledError:
                 # The process may end next, and others would wait until the key runs out.
-                with suppress(DeferredTimeout):
-                    gone = self._election.withdrawn()
-                    await gone.addTimeout(_GONE_SECONDS, self._reactor)
+                await self._election.withdrawn()
             except ClientError as problem:
                 self._say(str(problem))
                 await self._later()

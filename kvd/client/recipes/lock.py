@@ -104,8 +104,7 @@ class Ticket(RenewedKey):
                 ),
             )
 
-    async def withdraw(self) -> None:
-        """Give the ticket up; returns at the latest when it has run out by itself."""
+    async def _remove_until_expired(self) -> None:
         if not self.key:
             until = self.tree.clock.seconds() + self._times.ttl
             try:
@@ -115,7 +114,7 @@ class Ticket(RenewedKey):
                 return
             if node is not None:
                 self.key = node.key
-        await super().withdraw()
+        await super()._remove_until_expired()
 
     def _is_own(self, node: Node) -> bool:
         return node.key == self.key if self.key else node.value == self._value
@@ -137,8 +136,8 @@ class TicketedDirectory(RenewedDirectory):
 
     def withdrawn(self) -> Deferred[None]:
         """
-        Fires when the key of a wait that was cancelled is removed, or has run out: a program that
-        ends earlier may leave others waiting for that.
+        Fires when the key of a wait that was cancelled is removed, at the latest after
+        ``release_seconds``. If the application exits earlier, others wait for the TTL.
         """
         return self._giving_up or succeed(None)
 

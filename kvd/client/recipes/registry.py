@@ -214,7 +214,7 @@ class Registration:
         """
         Remove the instance from the list; fires when that is done. Never fails.
 
-        If no member can be reached it fires when the time to live is over. Cancelling
+        If no member responds it fires after the client's ``release_seconds``. Cancelling
         it does not stop the removal.
         """
         returning, self._returning = self._returning, None

@@ -337,10 +337,10 @@ def test_a_release_goes_on_after_its_deferred_was_cancelled(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_release_ends_when_the_key_has_run_out_by_itself(cluster, lock):
+def test_a_release_is_retried_until_the_key_has_expired(cluster, lock):
     released = acquired(cluster, lock).release()
     start = cluster.clock.seconds()
-    while not released.called:
+    while cluster.clock.getDelayedCalls():
         assert cluster.clock.seconds() < start + TTL + 1
         cluster.last.refuse()
         cluster.clock.advance(0.2)
@@ -348,25 +348,29 @@ def test_a_release_ends_when_the_key_has_run_out_by_itself(cluster, lock):
     assert result(released) is None
 
 
-def test_a_release_waits_for_a_refresh_that_may_have_been_made(cluster, lock):
+def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_may_have_been_made(
+    cluster, lock
+):
     """The key outlives the last refresh that succeeded, then."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.last.break_off()
-    released = held.release()
-    while not released.called:
+    held.release()
+    while cluster.clock.getDelayedCalls():
         assert cluster.clock.seconds() < 10 + TTL + 1
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     assert cluster.clock.seconds() > 10 + TTL - 1
 
 
-def test_a_release_waits_for_a_refresh_that_is_under_way(cluster, lock):
+def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_is_under_way(
+    cluster, lock
+):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.clock.advance(5)
-    released = held.release()
-    while not released.called:
+    held.release()
+    while cluster.clock.getDelayedCalls():
         assert cluster.clock.seconds() < 15 + TTL + 1
         cluster.last.refuse()
         cluster.clock.advance(0.2)
