@@ -1,5 +1,5 @@
-# Every option with its default. Copy what you change; the rest needs no line.
-# docs/configuration.rst says how file, environment and flags go together.
+# Every kvd option with its default value. Copy only the options that you change.
+# docs/configuration.rst explains how the file, the environment and flags combine.
 
 # human-readable name of this member; must be unique in the cluster
 name: default
@@ -61,7 +61,7 @@ initial-cluster: default=http://localhost:2380
 # bootstrap
 initial-cluster-token: etcd-cluster
 
-# new to bootstrap a cluster, or existing to join a running one
+# use new to bootstrap a cluster, or existing to join a running one
 initial-cluster-state: new
 
 # discovery service URL, including the token, through which the initial
@@ -156,8 +156,8 @@ watch-progress-notify-interval: 10m
 # leader change does not reset it
 experimental-enable-lease-checkpoint: false
 
-# etcd feature gates, as name=true or name=false pairs; only LeaseCheckpoint
-# has an effect
+# feature gates of etcd, as name=true or name=false pairs; only
+# LeaseCheckpoint has an effect
 feature-gates: ""
 
 # maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB
@@ -175,8 +175,9 @@ grpc-keepalive-interval: 2h
 # connection
 grpc-keepalive-timeout: 20s
 
-# on runs a proxy, which forwards requests to the members in initial-cluster
-# and is not a member itself; readonly forwards only GET requests
+# proxy mode: on runs a proxy, which forwards requests to the members in
+# initial-cluster and is not a member itself; readonly forwards only GET
+# requests
 proxy: off
 
 # how long a proxy avoids a member after a failed request, in milliseconds
@@ -197,8 +198,8 @@ proxy-write-timeout: 5000
 # in milliseconds; this also closes idle watches; 0 disables the timeout
 proxy-read-timeout: 0
 
-# bcrypt cost for hashing new passwords; each increment doubles the time of a
-# password check
+# the bcrypt cost for hashing new passwords; each increment doubles the time
+# of a password check
 bcrypt-cost: 10
 
 # type of v3 auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE with

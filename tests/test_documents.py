@@ -30,13 +30,13 @@ from kvd.options.unsupported_options import UNHONOURED, UNHONOURED_BY_NAME
 
 ROOT = Path(__file__).parent.parent
 REWRITE = os.environ.get("KVD_REWRITE") == "1"
-STALE = "not what the code says any more; make tables writes it anew"
+STALE = "out of date; run make tables to regenerate it"
 PLAIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/,=-]*")
 # Hyphened words between back quotes that are no options.
 NO_OPTIONS = ("on-failure",)
 EXAMPLE_HEAD = """\
-# Every option with its default. Copy what you change; the rest needs no line.
-# docs/configuration.rst says how file, environment and flags go together.
+# Every kvd option with its default value. Copy only the options that you change.
+# docs/configuration.rst explains how the file, the environment and flags combine.
 """
 
 
@@ -59,6 +59,10 @@ def prose(text: str) -> str:
     return text.replace("*", "\\*")
 
 
+def sentence(text: str) -> str:
+    return f"{prose(text[0].upper() + text[1:])}."
+
+
 def variables(name: str, *, ours: bool) -> str:
     upper = name.upper().replace("-", "_")
     return f"``KVD_{upper}``" if ours else f"``ETCD_{upper}``"
@@ -76,16 +80,16 @@ def file_key(name: str) -> str:
 def options_table() -> str:
     return listed(
         "18 20 18 14 40",
-        ("option", "variable", "file key", "default", "meaning; difference"),
+        ("Option", "Variable", "File key", "Default", "Description"),
         *(
             (
                 " or ".join(map(literal, (option.name, *option.old_names))),
                 variables(option.name, ours=option.ours),
                 file_key(option.name),
                 literal(option.default_text),
-                prose(option.meaning)
-                + (" *(kvd's own)*" if option.ours else "")
-                + (f". {prose(option.difference)}" if option.difference else ""),
+                sentence(option.meaning)
+                + (" *(kvd only)*" if option.ours else "")
+                + (f" {sentence(option.difference)}" if option.difference else ""),
             )
             for option in OPTIONS
         ),
@@ -95,7 +99,7 @@ def options_table() -> str:
 def unhonoured_table() -> str:
     return listed(
         "20 22 22 12 10 24",
-        ("option", "variable", "file key", "etcd's default", "otherwise", "why"),
+        ("Option", "Variable", "File key", "Default in etcd", "If changed", "Reason"),
         *(
             (
                 literal(option.name),
@@ -113,11 +117,11 @@ def unhonoured_table() -> str:
 def limits_table() -> str:
     return listed(
         "22 30 14 34",
-        ("option", "limit", "default", "when it is reached"),
+        ("Option", "Limit", "Default", "When it is reached"),
         *(
             (
                 literal(option.name),
-                prose(option.meaning),
+                sentence(option.meaning),
                 literal(option.default_text),
                 prose(option.reached),
             )
@@ -142,7 +146,7 @@ def deprecated_table() -> str:
 def metrics_table() -> str:
     return listed(
         "46 12 18 34",
-        ("metric", "type", "labels", "meaning"),
+        ("Metric", "Type", "Labels", "Description"),
         *(
             (
                 literal(each.name),

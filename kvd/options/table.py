@@ -135,7 +135,7 @@ OPTIONS: Final = (
     Option(
         "initial-cluster-state",
         Choice(("new", "existing")),
-        "new to bootstrap a cluster, or existing to join a running one",
+        "use new to bootstrap a cluster, or existing to join a running one",
     ),
     Option(
         "discovery",
@@ -300,7 +300,7 @@ OPTIONS: Final = (
     Option(
         "feature-gates",
         FeatureGates(),
-        "etcd feature gates, as name=true or name=false pairs; only LeaseCheckpoint "
+        "feature gates of etcd, as name=true or name=false pairs; only LeaseCheckpoint "
         "has an effect",
         difference="This option does not exist in etcd 3.4",
     ),
@@ -333,7 +333,7 @@ OPTIONS: Final = (
     Option(
         "proxy",
         Choice(("off", "readonly", "on")),
-        "on runs a proxy, which forwards requests to the members in initial-cluster "
+        "proxy mode: on runs a proxy, which forwards requests to the members in initial-cluster "
         "and is not a member itself; readonly forwards only GET requests",
         difference="Forwarding and retries differ from etcd; see the page on differences",
     ),
@@ -373,7 +373,7 @@ OPTIONS: Final = (
     Option(
         "bcrypt-cost",
         Whole(4, 31),
-        "bcrypt cost for hashing new passwords; each increment doubles the time of a "
+        "the bcrypt cost for hashing new passwords; each increment doubles the time of a "
         "password check",
         difference="For v2 users, etcd always uses 10",
     ),

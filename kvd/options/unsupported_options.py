@@ -50,8 +50,8 @@ class Unhonoured:
     def otherwise(self) -> str:
         """The consequence of a value with which etcd would behave differently."""
         if self.noted:
-            return "noted"
-        return "refused" if self.refused else "warning"
+            return "notice"
+        return "error" if self.refused else "warning"
 
 
 NO_PART: Final = "ignored, because kvd has no such feature"
