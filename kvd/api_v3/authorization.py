@@ -109,6 +109,12 @@ class Authorization:
             return None
         return self._store.refusal_of(principal, request)
 
+    def is_anonymous(self, caller: Caller) -> bool:
+        """True if authentication is enabled and the caller has no valid credentials."""
+        return self._store.accounts.enabled and isinstance(
+            self._find_principal(caller), Refusal
+        )
+
     def end_of(self, caller: Caller, request: Message) -> Refusal | None:
         """
         Find what ends something that was begun with a request, because rights have changed.

@@ -63,6 +63,10 @@ _EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd
 LOOKS_MAX: Final = 1000
 """Keys that a transaction may look at while others do; that takes less than a millisecond."""
 
+# etcd validates a request before it authenticates the client. Validating a larger
+# transaction is too expensive to do for a client without credentials.
+_ANONYMOUS_TXN_BYTES_MAX: Final = 2 << 10
+
 TXN_BYTES_MAX: Final = 512 << 20
 """Maximum size of the response to a transaction, which may ask for all keys a thousand times."""
 
@@ -137,9 +141,12 @@ class Keys:
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> Reply:
         """Carry out a transaction; one that only reads needs no entry in the log."""
+        encoded = request.SerializeToString()
+        is_large = len(encoded) > _ANONYMOUS_TXN_BYTES_MAX
+        if is_large and self._authorization.is_anonymous(caller):
+            return self._authorization.answer(caller, request, self.txn)
         # Plain puts have no unknown field; check_txn could refuse only their number, or a key
         # that comes twice.
-        encoded = request.SerializeToString()
         plain = plain_puts(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:

@@ -5,6 +5,7 @@ end.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import cast
 
@@ -30,7 +31,7 @@ from kvd.http.stalled_clients import StalledClients
 
 _SWEEP_SECONDS = 1.0
 _LINGER_SECONDS = 2.0
-_LATER_SECONDS = 0.0
+_RESUME_SECONDS = 0.01  # per reactor iteration, for all connections that yielded
 REJECTIONS_MAX = 64
 """
 Connections at one time that get a 503 for want of room, or fewer where the process may have few
@@ -89,6 +90,8 @@ class HttpPort(Factory):
             clock.seconds, self.resume_later
         )
         self.slices = SliceQueue(clock)
+        self._yielded: deque[LargeRequest] = deque()
+        self._resume_call: IDelayedCall | None = None
         self._sweep_call: IDelayedCall | None = None
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
@@ -301,7 +304,23 @@ class HttpPort(Factory):
 
     def resume_later(self, connection: LargeRequest) -> None:
         """Go on with pipelined requests in a later turn; others have theirs first."""
-        self.clock.callLater(_LATER_SECONDS, connection.resume)
+        self._yielded.append(connection)
+        if self._resume_call is None:
+            self._resume_call = self.clock.callLater(0, self._resume_some)
+
+    def _resume_some(self) -> None:
+        """Resume connections in order, for a bounded time, however many have yielded."""
+        deadline = self.clock.seconds() + _RESUME_SECONDS
+        try:
+            # A connection that yields again waits for the next iteration.
+            for _ in range(len(self._yielded)):
+                self._yielded.popleft().resume()
+                if self.clock.seconds() >= deadline:
+                    break
+        finally:
+            self._resume_call = (
+                self.clock.callLater(0, self._resume_some) if self._yielded else None
+            )
 
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
         self.deadlines[connection] = self.clock.seconds() + seconds

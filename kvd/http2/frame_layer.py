@@ -28,6 +28,12 @@ from kvd.http2.stream import Stream
 ALLOWANCE: Final = 10_000
 """Frames a second that cost work and carry nothing: PING, SETTINGS, empty data ..."""
 
+RECEIVE_SECONDS: Final = 0.01
+"""
+Time after which a connection yields to the others, whatever frames it sent. Counting
+frames is not enough: nine bytes can complete a request that takes milliseconds.
+"""
+
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
 _RECEIVE_WINDOW: Final = 4 << 20  # of the connection
 # Part of the allowance that a stream costs if it is reset or refused.
@@ -55,7 +61,7 @@ class FrameLayer(FrameSender):
 
     :param places: places for the streams that are open at one time.
     :param pipelined_max: requests that are begun in one call of :meth:`receive`.
-    :param seconds: the time, read only when an allowance is used up.
+    :param seconds: returns the current time.
     :ivar is_behind: true if frames wait for another call of :meth:`receive`.
     :ivar fault: reason why the connection must end; empty while it need not.
     :ivar completed: changes whenever a frame, or a head of several, was completed.
@@ -136,6 +142,8 @@ class FrameLayer(FrameSender):
     def _read(self, data: bytes) -> None:
         at = 0
         end = len(data)
+        deadline = self._seconds() + RECEIVE_SECONDS
+        charged_from = self._last_id + 1
         if not self._begun:
             if not data.startswith(frames.PREFACE[:end]):
                 raise ConnectionFault(frames.PROTOCOL_ERROR, "this is no preface")
@@ -159,6 +167,9 @@ class FrameLayer(FrameSender):
             if self._open_block is not None and kind != frames.CONTINUATION:
                 raise ConnectionFault(frames.PROTOCOL_ERROR, "a head is not complete")
             if kind == frames.DATA:
+                if stream_id < charged_from and flags & frames.END_STREAM:
+                    # The request runs now, but its headers counted in an earlier call.
+                    self._left -= _REQUEST_WORK
                 self._read_data(stream_id, flags, content)
             elif kind == frames.HEADERS:
                 self._read_headers(stream_id, flags, content)
@@ -166,6 +177,8 @@ class FrameLayer(FrameSender):
                 self._read_window_update(stream_id, content)
             else:
                 self._read_rare(kind, stream_id, flags, content)
+            if at < end and self._seconds() >= deadline:
+                self._left = 0
         if at and self._open_block is None:
             self.completed += 1
         self._unread = data[at:] if at else data

@@ -30,6 +30,9 @@ _ABANDONED_MAX: Final = 1024
 _BURST_BYTES: Final = 256 << 10  # of answers that skip the queue before a write
 _CREDIT_BYTES: Final = 8 << 10  # told to the client at one time
 
+# A parked request counts as one more request for each multiple of this size.
+_PARKED_REQUEST_BYTES: Final = 256
+
 _DROPPED_MAX: Final = 64  # streams that are reset and still have a place in a queue
 
 # The receiver of streams that are answered, and only have data left to send.
@@ -313,10 +316,11 @@ class FrameSender:
     def _begin_parked(self) -> None:
         """Begin requests that have waited for the client to take others' answers."""
         left = self._pipelined_max
-        while self._parked and left and not self.is_full:
+        while self._parked and left > 0 and not self.is_full:
             stream = self._parked.popleft()
             left -= 1
             if stream.id in self.streams and isinstance(stream.receiver, ParkedRequest):
+                left -= stream.receiver.size // _PARKED_REQUEST_BYTES
                 stream.receiver.begin(stream)
 
     def _send_scheduled(self) -> None:

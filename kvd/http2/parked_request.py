@@ -23,6 +23,11 @@ class ParkedRequest(StreamReceiver):
         if data:
             stream.layer.arrivals.came(stream, len(data), 0)
 
+    @property
+    def size(self) -> int:
+        """Bytes of the request body that have arrived."""
+        return len(self._data)
+
     def begin(self, stream: Stream) -> None:
         """Give the request to its receiver."""
         stream.receiver = self._receiver

@@ -642,3 +642,19 @@ def test_old_tokens_take_no_room(cluster):
     for _ in range(3):
         cluster.sign_in("ann")
     assert len(cluster.tokens._tokens) == 3
+
+
+@pytest.mark.parametrize(
+    ("user", "operations", "refusal"),
+    [
+        ("", 2, refusals.DUPLICATE_KEY),
+        ("", 100, refusals.USER_EMPTY),
+        ("ann", 100, refusals.DUPLICATE_KEY),
+    ],
+)
+def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
+    bare, user, operations, refusal
+):
+    bare.made().become(user)
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"/w/" + bytes(30)))
+    assert bare.ask("Txn", pb.TxnRequest(success=[put] * operations)) == refusal
