@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 
 from kvd.api_v3.authorization import Authorization
 from kvd.api_v3.calls import (
+    PIECE_BYTES,
     Caller,
     Encoded,
     Listener,
@@ -60,6 +61,7 @@ _FoundNow: TypeAlias = tuple[bytes, Found]  # with the header of that moment
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd's
+_STEP_OPERATIONS: Final = 64  # of a transaction, encoded in one step at most
 LOOKS_MAX: Final = 1000
 """Keys that a transaction may look at while others do; that takes less than a millisecond."""
 
@@ -378,6 +380,12 @@ class Keys:
             size += size_of(fields[-1])
             if size > bytes_max:
                 raise Refused(_TOO_LONG)
+            if (
+                isinstance(operation, TxnResult)
+                or place % _STEP_OPERATIONS == _STEP_OPERATIONS - 1
+                or size_of(fields[-1]) > PIECE_BYTES
+            ):
+                yield
         return in_a_row(fields)
 
     def _operation(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.api_v3.calls import Caller, Encoded, LongMessage
 from kvd.api_v3.permits import Permit, Permits
-from kvd.http.slices import SliceQueue, run_soon
+from kvd.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 from kvd.v3.ranges import ITEM_BYTES
 
 T = TypeVar("T")
@@ -25,7 +25,9 @@ KEPT_BYTES_MAX: Final = 128 << 20
 """Memory for the lists of items of all long responses, until they are sent."""
 
 # Steps of a response that run at once, before the rest waits for a slice; most need no more.
-_STEPS_AT_ONCE: Final = 4
+_STEPS_AT_ONCE: Final = 5
+# What each of these steps but the first takes from the reactor iteration's budget.
+_STEP_BYTES: Final = SLICE_BYTES // 4
 
 
 class LongResponses:
@@ -52,7 +54,7 @@ class LongResponses:
         :raises Refused: and what else ``begin`` raises, also in the Deferred.
         """
         if items <= SHORT_MAX:
-            return run_soon(self.slices, begin(), at_once=_STEPS_AT_ONCE)
+            return self._run(begin())
         return self.find(caller, items, begin).addCallback(_permitted)
 
     def find(
@@ -68,7 +70,7 @@ class LongResponses:
         self, begin: Callable[[], Steps[T]], permit: Permit
     ) -> tuple[T, Permit] | Deferred[tuple[T, Permit]]:
         try:
-            found = run_soon(self.slices, begin(), at_once=_STEPS_AT_ONCE)
+            found = self._run(begin())
         except BaseException:
             permit.end()
             raise
@@ -77,6 +79,18 @@ class LongResponses:
                 lambda found: (found, permit), partial(_failed, permit)
             )
         return found, permit
+
+    def _run(self, steps: Steps[T]) -> T | Deferred[T]:
+        """Run the first steps now, unless other responses have used up this iteration."""
+        try:
+            next(steps)
+            for _ in range(_STEPS_AT_ONCE - 1):
+                if not self.slices.has_time(_STEP_BYTES):
+                    break
+                next(steps)
+        except StopIteration as end:
+            return cast(T, end.value)
+        return run_in_slices(self.slices, steps)
 
 
 def _permitted(made: tuple[Encoded, Permit]) -> Encoded:

@@ -109,10 +109,22 @@ def find(
     """
     Evaluate any range.
 
+    Anything but the lookup of one key yields before it does any work. A transaction
+    with many ranges therefore never evaluates two of them in one step.
+
     :param hold: keeps the revision of the view.
     """
     within = interval(request.key, request.range_end)
     overlay = yield from _overlay(view)
+    if not request.range_end:
+        record = _record_at(store, view.revision, overlay, request.key)
+        if record is None:
+            return Found([], 0, False)
+        kept = [record]
+        if is_filtered(request):
+            kept = next(_filtered(iter([kept]), request))
+        return Found([] if request.count_only else kept, 1, False)
+    yield
     count = yield from _count(store, view, overlay, within)
     if request.count_only or not count:
         return Found([], count, False)
@@ -153,6 +165,7 @@ def _overlay(view: View) -> Generator[None, None, ChangeMap]:
         return _UNCHANGED
     if view.seen == len(changes):
         return changes
+    yield
     seen = ChangeMap()
     for key, change in islice(changes.items(), view.seen):
         seen[key] = change

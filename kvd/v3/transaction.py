@@ -98,6 +98,15 @@ class Transaction:
         self._left: SortedMap[bytes, bytes] | None = None  # live keys after commit
         self._detached: list[tuple[int, bytes]] = []
         self._turnover = False
+        self._step_keys = 0  # examined in the current step, by all operations
+
+    def _fills_step(self, keys: int) -> bool:
+        """Count examined keys; if the result is true, the caller must yield."""
+        self._step_keys += keys
+        if self._step_keys < STEP_KEYS:
+            return False
+        self._step_keys = 0
+        return True
 
     # -- choose -------------------------------------------------------------------------
 
@@ -105,8 +114,10 @@ class Transaction:
         """Find out which operations run; inner transactions see the same state."""
         succeeded = True
         for compare in txn.compare[:]:
-            if not (yield from self._is_true(compare)):
-                succeeded = False
+            succeeded = yield from self._is_true(compare)
+            if self._fills_step(1):
+                yield
+            if not succeeded:
                 break
         operations = (txn.success if succeeded else txn.failure)[:]
         inner: list[Branch] = []
@@ -127,11 +138,11 @@ class Transaction:
         if not keys:
             return _holds(compare, [None])
         while keys:
-            if not _holds(compare, records):
-                return False
-            if len(keys) < count:
-                return True
-            yield
+            holds = _holds(compare, records)
+            if self._fills_step(len(keys) * STEP_KEYS // count):
+                yield
+            if not holds or len(keys) < count:
+                return holds
             keys, records = live.some(keys[-1] + b"\0", end, count)
         return True
 
@@ -185,6 +196,8 @@ class Transaction:
                 results.append(self._select(operation.request_range))
             if not self._changes:
                 unchanged += 1
+            if self._fills_step(1):
+                yield
         return TxnResult(branch.succeeded, results, unchanged)
 
     def put(self, request: PutRequest) -> bytes | None:
@@ -231,9 +244,10 @@ class Transaction:
                     count += 1
                     if request.prev_kv:
                         removed.append(record)
+            if self._fills_step(len(keys)):
+                yield
             if len(keys) < STEP_KEYS:
                 break
-            yield
             keys, records = self._store.live.some(keys[-1] + b"\0", end, STEP_KEYS)
         if count:
             self._deleted.append((least, end))

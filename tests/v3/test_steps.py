@@ -182,3 +182,31 @@ def test_long_values_are_compared_some_at_a_time(subject):
     body = request.SerializeToString()
     assert steps_of(subject.v3.apply(index=1, time_ns=0, body=body).steps) >= 10
     assert subject.v3.read_txn(request.txn) is None
+
+
+def nested(txn, times):
+    return pb.TxnRequest(success=[pb.RequestOp(request_txn=txn)] * times)
+
+
+HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
+FAILS = pb.Compare(**EVERYTHING, target="VERSION", result="LESS")
+DELETE = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(**EVERYTHING))
+READ = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
+
+
+@pytest.mark.parametrize(
+    ("txn", "examined"),
+    [
+        (pb.TxnRequest(compare=[HOLDS] * 100), 100 * KEYS),
+        (nested(pb.TxnRequest(compare=[HOLDS]), 100), 100 * KEYS),
+        (nested(pb.TxnRequest(compare=[FAILS]), 100), 100 * KEYS),
+        (pb.TxnRequest(success=[DELETE] * 100), 100 * KEYS),
+        (nested(pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60), 60), 3600),
+        (nested(pb.TxnRequest(success=[READ] * 60), 60), 3600),
+    ],
+    ids=["compares", "nested", "failing", "deletes", "single keys", "operations"],
+)
+def test_small_operations_of_a_transaction_add_up_to_steps(full, txn, examined):
+    body = pb.Request(txn=txn).SerializeToString()
+    applying = full.v3.apply(index=1, time_ns=0, body=body)
+    assert steps_of(applying.steps) >= examined // (2 * transaction.STEP_KEYS)
