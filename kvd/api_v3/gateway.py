@@ -194,6 +194,7 @@ class Gateway:
     ) -> Deferred[Answer]:
         """:raises Refused: the first request cannot be read."""
         body, method = JsonBody(request.body), rpc.method
+        request.body = b""  # the connection keeps the request until the stream ends
         stream = GatewayStream(method, _HEADERS, self._port.slices)
         if method.client_streams:
             first = _read_first(body, method)

@@ -29,7 +29,7 @@ from kvd.http.client_shares import ClientShares
 from kvd.http.slices import run_in_slices
 from kvd.v3 import refusals
 from kvd.v3.hold import Hold
-from kvd.v3.intervals import Interval, interval
+from kvd.v3.intervals import FROM_KEY, Interval, interval
 from kvd.v3.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from kvd.v3.records import is_deletion, varint
 from kvd.v3.refusals import Refusal, Status
@@ -438,7 +438,6 @@ class _OpenWatcher:
         # Kinds of changes that the client has filtered out. False: puts; True: deletions.
         self._unwanted = frozenset([bool(each) for each in request.filters])
         self._wants_progress = request.progress_notify
-        self._request = request
         self._rights = call.service.store.accounts.stamp
         self._watcher: Watcher | None = None
         self._encoding: Deferred[list[Encoded]] | None = None
@@ -487,7 +486,10 @@ class _OpenWatcher:
         """End the watcher, and say why, if its user may not hear any more what it hears."""
         service, call = self._service, self._call
         self._rights = service.store.accounts.stamp
-        refusal = service.authorization.end_of(call.caller, self._request)
+        # The client's request is not kept: only the interval counts against its limit.
+        key, end = self.within
+        request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
+        refusal = service.authorization.end_of(call.caller, request)
         if refusal is None:
             return False
         self.end()

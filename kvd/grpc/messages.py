@@ -35,10 +35,14 @@ class MessageReader:
 
     def feed(self, data: bytes) -> None:
         """Add a part of the body."""
+        self.release()
+        self._data += data
+
+    def release(self) -> None:
+        """Free the memory of the messages that were taken."""
         if self._at:
             del self._data[: self._at]
             self._at = 0
-        self._data += data
 
     @property
     def unread(self) -> int:

@@ -17,6 +17,7 @@ operations and as many comparisons has 2,000; a million of them take 0.2 s to pa
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
+_PADDING_BYTES_MAX: Final = 512  # that a long-lived call may retain with its request
 
 
 class Shape:
@@ -109,6 +110,7 @@ class RequestParser:
     def __init__(self, method: Method) -> None:
         self._read = method.request.FromString
         self._shape = shape_of(method.request.DESCRIPTOR)
+        self._is_long_lived = method.server_streams or "patient" in method.traits
         self._too_many = (
             TOO_MANY_OPS
             if method.request.DESCRIPTOR.name == _TRANSACTION
@@ -127,7 +129,13 @@ class RequestParser:
         if len(body) > _SMALL_BYTES and has_many_fields(self._shape, body, FIELDS_MAX):
             raise Refused(self._too_many)
         try:
-            return self._read(body)
+            request = self._read(body)
+            if self._is_long_lived and len(body) > _PADDING_BYTES_MAX:
+                # A message keeps the memory of unknown and overwritten fields, even
+                # after they are discarded. Only a new message is free of them.
+                request.DiscardUnknownFields()
+                return self._read(request.SerializeToString())
+            return request
         except DecodeError as error:
             text = f"grpc: error unmarshalling request: {error}"
             raise Refused(Refusal(Status.INTERNAL, text)) from error

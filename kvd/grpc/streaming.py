@@ -150,6 +150,7 @@ class StreamingCall(StreamReceiver):
             self._fail(Failure())
         finally:
             self._is_reading = False
+            self._reader.release()  # an idle stream must not keep its last request
 
     def _read_all(self) -> None:
         reader = self._reader

@@ -122,7 +122,8 @@ class _HttpRequest(StreamReceiver):
         )
 
     def _take_body(self, bytes_max: int) -> bytes | None:
-        return None if len(self._body) > bytes_max else bytes(self._body)
+        body, self._body = self._body, bytearray()
+        return None if len(body) > bytes_max else bytes(body)
 
     # -- the sink of the call -------------------------------------------------------------
 
