@@ -110,11 +110,13 @@ class LongMessage(NamedTuple):
         each begins and ends between two fields of the message, so that it is a message
         itself.
     :ivar is_nested: a field is long itself: only all pieces together are a message.
+    :ivar written_revision: the revision that its transaction created; 0: none.
     """
 
     size: int
     pieces: Iterator[bytes]
     is_nested: bool = False
+    written_revision: int = 0
 
 
 Encoded: TypeAlias = bytes | LongMessage

@@ -42,7 +42,7 @@ from kvd.http.long_responses import any_answer
 from kvd.http.port import HttpPort
 from kvd.http.slices import SliceQueue, run_in_slices
 from kvd.v3.messages import METHODS, Message, Method
-from kvd.v3.refusals import Refusal, Refused, Status
+from kvd.v3.refusals import Refusal, Refused, Status, after_write
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 """Beginnings of all paths; clients of older releases have the other two."""
@@ -183,7 +183,7 @@ class Gateway:
         else:
             size = response.size
             if response.is_nested and size > NESTED_BYTES_MAX:
-                raise Refused(_TOO_LONG)
+                raise Refused(after_write(response.written_revision, _TOO_LONG))
         pieces = response_pieces(kind, response)
         return any_answer(self._port.slices, 200, _HEADERS, pieces, held_bytes=size)
 

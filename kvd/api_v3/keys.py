@@ -15,6 +15,7 @@ from kvd.api_v3.calls import (
     Caller,
     Encoded,
     Listener,
+    LongMessage,
     PendingResponse,
     Reply,
     ResponseOutlet,
@@ -36,6 +37,7 @@ from kvd.api_v3.key_responses import (
     short_range_response,
 )
 from kvd.api_v3.permits import Permit, Permits
+from kvd.api_v3.pinned_reads import PinnedReads
 from kvd.api_v3.quota import Quota, plain_puts_cost, put_cost, txn_cost
 from kvd.api_v3.range_streams import RangeStream
 from kvd.errors import KvdError, RequestError, Unavailable
@@ -76,6 +78,10 @@ _TOO_LONG: Final = Refusal(
     Status.RESOURCE_EXHAUSTED,
     f"the response to the transaction has more than {TXN_BYTES_MAX} bytes",
 )
+# Clients match on etcd's text for a compacted revision, and would retry the write.
+_TOO_SLOW: Final = Refusal(
+    Status.UNKNOWN, "the revision that it reads was compacted in the meantime"
+)
 
 
 class Keys:
@@ -95,6 +101,7 @@ class Keys:
         self._responses = context.responses
         self._clock = context.clock
         self._alone = Permits(context.clock, 1)
+        self._pinned = PinnedReads(context.store, context.clock, quota.bytes_max)
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._quota = quota
@@ -194,7 +201,12 @@ class Keys:
     ) -> Deferred[tuple[_FoundNow, Permit]]:
         items = self._store.size_of(request)
         begin = partial(self._find, caller, request)
-        return self._responses.find(caller, items, begin)
+        return self._track(self._responses.find(caller, items, begin), request)
+
+    def _track(self, result: Deferred[T], request: pb.RangeRequest) -> Deferred[T]:
+        """Limit how long a range may pin its revision."""
+        revision = request.revision if request.revision > 0 else self._store.revision
+        return self._pinned.track(result, revision, refusals.COMPACTED)
 
     def _find(
         self, caller: Caller, request: pb.RangeRequest
@@ -289,7 +301,7 @@ class Keys:
 
     def _txn_done(self, caller: Caller, result: Done) -> Response:
         txn = cast(TxnResult, result.value)
-        caller.note_change(result.revision if txn.unchanged < len(txn.results) else 0)
+        caller.note_change(result.revision if txn.has_changes else 0)
         if txn.succeeded and all(_is_plain_put(each) for each in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
@@ -298,7 +310,15 @@ class Keys:
         findings = [store.find(each.request, each.view) for each in selected]
         size = sum([store.size_of(each.request) for each in selected])
         steps = self._txn_response(result.revision, txn, iter(findings))
-        return self._responses.make(caller, size, lambda: steps)
+        made = self._responses.make(caller, size, lambda: steps)
+        if not (selected and isinstance(made, Deferred)):
+            return made
+        oldest = min([selection.view.revision for selection in selected])
+        written = result.revision if txn.has_changes else 0
+        error = refusals.after_write(
+            written, _TOO_SLOW if written else refusals.COMPACTED
+        )
+        return self._pinned.track(made, oldest, error)
 
     # -- local reads --------------------------------------------------------------------
 
@@ -320,7 +340,8 @@ class Keys:
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
-        return self._responses.make(caller, store.size_of(request), begin)
+        made = self._responses.make(caller, store.size_of(request), begin)
+        return self._track(made, request) if isinstance(made, Deferred) else made
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest
@@ -343,10 +364,17 @@ class Keys:
     ) -> Generator[None, None, Encoded]:
         own = [
             field(b"\x0a", b"\x18" + varint(each))
-            for each in (revision - (txn.unchanged < len(txn.results)), revision)
+            for each in (revision - txn.has_changes, revision)
         ]
         header = self._headers.field(revision)
-        return (yield from self._branch(header, own, txn, findings, TXN_BYTES_MAX))
+        written = revision if txn.has_changes else 0
+        try:
+            made = yield from self._branch(header, own, txn, findings, TXN_BYTES_MAX)
+        except Refused as error:
+            raise Refused(refusals.after_write(written, error.refusal)) from None
+        if isinstance(made, LongMessage):
+            return made._replace(written_revision=written)
+        return made
 
     def _branch(
         self,

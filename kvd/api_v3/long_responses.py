@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.api_v3.calls import Caller, Encoded, LongMessage
+from kvd.api_v3.calls import Caller, Encoded
 from kvd.api_v3.permits import Permit, Permits
 from kvd.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 from kvd.v3.ranges import ITEM_BYTES
@@ -99,7 +99,7 @@ def _permitted(made: tuple[Encoded, Permit]) -> Encoded:
         permit.end()
         return response
     pieces = _permitted_pieces(response.pieces, permit)
-    return LongMessage(response.size, pieces, response.is_nested)
+    return response._replace(pieces=pieces)
 
 
 def _failed(permit: Permit, failure: Failure) -> Failure:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from weakref import WeakSet
+from weakref import WeakValueDictionary
 
 
 class Hold:
@@ -21,12 +21,14 @@ class Holds:
     """All holds on a store."""
 
     def __init__(self) -> None:
-        self._holds: WeakSet[Hold] = WeakSet()
+        # Readers of one revision share a hold: each write may ask for the oldest.
+        self._holds: WeakValueDictionary[int, Hold] = WeakValueDictionary()
 
     def add(self, revision: int) -> Hold:
         """Hold a revision."""
-        hold = Hold(revision)
-        self._holds.add(hold)
+        hold = self._holds.get(revision)
+        if hold is None:
+            hold = self._holds[revision] = Hold(revision)
         return hold
 
     def __len__(self) -> int:
@@ -34,4 +36,4 @@ class Holds:
 
     def oldest(self) -> int | None:
         """The oldest revision that is held; None: there is none."""
-        return min((hold.revision for hold in self._holds), default=None)
+        return min(self._holds, default=None)

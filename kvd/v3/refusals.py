@@ -185,3 +185,21 @@ STREAM_FILTER: Final = Refusal(
 WATCH_EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 WATCH_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
+
+
+def after_write(revision: int, reason: Refusal) -> Refusal:
+    """
+    Make the error for a transaction that ran, but whose response cannot be sent.
+
+    The reason's own status would tell the client that nothing was changed. Clients
+    treat ``UNKNOWN`` as an undetermined outcome, and do not retry it.
+
+    :param revision: the revision that the transaction created; 0 if it changed nothing.
+    """
+    if not revision:
+        return reason
+    text = reason.text.removeprefix("etcdserver: ")
+    return _unknown(
+        f"etcdserver: the transaction was applied at revision {revision}, but its "
+        f"response cannot be sent: {text}"
+    )

@@ -100,5 +100,10 @@ class TxnResult(ValueClass):
         self.results: Final = results
         self.unchanged: Final = unchanged
 
+    @property
+    def has_changes(self) -> bool:
+        """True if the transaction created a revision."""
+        return self.unchanged < len(self.results)
+
 
 OperationResult: TypeAlias = Put | Deleted | Selected | TxnResult

@@ -14,6 +14,7 @@ from kvd.server.v3_api import V3Api
 from kvd.turn import AfterReading
 from kvd.v3.accounts import member_request
 from kvd.v3.messages import METHODS, LeaseGrantRequest, LeaseRevokeRequest, Request
+from kvd.v3.refusals import Status
 from tests.api_v2.accounts import basic, guard
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS, Port
@@ -273,3 +274,15 @@ def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(au
     (left,) = audited.lines.take()
     gone = line("KV/Put", "unknown", key="a", status="CANCELLED")
     assert left == gone | {"address": "10.0.0.7"}
+
+
+def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(audited):
+    audited.ask("kv/put", put("a", "x" * 500_000))
+    reads = [{"request_range": {"key": base64("a")}}] * 10
+    assert (
+        audited.ask("kv/txn", {"success": reads})["code"] == Status.RESOURCE_EXHAUSTED
+    )
+    error = audited.ask("kv/txn", {"success": [{"request_put": put("b")}, *reads]})
+    assert error["code"] == Status.UNKNOWN
+    assert "was applied at revision 3" in error["message"]
+    assert audited.lines.take()[-1] == line("KV/Txn", put=["b"], revision=3)

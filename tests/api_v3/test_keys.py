@@ -459,3 +459,16 @@ def test_a_long_transaction_that_fails_leaves_its_turn(asked, greedy):
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     asked.clock.advance(0)
     assert len(asked.member.proposals) == 1
+
+
+def test_a_write_whose_response_is_too_large_is_reported_as_applied(asked, monkeypatch):
+    put(asked, b"a", bytes(500))
+    monkeypatch.setattr(keys, "TXN_BYTES_MAX", 400)
+    read = operation(range=pb.RangeRequest(key=b"a"))
+    write = operation(put=pb.PutRequest(key=b"b"))
+    error = asked.ask("Txn", pb.TxnRequest(success=[write, read]))
+    assert error.status == refusals.Status.UNKNOWN
+    assert "was applied at revision 3" in error.text
+    no_change = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
+    error = asked.ask("Txn", pb.TxnRequest(success=[no_change, read]))
+    assert error.status == refusals.Status.RESOURCE_EXHAUSTED
