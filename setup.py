@@ -44,9 +44,9 @@ COMPILED = {
     "raft": "*",
     "apply": "*",
     "v2": "*",
-    "v3": "accounts change_log interval_tree intervals leases machine permissions "
-    "plain_puts ranges records refusals results snapshot sorted_map store stored "
-    "transaction watchers",
+    "v3": "accounts change_log importing interval_tree intervals leases machine "
+    "permissions plain_puts ranges records refusals results snapshot sorted_map "
+    "store stored transaction watchers",
     "cluster": "*",
     "node": "*",
     "operations": "audit_log request_counts",

@@ -15,6 +15,8 @@ from kvd.api_v2.authentication import Authentication
 from kvd.api_v2.authorization import Authorization
 from kvd.api_v2.discovery_tokens import PATH as TOKENS
 from kvd.api_v2.discovery_tokens import Tokens
+from kvd.api_v2.imports import PREFIX as IMPORT
+from kvd.api_v2.imports import Imports
 from kvd.api_v2.keys import PREFIX, Keys
 from kvd.api_v2.routes import Routes
 from kvd.api_v2.sole_roots import SoleRoots, password_hash_in_v3
@@ -39,6 +41,7 @@ from kvd.operations.served_member import ServedMember
 from kvd.turn import AfterReading
 
 _BELOW_PREFIX: Final = f"{PREFIX}/"
+_BELOW_IMPORT: Final = f"{IMPORT}/"
 _PATHS_OF_V2: Final = ("/v2/", TOKENS)
 
 
@@ -133,6 +136,8 @@ class ClientPort(HttpPort):
             slices=self.slices,
         )
         self._answer_control = self._audited(self.control.answer)
+        imports = Imports(member, self.authorization, self.slices)
+        self._answer_import = self._audited(imports.answer)
         self._foreign_write = self._audited(foreign_write)
 
     def identify(self, client: Client, transport: object) -> Client:
@@ -173,6 +178,9 @@ class ClientPort(HttpPort):
         if path.startswith(GATEWAY_PREFIXES) and self._gateway is not None:
             limit = self._gateway.body_bytes_max(line.method, path)
             return path, self._gateway.answer, limit
+        if path.startswith(_BELOW_IMPORT):
+            limit = self._request_bytes_max if fields.form else 0
+            return path, self._answer_import, limit
         page = None if self.page is None else self.page.route(line, fields)
         if page is not None:
             # The web page is audited, too: it checks the same passwords, which may be guessed.

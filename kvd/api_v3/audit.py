@@ -243,6 +243,8 @@ def _asked(request: pb.Message) -> str:
         keys = list(islice(_keys_of(request), _OPERATIONS_MAX))
         more = ',"more":true' if len(keys) == _OPERATIONS_MAX else ""
         return names("keys", [key for key in keys if key is not None]) + more
+    if isinstance(request, pb.ImportKeysRequest):
+        return names("keys", [kv.key for kv in request.kvs[:_OPERATIONS_MAX]])
     shown = ""
     if isinstance(request, pb.Permission):
         shown = f',"access":"{_ACCESS.get(request.permType, "unknown")}"'

@@ -86,6 +86,7 @@ etcdserverpb.Auth auth/enable=AuthEnable auth/disable=AuthDisable auth/status=Au
 v3lockpb.Lock lock/lock lock/unlock
 v3electionpb.Election election/campaign election/proclaim election/leader
   election/observe election/resign
+kvdpb.Migration kvd/import=ImportKeys
 """
 
 

@@ -21,7 +21,13 @@ from kvd.client.documents import (
 )
 from kvd.client.endpoints import endpoint_of
 from kvd.client.failover import Failover
-from kvd.client.keys import Text, delete_request, get_request, write_request
+from kvd.client.keys import (
+    Text,
+    delete_request,
+    get_request,
+    import_request,
+    write_request,
+)
 from kvd.client.retries import Backoff
 from kvd.client.values import Member, Node, Response, Version
 from kvd.client.watch import Watch
@@ -245,6 +251,35 @@ class Client(ClusterClient):
         :raises KeyNotFound:
         """
         return self._keys(write_request(key, dir=True, prevExist=True, ttl=ttl))
+
+    def import_node(
+        self,
+        key: Text,
+        value: Text | None,
+        *,
+        created_index: int,
+        modified_index: int,
+        ttl: int | None = None,
+    ) -> Deferred[Response]:
+        """
+        Store a key with the indexes that it had in another cluster. Requires root.
+
+        This discards the cluster's event history and disconnects all watchers.
+
+        :param value: None for a directory.
+        :raises RequestRejected: with status 404 if the cluster is etcd or has kvd 1.0 members.
+
+        .. versionadded:: 1.1
+        """
+        request = import_request(
+            key,
+            value=value,
+            dir=value is None,
+            ttl=ttl,
+            createdIndex=created_index,
+            modifiedIndex=modified_index,
+        )
+        return self._keys(request)
 
     def rmdir(self, key: Text) -> Deferred[Response]:
         """

@@ -51,6 +51,12 @@ def write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request
     return Request(method, target_of(key), _form(fields).encode("ascii"), FORM)
 
 
+def import_request(key: Text, **fields: Field) -> Request:
+    """Build a PUT to ``/v2/import``, which only kvd serves."""
+    target = target_of(key).replace("/v2/keys/", "/v2/import/", 1)
+    return Request("PUT", target, _form(fields).encode("ascii"), FORM)
+
+
 def concerns(watched: Text, key: str) -> bool:
     """
     True if a live watch of the one key would have seen an event at the other.

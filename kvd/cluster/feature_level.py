@@ -8,6 +8,7 @@ level  what takes part from it on
 2      machine ``v3``
 3      members that stay learners until they are promoted
 4      users and roles of the v3 API
+5      imports of keys with their revisions
 =====  ==================================================================================
 
 A cluster has the level that all of its members can apply
@@ -25,5 +26,7 @@ STAYING_LEARNERS: Final = 3
 
 V3_USERS: Final = 4
 
-NEWEST: Final = V3_USERS
+IMPORTS: Final = 5
+
+NEWEST: Final = IMPORTS
 """The highest feature level that this release can apply."""

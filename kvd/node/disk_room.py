@@ -59,6 +59,7 @@ PROPOSALS: Final[dict[tuple[str, str], LeastFree]] = {
     ("v2", "CREATE_IN_ORDER"): _FLOOR,
     ("v2", "UPDATE"): _FLOOR,
     ("v2", "COMPARE_AND_SWAP"): _FLOOR,
+    ("v2", "IMPORT"): _FLOOR,
     ("v2", "refresh"): _HALF,  # keeps the lock of a living client
     ("v2", "DELETE"): _HALF,
     ("v2", "COMPARE_AND_DELETE"): _HALF,
@@ -70,6 +71,7 @@ PROPOSALS: Final[dict[tuple[str, str], LeastFree]] = {
     ("auth", "Switch"): _HALF,
     ("v3", "put"): _FLOOR,
     ("v3", "txn that puts"): _FLOOR,
+    ("v3", "import_keys"): _FLOOR,
     ("v3", "txn"): _HALF,
     ("v3", "delete_range"): _HALF,
     ("v3", "compaction"): _HALF,

@@ -22,6 +22,7 @@ from kvd.api_v3.keys import Keys
 from kvd.api_v3.leases import Leases
 from kvd.api_v3.locks import Locks
 from kvd.api_v3.maintenance import Maintenance
+from kvd.api_v3.migration import Migration
 from kvd.api_v3.quota import Quota
 from kvd.api_v3.service_client import ServiceClient
 from kvd.api_v3.signed_tokens import SignedTokens
@@ -147,6 +148,7 @@ class V3Api:
             **coroutine_rpcs("etcdserverpb.Auth", self._auth()),
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
             **coroutine_rpcs("v3electionpb.Election", Elections(client)),
+            **coroutine_rpcs("kvdpb.Migration", Migration(self.context, self.quota)),
             **service_rpcs("grpc.health.v1.Health", Health()),
         }
         if self.context.config.enable_v2:

@@ -40,9 +40,12 @@ class Op(IntEnum):
     DELETE = 6
     COMPARE_AND_DELETE = 7
     SYNC = 8  # expire what is due at ``expiration_ns``; path is empty
+    # ``prev_index`` is the modified index, ``prev_value`` the created index in 8 bytes.
+    IMPORT = 9
 
 
 _OPS: Final = {int(op): op for op in Op}
+_IMPORT: Final = int(Op.IMPORT)
 
 
 class Principal(NamedTuple):
@@ -165,6 +168,15 @@ def encode_command(command: Command) -> bytes:
             "a number in the v2 command is too large to encode",
         ) from None
     return b"".join((checked, user, *parts))
+
+
+def is_import(body: bytes) -> bool:
+    """Return True if an encoded command is an import, without decoding all of it."""
+    at = 1
+    if body.startswith(b"\2"):
+        end = _CHECKED_HEAD.size
+        at += end + int.from_bytes(body[end - 4 : end], "big")
+    return at < len(body) and body[at] == _IMPORT
 
 
 def decode_command(body: bytes) -> Command:

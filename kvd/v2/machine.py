@@ -9,7 +9,14 @@ from kvd.errors import RequestError, StorageError
 from kvd.machine import Checking, InternalWrite, Missed, Restoring, Section
 from kvd.v2 import checksum, mutations, snapshot
 from kvd.v2.auth import INSUFFICIENT, Auth
-from kvd.v2.commands import Command, Op, Principal, decode_command, encode_command
+from kvd.v2.commands import (
+    Command,
+    Op,
+    Principal,
+    decode_command,
+    encode_command,
+    is_import,
+)
 from kvd.v2.events import Event
 from kvd.v2.history import PastEvent
 from kvd.v2.stats import StoreStats
@@ -24,6 +31,7 @@ SYNCS_MAX = 8
 # Members of removed directories freed after a batch, about a tenth of a millisecond.
 FREED_AT_PUBLISH = 1000
 UNAUTHORISED = 110
+_IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
 # The counters of the cluster's own writes, by action.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
@@ -37,6 +45,7 @@ _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
     Op.DELETE: mutations.delete,
     Op.COMPARE_AND_DELETE: mutations.compare_and_delete,
     Op.SYNC: mutations.expire,
+    Op.IMPORT: mutations.import_node,
 }
 
 
@@ -74,6 +83,13 @@ class V2:
 
     # -- the log --
 
+    def needs_feature_level(self, body: bytes) -> int:
+        """See ``Growing``: imports were added later."""
+        return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
+
+    def raised(self, feature_level: int) -> None:
+        """See ``Growing``: the snapshot format is the same at every level."""
+
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         del index  # etcd's own index counts steps, not entries
         try:
@@ -93,6 +109,8 @@ class V2:
         """
         auth = self._auth
         by = command.by or _UNCHECKED
+        if command.op is Op.IMPORT:
+            return auth.is_root(by)
         return (
             by.index == auth.index
             or command.op is Op.SYNC

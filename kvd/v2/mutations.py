@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from kvd.errors import Cause, ErrorCode, RequestError
+from kvd.machine import Missed
 from kvd.v2.commands import Command
 from kvd.v2.events import Event, NodeView
 from kvd.v2.expiry import created_expiration
-from kvd.v2.history import PastEvent, weight_of
-from kvd.v2.store import Store, file_view, view_of
+from kvd.v2.history import EventHistory, PastEvent, weight_of
+from kvd.v2.store import Store, expiration_of, file_view, view_of
 from kvd.v2.text import Value, as_bytes
 from kvd.v2.tree import (
     Directory,
@@ -22,6 +23,9 @@ from kvd.v2.tree import (
 )
 
 Answer: TypeAlias = Event | RequestError
+
+IMPORTED_INDEX_MAX: Final = 1 << 61
+"""Highest index that may be imported. Changing it needs a new feature level."""
 
 
 def set_(store: Store, command: Command, time_ns: int) -> Answer:
@@ -239,6 +243,46 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
         if store.note_expired is not None:
             store.note_expired(event)
     return tuple(events)
+
+
+def import_node(store: Store, command: Command, time_ns: int) -> Answer:
+    """Store a node with given indexes and discard the history. No watcher sees it."""
+    path, modified = command.path, command.prev_index
+    created = int.from_bytes(as_bytes(command.prev_value or b""), "big")
+    if path == "/":
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    if not 0 < created <= modified <= IMPORTED_INDEX_MAX:
+        cause = "expected 0 < createdIndex <= modifiedIndex <= 2^61"
+        return RequestError(ErrorCode.INVALID_FIELD, cause, store.index)
+    try:
+        parent, name = store.own_parent(path, created)
+    except RequestError as error:
+        return error
+    old = parent.get(name)
+    expiration = created_expiration(command.expiration_ns)
+    if isinstance(old, Directory) and not command.dir:
+        return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
+    store.expiries.move(path, None if old is None else expiration_of(old), expiration)
+    node: Node
+    if command.dir:
+        if not isinstance(old, Directory):
+            old = Directory(created=created, modified=modified, epoch=store.epoch)
+        node = old if old.epoch == store.epoch else old.clone(store.epoch)
+        node.created, node.modified, node.expiration_ns = created, modified, expiration
+    else:
+        value = as_bytes(command.value)
+        node = make_file(
+            value, created=created, modified=modified, expiration_ns=expiration
+        )
+    parent.put(name, node)
+    first = store.index + 1
+    store.index = max(first, modified)
+    store.history = EventHistory(store.history.events_max)
+    store.hub.drop_before(store.index + 1)
+    if store.note is not None:
+        store.note(Missed("v2", first, store.index))
+    view = NodeView(path, None, command.dir, expiration, None, modified, created)
+    return Event("import", view, None, store.index, False, time_ns)
 
 
 def _rewrite(

@@ -132,7 +132,7 @@ class Store:
             at += 1
         return node
 
-    def own_parent(self, path: str) -> tuple[Directory, str]:
+    def own_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
         """
         Prepare the directory of a path (not the root) for a change; returns it with the last
         name of the path.
@@ -140,6 +140,7 @@ class Store:
         Directories that are missing on the way are made, with the index of the
         operation to come.
 
+        :param index: a different index for the missing directories.
         :raises RequestError: 104; nothing was made then.
         """
         epoch = self.epoch
@@ -154,7 +155,7 @@ class Store:
             child = directory.get(name)
             if child is None:
                 missing = names[at:last] if last - at >= CHAIN_MIN else [name]
-                child = directory.make_directories(missing, self.index + 1)
+                child = directory.make_directories(missing, index or self.index + 1)
                 at += len(missing) - 1
             elif not isinstance(child, Directory):
                 cause = "/".join(names[: at + 1])

@@ -21,6 +21,7 @@ from kvd.v3 import checksums, refusals, snapshot
 from kvd.v3.accounts import Accounts, Principal
 from kvd.v3.change_log import NOTED_MAX, PastRevision, each_item
 from kvd.v3.hold import Hold
+from kvd.v3.importing import check_import, import_keys
 from kvd.v3.intervals import Interval, interval
 from kvd.v3.leases import LEASE_BYTES, Lease, lease_checksum
 from kvd.v3.messages import (
@@ -29,6 +30,7 @@ from kvd.v3.messages import (
     DecodeError,
     DeleteRangeRequest,
     IssueTokenRequest,
+    KeyValue,
     LeaseCheckpointRequest,
     LeaseGrantRequest,
     LeaseTimeToLiveRequest,
@@ -88,15 +90,25 @@ _COMPARED_AT_ONCE: Final = 8 << 20  # bytes
 _USERS_LEVEL: Final = 4  # the feature level from which on there are users and roles
 # The first byte of an alarm request, field 8; the fields of requests about users are higher.
 _LAST_BEFORE_USERS: Final = b"\x42"
+_IMPORT_LEVEL: Final = 5
+_IMPORT: Final = b"\xaa\x01"  # the tag of an import, field 21
 _TXN: Final = 0x1A  # the first byte of a transaction, field 3
 
 # Requests that an alarm for damaged data refuses.
 _ALARMED: Final = frozenset(
-    ("put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke")
+    (
+        "put",
+        "delete_range",
+        "txn",
+        "compaction",
+        "lease_grant",
+        "lease_revoke",
+        "import_keys",
+    )
 )
 
 # Requests that an alarm for want of space refuses; a transaction only if it puts.
-_ALARMED_BY_PUTS: Final = frozenset(("put", "txn", "lease_grant"))
+_ALARMED_BY_PUTS: Final = frozenset(("put", "txn", "lease_grant", "import_keys"))
 
 
 class V3:
@@ -148,11 +160,16 @@ class V3:
         # release_untaken, and between that one and the call before.
         self._untaken = self._untaken_before = NEVER
         self._replaced: list[Store] = []  # old stores, whose memory is freed bit by bit
+        # Stores on which transactions ran since the last publish, oldest first. Their
+        # ranges are evaluated after the batch, when an import may have replaced them.
+        self._unanswered: list[Store] = []
 
     # -- the log --
 
     def needs_feature_level(self, body: bytes) -> int:
         """See ``Growing``: users and roles came later."""
+        if body.startswith(_IMPORT):
+            return _IMPORT_LEVEL
         is_older = body[:1] <= _LAST_BEFORE_USERS
         return self.since_feature_level if is_older else _USERS_LEVEL
 
@@ -205,6 +222,8 @@ class V3:
             return self._begin(revoking, len(lease.keys))
         if kind == "lease_checkpoint":
             return self._checkpoint(request.lease_checkpoint)
+        if kind == "import_keys":
+            return Applying(self._import(request.import_keys.kvs[:]))
         if kind == "alarm":
             return self._alarm(request)
         if kind == "issue_token":
@@ -249,6 +268,8 @@ class V3:
         )
 
     def _txn(self, txn: TxnRequest) -> Generator[None, None, object]:
+        if self._store not in self._unanswered:
+            self._unanswered.append(self._store)
         transaction = Transaction(self._store, self.leases)
         branch = yield from transaction.choose(txn)
         refusal = transaction.check(branch)
@@ -272,6 +293,20 @@ class V3:
         if revision < 0 or (compacted and revision <= compacted):
             return refusals.COMPACTED
         store.compacted_revision = revision
+        return Done(store.revision)
+
+    def _import(self, kvs: list[KeyValue]) -> Generator[None, None, object]:
+        refusal = check_import(kvs)
+        if refusal is not None:
+            return refusal
+        if any(kv.lease and kv.lease not in self.leases for kv in kvs):
+            return refusals.LEASE_NOT_FOUND
+        old = self._store
+        has_readers = old.is_held or old in self._unanswered
+        store = yield from import_keys(old, kvs, self.leases, has_readers=has_readers)
+        self._replace(
+            State(store, self.leases, self._alarms, self.accounts, self._lease_sum)
+        )
         return Done(store.revision)
 
     def _grant(self, request: LeaseGrantRequest) -> Done | Refusal:
@@ -583,7 +618,15 @@ class V3:
             self.check_revision(request.revision)
             revision = request.revision
             view = View(revision if revision > 0 else self._store.revision)
-        return find(self._store, request, view, self._store.hold(view.revision))
+        store = self._store_at(view.revision)
+        return find(store, request, view, store.hold(view.revision))
+
+    def _store_at(self, revision: int) -> Store:
+        """Return the store that has a revision which was readable in this batch."""
+        if revision >= self._store.log.first - 1:
+            return self._store
+        stores = [store for store in self._unanswered if revision <= store.revision]
+        return stores[0] if stores else self._store
 
     def weigh(self, txn: TxnRequest) -> int:
         """Count the operations of a transaction, and the keys that they look at."""
@@ -641,6 +684,7 @@ class V3:
         :returns: whether there is more to tell them.
         :raises WatchersFailed: see :meth:`_step`.
         """
+        self._unanswered.clear()
         store, live = self._store, self._live
         if live.position > store.revision and not live.is_gathering:
             return False

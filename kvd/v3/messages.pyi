@@ -941,6 +941,7 @@ class Request(Message):
     role_grant_permission: AuthRoleGrantPermissionRequest
     role_revoke_permission: AuthRoleRevokePermissionRequest
     issue_token: IssueTokenRequest
+    import_keys: ImportKeysRequest
     requester: Requester
     def __init__(
         self,
@@ -965,6 +966,7 @@ class Request(Message):
         role_grant_permission: AuthRoleGrantPermissionRequest = ...,
         role_revoke_permission: AuthRoleRevokePermissionRequest = ...,
         issue_token: IssueTokenRequest = ...,
+        import_keys: ImportKeysRequest = ...,
         requester: Requester = ...,
     ) -> None: ...
 
@@ -1017,3 +1019,11 @@ class StoredRole(Message):
     name: str
     permission: Permission
     def __init__(self, *, name: str = ..., permission: Permission = ...) -> None: ...
+
+class ImportKeysRequest(Message):
+    kvs: Repeated[KeyValue]
+    def __init__(self, *, kvs: list[KeyValue] = ...) -> None: ...
+
+class ImportKeysResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...

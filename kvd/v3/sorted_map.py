@@ -220,6 +220,14 @@ class SortedMap(Generic[K, V]):
             yield
         return left
 
+    def copy(self) -> Generator[None, None, SortedMap[K, V]]:
+        """Copy the map, one run per step. It must not change meanwhile."""
+        copied: SortedMap[K, V] = SortedMap()
+        for keys, values in zip(self._keys, self._values, strict=True):
+            copied.add_run(keys.copy(), values.copy())
+            yield
+        return copied
+
     def add_run(self, keys: list[K], values: list[V]) -> None:
         """Add a run behind all others."""
         self._keys.append(keys)

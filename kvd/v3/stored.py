@@ -57,7 +57,9 @@ def stored_items(
         yield []
     items: list[Item] = []
     room = STEP_BYTES
-    for modified, place, change in chain(merge(*older), logged(store, first, revision)):
+    for modified, place, change in chain(
+        _numbered(older), logged(store, first, revision)
+    ):
         if not first <= modified <= compacted or (modified, key_of(change)) in current:
             items.append(_item(modified, place, change))
         room -= len(change) + RECORD_BYTES
@@ -66,6 +68,17 @@ def stored_items(
             items = []
             room = STEP_BYTES
     yield items
+
+
+def _numbered(
+    runs: list[list[tuple[int, int, bytes]]],
+) -> Iterator[tuple[int, int, bytes]]:
+    """Merge sorted runs, numbering the records whose place an import has discarded."""
+    last_modified = last_place = 0
+    for modified, place, record in merge(*runs):
+        last_place = max(place, last_place + 1) if modified == last_modified else place
+        last_modified = modified
+        yield modified, last_place, record
 
 
 def logged(store: Store, first: int, last: int) -> Iterator[tuple[int, int, bytes]]:

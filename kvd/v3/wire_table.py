@@ -12,7 +12,7 @@ ever given another number. ::
 
 A type is ``bytes``, ``str``, ``bool``, ``i64``, ``u64``, ``u32``, an enumeration or a message;
 ``*`` before it: repeated; ``|name`` behind it: member of this oneof. A line that is indented
-by four goes on with the one before. The package ``kvdpb`` is our own: what stands in the log.
+by four goes on with the one before. The package ``kvdpb`` is kvd's own: log entries and extensions.
 
 The traits of a method are what the checks before each call need to know::
 
@@ -278,6 +278,7 @@ Request { 1 put:etcdserverpb.PutRequest|request;
     18 role_grant_permission:etcdserverpb.AuthRoleGrantPermissionRequest|request;
     19 role_revoke_permission:etcdserverpb.AuthRoleRevokePermissionRequest|request;
     20 issue_token:IssueTokenRequest|request;
+    21 import_keys:ImportKeysRequest|request;
     30 requester:Requester }
 IssueTokenRequest { 1 user:str; 2 secret:str }
 Requester { 1 user:str; 2 revision:u64; 3 is_member:bool }
@@ -285,4 +286,8 @@ StoredLease { 1 ID:i64; 2 TTL:i64; 3 RemainingTTL:i64 }
 StoredAccounts { 1 enabled:bool; 2 revision:u64; 3 since:u64 }
 StoredUser { 1 name:str; 2 password_hash:str; 3 roles:*str; 4 since:u64; 5 created:u64 }
 StoredRole { 1 name:str; 2 permission:authpb.Permission }
+ImportKeysRequest { 1 kvs:*mvccpb.KeyValue }
+ImportKeysResponse { 1 header:etcdserverpb.ResponseHeader }
+service Migration
+  ImportKeys: ImportKeysRequest -> ImportKeysResponse
 """

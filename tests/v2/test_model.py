@@ -223,7 +223,7 @@ instants = st.one_of(
 commands = st.one_of(
     st.builds(
         Command,
-        op=st.sampled_from([op for op in Op if op is not Op.SYNC]),
+        op=st.sampled_from([op for op in Op if op not in {Op.SYNC, Op.IMPORT}]),
         path=paths,
         value=st.sampled_from(["", "1", "2"]),
         dir=st.booleans(),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.cluster.feature_level import V3_USERS
+from kvd.cluster.feature_level import IMPORTS, V3_USERS
 from kvd.errors import StorageError
 from kvd.machine import Applying, at_once
 from kvd.sorted_set import OrderedSet
@@ -530,7 +530,8 @@ def test_only_requests_for_users_need_the_newer_feature_level(subject):
         request = pb.Request()
         getattr(request, kind.name).SetInParent()
         level = subject.v3.needs_feature_level(member_request(request))
-        assert level == (V3_USERS if kind.number > 8 else 2), kind.name
+        expected = V3_USERS if kind.number > 8 else 2
+        assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
 
 
 def test_a_raise_of_the_feature_level_changes_nothing(subject):
