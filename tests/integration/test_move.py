@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
 from contextlib import contextmanager
+from itertools import pairwise
 
 import pytest
 
 from kvd.kvctl.move.mover import FEW_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
-from tests.integration.writers import Writer, fill, held
+from tests.integration.writers import Writer, fill, held, revisions
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 
@@ -74,6 +76,24 @@ def kill_and_start_the_leader(servers, writer):
     leader.wait_ready()
 
 
+def check_revisions(source, target):
+    """kvd has the same revisions and etcd the same order; both end higher."""
+    for api in (2, 3):
+        (seen, before), (now, after) = revisions(source, api), revisions(target, api)
+        assert now > seen
+        if target.make is Make.KVD:
+            assert after == before
+        for field in (0, 1):
+            ordered = sorted((before[key][field], after[key][field]) for key in before)
+            assert all(a[0] == b[0] or a[1] < b[1] for a, b in pairwise(ordered))
+        if api == 2:
+            body = target.ask(f"/v2/keys/live?wait=true&waitIndex={seen + 1}")[2]
+            assert json.loads(body)["errorCode"] == 401
+        else:
+            read = json.dumps({"key": "AA==", "revision": seen + 1})
+            assert "compacted" in str(target.ask("/v3/kv/range", "POST", read)[2])
+
+
 @pytest.mark.parametrize("release", KEYS)
 def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_sides(
     etcdctl_installed, request, tmp_path, release
@@ -106,6 +126,7 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
             assert {api for api, _ in keys} == {2, 3}
             assert len(keys) > count
             assert held(target[0]) == keys
+            check_revisions(source[0], target[0])
     finally:
         kill_all([*old, *new])
 

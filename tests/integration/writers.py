@@ -120,3 +120,22 @@ def held(server):
     }
     tree = told("/v2/keys/live?recursive=true&quorum=true")
     return keys | {(2, each["key"]): each["value"] for each in tree["node"]["nodes"]}
+
+
+def revisions(server, api):
+    """Return the revision or index of a cluster, and those of its lasting keys."""
+
+    def told(*request):
+        return json.loads(until(lambda: server.ask(*request)[2], "a response"))
+
+    if api == 2:
+        nodes = told("/v2/keys/live?recursive=true&quorum=true")["node"]["nodes"]
+        keys = {n["key"]: (n["createdIndex"], n["modifiedIndex"]) for n in nodes}
+        return told("/v2/keys/absent?quorum=true")["index"], keys
+    found = told("/v3/kv/range", "POST", json.dumps(ALL | {"keys_only": True}))
+    fields = "create_revision", "mod_revision", "version"
+    return int(found["header"]["revision"]), {
+        kv["key"]: tuple(int(kv[field]) for field in fields)
+        for kv in found["kvs"]
+        if not b64decode(kv["key"]).startswith(b"/brief/")
+    }

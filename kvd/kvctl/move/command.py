@@ -266,6 +266,10 @@ def _report(context: Context, move: Move, target: Side) -> int:
     if not move.is_equal:
         context.warn("kvctl: not all is equal: leave the clients where they are")
         return DIFFERENT
-    context.say(f"all is equal, {move.read_only_seconds:.1f} s after the writers' stop")
+    for line in move.warnings:
+        context.warn(f"kvctl: warning: {line}")
+    is_exact = all(mover.imports for mover in move.movers)
+    equal = "all is equal" if is_exact else "all is equal but the revisions"
+    context.say(f"{equal}, {move.read_only_seconds:.1f} s after the writers' stop")
     context.say(f"the clients' new endpoints: {','.join(sorted(target.v3.endpoints))}")
     return 0

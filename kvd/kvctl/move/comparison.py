@@ -99,17 +99,21 @@ class Comparison:
     """
     The result of reading both sides once.
 
+    :param exact: True if revisions and versions must be equal, too.
     :ivar position: revision or index of the source when it began, or after the keys that have
         expired since.
     :ivar is_overtaken: True if the source has changed since, other than by keys that expired.
+    :ivar expiring: number of keys of the source that have a TTL of their own.
     :ivar different: keys that were not the same.
     :ivar refused: keys that the target does not take, and its reasons.
     :ivar lossy: keys that the v2 API may not show as they are.
     :ivar subtrees: digests of the keys that were the same, by the first part of the keys.
     """
 
-    def __init__(self, position: int) -> None:
+    def __init__(self, position: int, *, exact: bool = False) -> None:
         self.position = position
+        self._exact = exact
+        self.expiring = 0
         self.is_overtaken = False
         self.count = 0
         self.different = Names()
@@ -121,6 +125,7 @@ class Comparison:
         """Take a key; return what has to be written to the target, None: nothing."""
         key = (source or target or Record(b"", None)).key
         self.count += 1
+        self.expiring += source is not None and source.ttl is not None
         if source is not None and source.lossy:
             self.lossy.add(key, "its name or value may have bytes that are no UTF-8")
         if source is None or target is None:
@@ -134,10 +139,13 @@ class Comparison:
                     key, f"only in the {'target' if target else 'source'}"
                 )
             return source or Record(key, None)
-        if source.matches(target):
+        if not source.matches(target):
+            self.different.add(key, "another value, lease or time to live")
+        elif self._exact and source.revisions != target.revisions:
+            self.different.add(key, "revisions or version differ")
+        else:
             self._digest(key).add(source)
             return None
-        self.different.add(key, "another value, lease or time to live")
         return source
 
     def _digest(self, key: bytes) -> Digest:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -24,8 +25,11 @@ from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 from kvd.kvctl.errors import SERVER_ERROR, Failed
 from kvd.kvctl.move.comparison import Batch, Comparison, Names, pairs
+from kvd.kvctl.move.revisions import pad
+from kvd.kvctl.move.timeline import Step, Timeline
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.records import Record
+from kvd.kvctl.transfer.v2_store import MigratedStore
 from kvd.timers import Timers
 
 LOOK_SECONDS: Final = 0.3
@@ -35,6 +39,10 @@ FEW_BYTES: Final = 16 << 20
 _TRIES: Final = 3
 _ENDING_SECONDS: Final = 1.0
 """Time after which a cluster has removed the keys of a lease that it tells to have ended."""
+_READ_AHEAD: Final = 100
+"""Number of keys that a replay reads from the source at a time."""
+_RESTORE_JUMP: Final = 10**9
+"""A revision that rises by this much at once was raised by a restore, not by writes."""
 _NO_LOOK: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 
@@ -66,6 +74,9 @@ class Mover:
 
     :ivar few_keys: number of keys that are compared within a second or so, and remembered at most.
     :ivar few_bytes: size of the keys that are remembered at most.
+    :ivar imports: True if the target stores keys with the source's revisions. Otherwise
+        they are written in the source's order (``docs/design/import.rst``).
+    :ivar is_ahead: False if the target's revision could not be raised above the source's.
     :ivar is_preparing: True: the switch is wanted, and begins when :attr:`is_ready`.
     :ivar is_switching: True: the writers are to stop, and the move ends when both are equal.
     :ivar is_level: True once a look has found nothing that was missing in the target.
@@ -80,6 +91,8 @@ class Mover:
     _clock: IReactorTime
     few_keys: int = FEW_KEYS
     few_bytes: int = FEW_BYTES
+    imports: bool = attrs.field(default=False, init=False)
+    is_ahead: bool = attrs.field(default=True, init=False)
     is_preparing: bool = attrs.field(default=False, init=False)
     is_switching: bool = attrs.field(default=False, init=False)
     is_level: bool = attrs.field(default=False, init=False)
@@ -107,9 +120,14 @@ class Mover:
     _backlog: int = attrs.field(default=1, init=False)
     # The source's position at the last look, and the one that was applied then.
     _seen: tuple[int, int] = attrs.field(default=_NO_LOOK, init=False)
+    # The long step of a comparison that is in progress: its name, work done, and total.
+    _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
     def __str__(self) -> str:
         found, title = self.comparison, self.source.title
+        if self._task is not None:
+            name, done, total = self._task
+            return f"{title}: {name}, {done} of {total} writes"
         if self._is_following:
             return f"{title}: {self.behind} changes behind"
         return f"{title}: {found.count} keys compared, {found.different.count} differed"
@@ -117,6 +135,8 @@ class Mover:
     @property
     def progress(self) -> tuple[int, int]:
         """The keys compared, or changes caught up with, and the number of all of them."""
+        if self._task is not None:
+            return self._task[1:]
         if self._is_following:
             return self._backlog - self.behind, self._backlog
         return self.comparison.count, max(self.comparison.count, self.source.size)
@@ -134,6 +154,52 @@ class Mover:
             or (self.is_level and self._written is not None)
             or self._preparations >= _TRIES  # programs write faster than it can follow
         )
+
+    @property
+    def is_in_place(self) -> bool:
+        """True if the target is a live store of the source's own cluster."""
+        return isinstance(self.source, MigratedStore)
+
+    async def choose_method(self) -> None:
+        """Find out whether the target can import keys. It must have been claimed."""
+        if not self.is_in_place:
+            self.imports = await self._import_mark(await self._position() + 1)
+
+    async def overtake(self, margin: int) -> None:
+        """
+        Raise the target's revision above the source's, and discard its history.
+
+        A watcher that resumes from any revision of the source then gets "compacted".
+
+        :param margin: number of revisions that the source may still use up.
+        """
+        # Such a watcher starts one revision later, which must be below the compaction.
+        goal = await self._position() + margin + 2
+        if self.imports:
+            self.is_ahead = await self._import_mark(goal)
+        elif self.is_in_place:
+            # Padding is preferred, because an import cancels all watchers.
+            self.is_ahead = await self._pad(goal) or await self._import_mark(goal)
+        else:
+            self.is_ahead = await self._pad(goal)
+            await self.target.compact()
+
+    async def _import_mark(self, position: int) -> bool:
+        return await self.target.import_mark(await self.source.cluster_id(), position)
+
+    async def _pad(self, position: int) -> bool:
+        """Write to the target until its history can start after a position."""
+        goal, mark = (
+            position + self.target.history_length,
+            await self.source.cluster_id(),
+        )
+        progress = partial(self._set_task, "raising the revision")
+        is_reached = await pad(self.target, goal, mark, progress)
+        self._task = None
+        return is_reached
+
+    def _set_task(self, name: str, done: int, total: int) -> None:
+        self._task = name, done, total
 
     async def run(self) -> None:
         """
@@ -203,7 +269,7 @@ class Mover:
                 "old cluster until all is equal",
                 SERVER_ERROR,
             )
-        if position < before:
+        if position < before or 0 < before < position - _RESTORE_JUMP:
             raise Failed(
                 f"move: the source has lost writes: it is at {position}, and was at {before}. "
                 "The same command begins anew, and makes the target like it",
@@ -217,23 +283,59 @@ class Mover:
         position = await self._position()
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
-        self.comparison = Comparison(position)
+        self.comparison = Comparison(position, exact=self.imports)
         only = await self._unverified() if self.is_switching else None
         if only is None:
             self.complete = self.comparison
             self._written, self._written_bytes = set(), 0
             self._applied, self.is_level, self._overtaken = position, False, 0
+        timeline = Timeline(self.comparison.position, recreates=not self.is_in_place)
         batch = Batch()
         sides = self.source.records(only), self.target.records(only)
         async for source, target in pairs(*sides):
             change = self.comparison.add(source, target)
-            if change is not None:
-                await self._add(batch, (change,))
+            if self.imports or source is None or self.source.is_directory(source):
+                if change is not None:
+                    await self._add(batch, (change,))
+            elif change is not None or target is not None:
+                timeline.add(source, target, is_equal=change is None)
         await self._write(batch)
+        if not self.imports:
+            await self._replay(*timeline.plan())
+            if only is not None and self.comparison.different.count:
+                self._written = None  # only a full comparison checks the whole order
+            if not self.is_switching:
+                # Most of the padding is done while the clients are still running.
+                self.is_ahead = await self._pad(position) or self.is_in_place
         self._preparations += self.is_preparing
         if only is None:
             is_few = self.complete.count <= self.few_keys
             self._is_short = is_few or not self.source.reads_some
+
+    async def _replay(self, stale: Sequence[bytes], steps: Sequence[Step]) -> None:
+        """Delete keys from the target, then write one source revision at a time."""
+        if (stale or steps) and not self.comparison.different.count:
+            key = steps[0].key if steps else stale[0]
+            self.comparison.different.add(key, "created or modified out of order")
+        batch, revision = Batch(), 0
+        for key in stale:
+            await self._add(batch, (Record(key, None),))
+        for first in range(0, len(steps), _READ_AHEAD):
+            self._set_task("writing keys in order", first, len(steps))
+            some = steps[first : first + _READ_AHEAD]
+            found = await self.source.find_all(sorted({step.key for step in some}))
+            records = {record.key: record for record in found}
+            for step in some:
+                record = records.get(step.key)
+                if record is None or record.revisions.created != step.created:
+                    continue  # it was deleted meanwhile, which the watch will report
+                if step.revision != revision:
+                    await self._write(batch)
+                    revision = step.revision
+                revisions = record.revisions._replace(modified=revision)
+                await self._add(batch, (attrs.evolve(record, revisions=revisions),))
+        await self._write(batch)
+        self._task = None
 
     async def _unverified(self) -> Sequence[bytes] | None:
         """The keys that need to be compared at the end; None: all."""
@@ -275,6 +377,8 @@ class Mover:
                 position, changes = self.source.changed(change)
                 self._has_put |= any(each.value is not None for each in changes)
                 await self._add(batch, changes)
+                if not self.imports:  # merging revisions would lose their order
+                    await self._write(batch)
                 self._applied = position
                 next_change = watch.next()
         except _DENIED:
@@ -334,8 +438,9 @@ class Mover:
 
     async def _write_records(self, records: tuple[Record, ...]) -> None:
         """Write keys together, or each alone if one of them is refused."""
+        write = self.target.import_all if self.imports else self.target.write
         try:
-            await self.target.write(records)
+            await write(records)
         except _DENIED:
             raise
         except (KeysError, RequestRejected) as problem:

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.move.mover import Mover
+from kvd.kvctl.move.revisions import MARGIN, PADDING_MAX
 from kvd.kvctl.progress import Advance
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.side import Tell
@@ -73,6 +74,8 @@ class Move:
             if (await mover.source.marked())[1]:
                 await mover.target.mark("")
                 raise Failed("move: --from and --to are the same cluster")
+        for mover in self.movers:
+            await mover.choose_method()
 
     async def run(self) -> None:
         """
@@ -120,6 +123,11 @@ class Move:
             left = since + self._quiet_seconds - self._clock.seconds()
             await deferLater(self._clock, max(0.0, left))
             await self._copy_leases()
+            if self.is_equal:
+                # Each expiry on the source uses up a revision that its watchers see.
+                expiring = sum(mover.complete.expiring for mover in self.movers)
+                for mover in watched:
+                    await mover.overtake(MARGIN + self._leases.count + expiring)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
             # The first that was done may have been written to until the last was.
@@ -134,6 +142,29 @@ class Move:
         """True if the last comparisons have found no difference, and no doubt."""
         return not any(names.count for each in self.movers for names in each.problems)
 
+    @property
+    def warnings(self) -> list[str]:
+        """Sentences on the revisions that the target does not preserve."""
+        lines = []
+        for mover in self.movers:
+            api = "v3" if isinstance(mover.target, V3Store) else "v2"
+            noun = "revision" if api == "v3" else "index"
+            if not mover.imports:
+                kept = "revisions and versions" if api == "v3" else "indexes"
+                lines.append(
+                    f"{api}: the target does not preserve the {kept} of keys, only "
+                    "their order; clients must read keys again before they compare or "
+                    "watch them"
+                )
+            if not mover.is_ahead:
+                lines.append(
+                    f"{api}: the target's {noun} stays LOWER than the source's, because "
+                    f"raising it would take more than {PADDING_MAX} writes. Fencing "
+                    "tokens will decrease, and resumed watches will miss events. "
+                    "Restart all clients and reset all stored fencing tokens"
+                )
+        return list(dict.fromkeys(lines))
+
     def switch(self) -> None:
         """Ask for the writers to stop, once all is ready; the move ends when they have."""
         for each in self.movers:
@@ -144,6 +175,8 @@ class Move:
         is_wanted = all(each.is_preparing and each.is_ready for each in self.movers)
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
+            for line in self.warnings:
+                self._tell(f"warning: {line}")
             self._tell("stop the writers now")
             for each in self.movers:
                 each.is_switching = True

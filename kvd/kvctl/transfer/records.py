@@ -23,7 +23,7 @@ import binascii
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -61,6 +61,14 @@ class Header:
     api: str = "2"
 
 
+class Revisions(NamedTuple):
+    """The revisions (v3) or indexes (v2) of a key; 0 if unknown. v2 has no version."""
+
+    created: int = 0
+    modified: int = 0
+    version: int = 0
+
+
 @attrs.frozen
 class Record:
     """
@@ -79,6 +87,7 @@ class Record:
     lease: int = 0
     ttl: int | None = None
     lossy: bool = False
+    revisions: Revisions = attrs.field(factory=Revisions, eq=False)
 
     def matches(self, other: Record) -> bool:
         """True if nothing needs to be written to make one of the other."""

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 
 import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
 
-from kvd.client import Client, ClientError, RequestRejected
+from kvd.client import Client, ClientError, RequestRejected, Unauthorized
 from kvd.client.retries import is_unanswered
 from kvd.client.v3 import Client as V3Client
+from kvd.client.v3 import PermissionDenied
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -25,6 +27,7 @@ cluster. It lets a move go on after an interruption, and keeps another one from 
 Tell = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _TOLD_SECONDS: Final = 10.0
+_TOO_OLD: Final = "not capable"  # the error of a feature level that is too low
 _PASSING: Final = ("database space exceeded", "too many requests")
 """Refusals that time or an operator mends; a request that is too large has their status, too."""
 
@@ -76,6 +79,19 @@ async def created(asked: Awaitable[object]) -> bool:
         await asked
     except RequestRejected as problem:
         if "already exists" not in problem.message:
+            raise
+        return False
+    return True
+
+
+async def is_supported(importing: Awaitable[object]) -> bool:
+    """Await an import; return False if the cluster has none, or not for this user."""
+    try:
+        await importing
+    except (PermissionDenied, Unauthorized):
+        return False
+    except RequestRejected as problem:
+        if problem.status != HTTPStatus.NOT_FOUND and _TOO_OLD not in problem.message:
             raise
         return False
     return True

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -17,13 +18,14 @@ from kvd.client import (
     KeyExists,
     KeyNotFound,
     Node,
+    NotADirectory,
     NotAFile,
     Response,
     Watch,
 )
 from kvd.client.keys import Text
-from kvd.kvctl.transfer.records import REPLACEMENT, Record
-from kvd.kvctl.transfer.side import MARKER, Only, Side, for_each
+from kvd.kvctl.transfer.records import REPLACEMENT, Record, Revisions
+from kvd.kvctl.transfer.side import MARKER, Only, Side, for_each, is_supported
 
 _MARKER = f"/_{MARKER}"  # no listing shows a hidden key
 _REPLACED: Final = REPLACEMENT.encode()
@@ -35,6 +37,7 @@ class V2Store:
     """
     A key of the v2 API, with everything below it that is not hidden.
 
+    :cvar history_length: number of events that a server keeps by default.
     :param top: the root, or another key without a slash at its end.
     :param in_pieces: True: no answer has more than one directory.
     :param implied: True to read also directories that are there because of what is in them.
@@ -44,6 +47,7 @@ class V2Store:
     """
 
     reads_some = False
+    history_length = 1000
 
     _side: Side
     _top: str = "/"
@@ -76,6 +80,18 @@ class V2Store:
             await self._side.ask(self._side.v2.set, _MARKER, cluster_id)
         else:
             await self._remove(_MARKER)
+
+    async def import_mark(self, cluster_id: str, index: int) -> bool:
+        """Import the marker at an index; return False if the cluster cannot."""
+        revisions = Revisions(index, index)
+        marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
+        return await is_supported(self._import(marker))
+
+    async def compact(self) -> None:
+        """Do nothing: only newer events remove an event from the v2 history."""
+
+    def is_directory(self, record: Record) -> bool:
+        return record.key.endswith(b"/")
 
     async def count(self) -> int:
         return 0
@@ -136,6 +152,19 @@ class V2Store:
         found = await self._read(key, is_whole=False)
         return None if found is None else _record(found[0])
 
+    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+        """Read those of some keys that exist and are not directories."""
+        found: list[Record] = []
+
+        async def find(key: bytes) -> None:
+            with suppress(NotADirectory):
+                record = await self.find(key)
+                if record is not None and record.key == key:
+                    found.append(record)
+
+        await for_each(keys, find)
+        return found
+
     def watch(self, after: int) -> Watch:
         return self._side.v2.watch(
             self._top, recursive=True, after_index=after, relist=False
@@ -157,10 +186,32 @@ class V2Store:
             await self._write(each)
         await for_each([each for each in records if each not in brief], self._write)
 
+    async def import_all(self, records: tuple[Record, ...]) -> None:
+        """Like :meth:`write`, but keep the indexes of the keys."""
+        # Deletions come first: one may be that of a directory above an imported key.
+        await self.write(tuple(record for record in records if record.value is None))
+        kept = [record for record in records if record.value is not None]
+        await for_each(kept, self._import)
+
+    async def _import(self, record: Record) -> None:
+        await self._side.ask(
+            self._side.v2.import_node,
+            record.key,
+            None if self.is_directory(record) else record.value,
+            created_index=record.revisions.created,
+            modified_index=record.revisions.modified,
+            ttl=None if record.ttl is None else max(1, record.ttl),
+        )
+
     async def _write(self, record: Record) -> None:
         if record.value is None:
             await self._remove(record.key)
             return
+        created, modified, _ = record.revisions
+        if modified > created and not self.is_directory(record):
+            with suppress(KeyNotFound):  # unlike a set, an update keeps createdIndex
+                await self._send(record, self._side.v2.update, self._side.v2.set_dir)
+                return
         try:
             await self._send(record, self._side.v2.set, self._side.v2.set_dir)
         except NotAFile:
@@ -228,6 +279,10 @@ class MigratedStore(V2Store):
             if not record.key.endswith(b"/"):
                 yield attrs.evolve(record, ttl=None)
 
+    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+        found = await super().find_all(keys)
+        return [attrs.evolve(record, ttl=None) for record in found]
+
     def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         if event.removed and event.node.dir:
             # Only a comparison tells which keys have gone with it.
@@ -258,4 +313,6 @@ def _key(node: Node) -> bytes:
 def _record(node: Node) -> Record:
     key, value = _key(node), as_shown(node.value or "")
     ttl = node.ttl if node.expiration else None
-    return Record(key, value, ttl=ttl, lossy=_REPLACED in key or _REPLACED in value)
+    lossy = _REPLACED in key or _REPLACED in value
+    revisions = Revisions(node.created_index, node.modified_index)
+    return Record(key, value, ttl=ttl, lossy=lossy, revisions=revisions)

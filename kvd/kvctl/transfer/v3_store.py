@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -11,6 +12,7 @@ from twisted.internet.defer import Deferred
 from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,
+    Compacted,
     Delete,
     Get,
     Interval,
@@ -23,9 +25,10 @@ from kvd.client.v3 import (
     absent,
     prefix,
 )
-from kvd.kvctl.transfer.records import Record
-from kvd.kvctl.transfer.side import MARKER, Only, Side, created, for_each
+from kvd.kvctl.transfer.records import Record, Revisions
+from kvd.kvctl.transfer.side import MARKER, Only, Side, created, for_each, is_supported
 
+T = TypeVar("T")
 _PAGE_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
 _SOME: Final = 20
@@ -49,6 +52,11 @@ class Leases:
         self.has_lost = False
         # The seconds at which each has to be renewed next.
         self._due: dict[int, float] = {}
+
+    @property
+    def count(self) -> int:
+        """The number of leases that are being kept alive on the target."""
+        return len(self._due)
 
     async def copy(self) -> None:
         """Grant all leases of the source: also those without keys, or whose keys are copied."""
@@ -107,6 +115,7 @@ class V3Store:
     The keys of the v3 API that begin with some bytes.
 
     :cvar reads_some: True: some keys can be read alone, and all be counted.
+    :cvar history_length: number of revisions that :meth:`compact` cannot discard.
     :param leases: the leases of its keys, used when it is a target.
     :param revision: the one at which keys are read; 0: each page as it is then, since a
         compaction would end the reading of an older one.
@@ -115,6 +124,7 @@ class V3Store:
 
     reads_some = True
     is_part = False
+    history_length = 0
 
     _side: Side
     _leases: Leases
@@ -142,6 +152,21 @@ class V3Store:
         key, client = self._marker, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._side.ask(client.txn, then=then, idempotent=True)
+
+    async def import_mark(self, cluster_id: str, revision: int) -> bool:
+        """Import the marker at a revision; return False if the cluster cannot."""
+        revisions = Revisions(revision, revision, 1)
+        marker = Record(self._marker, cluster_id.encode(), revisions=revisions)
+        return await is_supported(self._import([marker]))
+
+    async def compact(self) -> None:
+        """Discard the history."""
+        revision, _ = await self.marked()
+        with suppress(Compacted):
+            await self._side.ask(self._side.v3.compact, revision)
+
+    def is_directory(self, _: Record) -> bool:
+        return False
 
     async def count(self) -> int:
         _, mark = await self.marked()
@@ -193,6 +218,10 @@ class V3Store:
         """Read one key; None: it does not exist."""
         return await anext(self.records([key]), None)
 
+    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+        """Read those of some keys that exist."""
+        return [record async for record in self.records(keys)]
+
     def watch(self, after: int) -> Watch:
         return self._side.v3.watch(prefix(self._first), after=after, relist=False)
 
@@ -211,13 +240,36 @@ class V3Store:
 
     def changed(self, change: Changes) -> tuple[int, tuple[Record, ...]]:
         return change.revision, tuple(
-            Record(each.kv.key, None if each.removed else each.kv.value, each.kv.lease)
+            Record(each.kv.key, None) if each.removed else _record(each.kv)
             for each in change.events
         )
 
     async def write(self, records: tuple[Record, ...]) -> None:
         """Write keys in one transaction; those of a lease that has ended are gone, too."""
         await self._write(records)
+
+    async def import_all(self, records: tuple[Record, ...]) -> None:
+        """Like :meth:`write`, but keep the revisions and versions of the keys."""
+        deleted = tuple(record for record in records if record.value is None)
+        if deleted:
+            await self._write(deleted)
+        kept = tuple(record for record in records if record.value is not None)
+        await self._with_leases(kept, self._import)
+
+    async def _import(self, records: Sequence[Record]) -> None:
+        kvs = [
+            {
+                "key": record.key,
+                "value": record.value,
+                "lease": record.lease,
+                "create_revision": record.revisions.created,
+                "mod_revision": record.revisions.modified,
+                "version": record.revisions.version,
+            }
+            for record in records
+        ]
+        if kvs:
+            await self._side.call("kvd/import", kvs=kvs)
 
     async def create(self, record: Record) -> Record | None:
         """Write a key that does not exist; return the one that does, None: it is written."""
@@ -233,21 +285,33 @@ class V3Store:
         self, records: tuple[Record, ...], **condition: Sequence[Any]
     ) -> TxnResult:
         """:param condition: further arguments of the transaction."""
-        leased = {each.lease: each.ttl for each in records if each.value is not None}
-        tries = 0
-        while True:
-            await for_each(leased.items(), lambda lease: self._leases.grant(*lease))
+
+        async def send(writable: Sequence[Record]) -> TxnResult:
             operations = [
                 Delete(each.key)
                 if each.value is None
                 else Put(each.key, each.value, lease=each.lease)
-                for each in records
-                if self._leases.has(each.lease)
+                for each in writable
             ]
+            return await self._side.ask(
+                self._side.v3.txn, then=operations, idempotent=True, **condition
+            )
+
+        return await self._with_leases(records, send)
+
+    async def _with_leases(
+        self,
+        records: tuple[Record, ...],
+        send: Callable[[Sequence[Record]], Awaitable[T]],
+    ) -> T:
+        """Grant the leases of records, and send those whose lease has not expired."""
+        leased = {each.lease: each.ttl for each in records if each.value is not None}
+        tries = 0
+        while True:
+            await for_each(leased.items(), lambda lease: self._leases.grant(*lease))
+            writable = [each for each in records if self._leases.has(each.lease)]
             try:
-                return await self._side.ask(
-                    self._side.v3.txn, then=operations, idempotent=True, **condition
-                )
+                return await send(writable)
             except LeaseNotFound:  # it was held up for longer than one lasts
                 tries += 1
                 if tries == _TRIES:
@@ -257,4 +321,5 @@ class V3Store:
 
 
 def _record(kv: KeyValue) -> Record:
-    return Record(kv.key, kv.value, lease=kv.lease)
+    revisions = Revisions(kv.create_revision, kv.mod_revision, kv.version)
+    return Record(kv.key, kv.value, lease=kv.lease, revisions=revisions)

@@ -536,10 +536,10 @@ def test_keys_that_were_written_are_remembered_up_to_some_bytes(clusters):
 class Choosy(V3Store):
     """A target that refuses a key, as for another limit than the source's."""
 
-    async def write(self, records):
+    async def import_all(self, records):
         if any(each.key == b"/a" for each in records):
             raise RequestRejected(400, "etcdserver: request is too large")
-        await super().write(records)
+        await super().import_all(records)
 
 
 def test_a_key_that_the_target_refuses_is_named_and_the_others_are_moved(clusters):
