@@ -58,8 +58,8 @@ COMPILED = {
     "grpc": "*",
     "api_v2": "audit authorization key_json key_params key_responses keys watches",
     "api_v3": "audit authorization availability calls headers key_checks key_responses keys "
-    "leader_numbers lease_clock lease_deadlines leases quota v2_users waiting_line "
-    "watch_responses watches",
+    "leader_numbers lease_clock lease_deadlines leases quota unapplied_leases v2_users "
+    "waiting_line watch_responses watches",
     "peer": "message_stream peer_counts send_queue transport",
     "ports": "poll_set",
     "process": "main_loop",

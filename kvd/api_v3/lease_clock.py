@@ -11,12 +11,15 @@ from math import ceil
 from typing import Final
 
 from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.lease_deadlines import LeaseDeadlines, Spread
+from kvd.api_v3.unapplied_leases import UnappliedLeases
 from kvd.errors import PeerError, Unavailable
+from kvd.node.interfaces import Applied
 from kvd.timers import Timers
 from kvd.v3 import messages as pb
 from kvd.v3.accounts import member_request
@@ -28,8 +31,9 @@ GONE: Final = 0
 
 LATER: Final = -1
 """
-The answer to a renewal: ask again in a moment. The lease has expired, and its keys are about to
-go; or its checkpoint has yet to go, so that another leader might end it too early.
+The result of a renewal that must be retried shortly. The lease has expired and its keys
+are about to be deleted; or a grant or revocation of it has not been applied here yet; or
+it still has a checkpoint, from which another leader would expire it too early.
 """
 
 UNKNOWN: Final = -1
@@ -62,13 +66,10 @@ CHECKPOINTS_MAX: Final = 1000
 TICKS_A_CHECKPOINT: Final = 5
 """Least number of ticks between two such entries."""
 
-CLEARINGS_MAX: Final = 3
-"""Attempts to clear checkpoints for a renewal; another one may be logged meanwhile."""
-
 
 class LeaseClock:
     """
-    Counts down the time of all leases while this member leads, and revokes what is due.
+    Tracks the deadlines of all leases while this member leads, and revokes expired ones.
 
     ::
 
@@ -76,9 +77,10 @@ class LeaseClock:
               ^                               |                                  |
               +-- deposed, or another term ---+----------------------------------+
 
-    A renewal or a revoke needs *certainty* that this member still leads: a quorum confirms it
-    after the question came, and less than half an election timeout before its answer. The next
-    leader lets each lease begin anew, so that what we promised holds there, too.
+    A renewal or revocation waits until a quorum has confirmed, after the request arrived,
+    that this member still leads. The next leader restarts every lease at its full TTL,
+    so a renewal holds there too. Neither waits for this member's disk or state machine,
+    except for a lease that an unapplied entry grants or revokes.
 
     :ivar renewed, expired: number of such leases while this member led.
     """
@@ -94,7 +96,7 @@ class LeaseClock:
         self._ticks = 0  # since the last entry with checkpoints
         self._ticked_at = 0.0
         self._still_seconds = 0.0
-        self._applied = 0  # log index at the last tick
+        self._arrivals: list[float] = []  # of the renewals in flight, oldest first
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
         # The term in which the deadlines were set; 0: another member leads.
@@ -108,9 +110,7 @@ class LeaseClock:
         self._revoked = deque([0], TICKS_A_SECOND)
         self._checkpoint_at = 0.0
         self._cursor = 0  # of a round of checkpoints that is under way
-        # Ids of the leases with a checkpoint, each with the number of that checkpoint.
-        self._marks: dict[int, int] = {}
-        self._checkpoints = 0
+        self._unapplied = UnappliedLeases(self._member, self._machine)
 
     def start(self) -> None:
         """Begin to count whenever this member leads."""
@@ -136,27 +136,38 @@ class LeaseClock:
 
     async def renew(self, lease_ids: Sequence[int]) -> list[int]:
         """
-        Give leases their full time again; :returns: that time, ``GONE`` or ``LATER``.
+        Restart leases at their full TTL.
 
-        :raises PeerError: this member does not lead, or cannot tell.
+        :returns: for each lease, its TTL in seconds, ``GONE`` or ``LATER``.
+        :raises PeerError: this member is not the leader.
         :raises Unavailable: no quorum.
         """
-        await self._make_certain()
-        for _ in range(CLEARINGS_MAX):
-            marked = [each for each in lease_ids if self._has_checkpoint(each)]
-            if not marked:
-                break
-            with suppress(Unavailable):  # the others are renewed all the same
-                await self._clear_checkpoints(marked)
-            await self._make_certain()
-        now = self._now()
-        return [self._renew(lease_id, now) for lease_id in lease_ids]
+        arrived = self._now()
+        self._arrivals.append(arrived)
+        try:
+            index = await self._confirm_leadership()
+            applied = self._apply_changes(lease_ids, index)
+            if applied is not None:
+                # Wait only briefly, because the other leases of the batch wait too.
+                with suppress(Unavailable, DeferredTimeoutError):
+                    await applied.addTimeout(self._election_seconds / 4, self._clock)
+                await self._confirm_leadership()
+            now = self._now()
+            return [
+                self._renew(lease_id, index=index, arrived=arrived, now=now)
+                for lease_id in lease_ids
+            ]
+        finally:
+            self._arrivals.remove(arrived)
 
     async def remaining(self, lease_ids: Sequence[int]) -> list[int]:
         """
         Whole seconds that leases have left, or ``UNKNOWN``; raises as :meth:`renew`.
         """
-        await self._make_certain()
+        index = await self._confirm_leadership()
+        if self._any_undecided(lease_ids, index):
+            await self._member.read_index()
+            await self._confirm_leadership()
         now, leases = self._now(), self._machine.leases
         return [
             max(0, int(self._deadline(lease_id, leases[lease_id]) - now))
@@ -176,14 +187,44 @@ class LeaseClock:
         self._take_changes()
         return self._deadlines.places()
 
-    def _renew(self, lease_id: int, now: float) -> int:
+    def _any_undecided(self, lease_ids: Sequence[int], index: int) -> bool:
+        unapplied = self._unapplied
+        return len(unapplied) > 0 and any(
+            unapplied.is_undecided(lease_id, index) for lease_id in lease_ids
+        )
+
+    def _apply_changes(
+        self, lease_ids: Sequence[int], index: int
+    ) -> Deferred[Applied] | Deferred[int] | None:
+        """
+        Clear the checkpoints of leases, and wait for their entries up to ``index``.
+
+        :returns: a Deferred that fires when all of that is applied, or None if there is
+            nothing to wait for, which is the usual case.
+        """
+        cleared = {
+            lease_id: 0
+            for lease_id in lease_ids
+            if self._unapplied.checkpoint(lease_id)[0]
+        }
+        if cleared:
+            return self._member.propose("v3", _checkpoint(cleared))
+        if self._any_undecided(lease_ids, index):
+            return self._member.read_index()
+        return None
+
+    def _renew(self, lease_id: int, *, index: int, arrived: float, now: float) -> int:
+        """:param index: the commit index that a quorum confirmed for this renewal."""
+        is_undecided = self._unapplied.is_undecided(lease_id, index)
         lease = self._machine.leases.get(lease_id)
         if lease is None:
-            return GONE
-        if lease_id in self._revoking or self._deadline(lease_id, lease) <= now:
+            return LATER if is_undecided else GONE
+        if lease_id in self._revoking or self._deadline(lease_id, lease) <= arrived:
             return LATER
+        # The deadline moves even if the client has to retry.
         self._deadlines.set(lease_id, now + lease.ttl)
-        if self._has_checkpoint(lease_id):
+        checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
+        if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
             return LATER
         self.renewed += 1
         return lease.ttl
@@ -192,12 +233,12 @@ class LeaseClock:
         if lease_id in self._revoking:
             return 0.0
         deadline = self._deadlines.get(lease_id)
-        return self._first_deadline(lease) if deadline is None else deadline
+        return self._first_deadline(lease_id, lease) if deadline is None else deadline
 
-    def _first_deadline(self, lease: Lease) -> float:
-        """The end of a lease that was granted before this member led."""
-        left = lease.remaining or lease.ttl
-        return self._began + left + self._election_seconds
+    def _first_deadline(self, lease_id: int, lease: Lease) -> float:
+        """The deadline of a lease that was granted before this member led."""
+        checkpoint, _ = self._unapplied.checkpoint(lease_id)
+        return self._began + (checkpoint or lease.ttl) + self._election_seconds
 
     # -- leadership -----------------------------------------------------------------
 
@@ -218,6 +259,7 @@ class LeaseClock:
         self._began = now
         self._checkpoint_at = now + CHECKPOINT_SECONDS
         self._machine.lease_changes = []
+        self._unapplied.update()
         self._unplaced = iter(list(leases))
         self._spread = Spread() if len(leases) >= SPREAD_FROM else None
 
@@ -230,28 +272,27 @@ class LeaseClock:
         self._deadlines = LeaseDeadlines()
         self._unplaced = self._spread = None
         self._revoking = set()
-        self._marks = {}
+        self._unapplied = UnappliedLeases(self._member, self._machine)
         self._cursor = 0
 
-    async def _make_certain(self) -> None:
+    async def _confirm_leadership(self) -> int:
         """
-        Wait until this member certainly leads, and has applied what any other may have.
+        Wait until a quorum confirms that no other member led when this was called.
 
-        So a lease that was just granted or revoked at another member is known here. Nothing is
-        certain any more for the next question: another member may lead within a moment, if
-        this one hands over, or if a follower that has just answered it begins anew.
+        A confirmation cannot be reused for a later request: another member may lead a
+        moment later, after a leadership transfer or the restart of a follower.
+
+        :returns: a commit index that covers every grant and revocation acknowledged
+            before the call.
         """
-        member = self._member
         term = self._term
         if not self._counts():
-            raise PeerError("this member does not lead")
-        asked = self._clock.seconds()  # pauses included
-        await member.read_index()
+            raise PeerError("this member is not the leader")
+        index = await self._member.confirm_leadership()
         if self._term != term or not self._counts():
-            raise PeerError("this member does not lead any more")
-        if self._clock.seconds() >= asked + self._election_seconds / 2:
-            raise PeerError("this member may not lead any more")
+            raise PeerError("this member is no longer the leader")
         self._take_changes()
+        return index
 
     # -- time -----------------------------------------------------------------------
 
@@ -268,22 +309,9 @@ class LeaseClock:
             self._ticked_at = now
         return now - self._still_seconds
 
-    def _count_still_time(self) -> None:
-        """
-        Note time since the last tick that does not count for leases.
-
-        It is that of a pause, and of one long request that is being applied: a leader that
-        does not know everything can renew nothing meanwhile.
-        """
-        self._now()
-        now, applied = self._clock.seconds(), self._member.applied_index
-        if self._applied == applied < self._member.commit_index:
-            self._still_seconds += now - self._ticked_at
-        self._applied = applied
-        self._ticked_at = now
-
     def _tick(self) -> None:
-        self._count_still_time()
+        self._now()  # notices a pause since the last tick
+        self._ticked_at = self._clock.seconds()
         if self._freed and not self._freed[-1].free(PLACED_MAX):
             self._freed.pop()
         if not self._counts():
@@ -300,6 +328,7 @@ class LeaseClock:
 
     def _take_changes(self) -> None:
         """Take note of leases that were granted, or have ended, since the last time."""
+        self._unapplied.update()
         changes = self._machine.lease_changes
         if not changes:
             return
@@ -307,7 +336,6 @@ class LeaseClock:
         now, leases = self._now(), self._machine.leases
         for lease_id in changes:
             self._revoking.discard(lease_id)
-            self._marks.pop(lease_id, None)
             lease = leases.get(lease_id)
             if lease is None:
                 self._deadlines.forget(lease_id)
@@ -323,7 +351,7 @@ class LeaseClock:
         for lease_id in some:
             lease = self._machine.leases.get(lease_id)
             if lease is not None and lease_id not in deadlines:
-                deadline = self._first_deadline(lease)
+                deadline = self._first_deadline(lease_id, lease)
                 if spread is not None:
                     deadline = spread.place(deadline)
                 deadlines.set(lease_id, deadline)
@@ -335,11 +363,13 @@ class LeaseClock:
     def _due(self, most: int) -> list[int]:
         """The first leases that have expired, as many as may be revoked in this tick."""
         most = min(most, REVOKES_A_SECOND_MAX - sum(self._revoked))
-        return self._deadlines.due(self._now(), most)
+        # A renewal that arrived in time must not lose to the expiry while it waits.
+        now = self._arrivals[0] if self._arrivals else self._now()
+        return self._deadlines.due(now, most)
 
     async def _check(self) -> None:
         try:
-            await self._make_certain()
+            await self._confirm_leadership()
             self._revoke_due()
             self._checkpoint_some()
         except (PeerError, Unavailable):
@@ -350,13 +380,19 @@ class LeaseClock:
 
     def _revoke_due(self) -> None:
         now, due = self._now(), self._due(REVOKES_MAX)
+        # A second revocation could hit a new lease that is granted with the same ID.
+        expired = [
+            lease_id
+            for lease_id in due
+            if not self._unapplied.is_being_revoked(lease_id)
+        ]
         bodies = [
-            member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=each)))
-            for each in due
+            member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
+            for lease_id in expired
         ]
         if due and self._member.submit_as_leader("v3", bodies):
-            self.expired += len(set(due) - self._revoking)
-            self._revoked[-1] += len(due)
+            self.expired += len(set(expired) - self._revoking)
+            self._revoked[-1] += len(expired)
             self._revoking.update(due)
             for lease_id in due:
                 self._deadlines.set(lease_id, now + REVOKE_RETRY_SECONDS)
@@ -384,24 +420,6 @@ class LeaseClock:
         left = {each: min(ceil(end - now), leases[each].ttl) for each, end in page}
         if not left or self._member.submit_as_leader("v3", [_checkpoint(left)]):
             self._cursor = cursor
-            self._checkpoints += 1
-            self._marks.update(dict.fromkeys(left, self._checkpoints))
-
-    def _has_checkpoint(self, lease_id: int) -> bool:
-        lease = self._machine.leases.get(lease_id)
-        return lease is not None and (lease.remaining > 0 or lease_id in self._marks)
-
-    async def _clear_checkpoints(self, lease_ids: Sequence[int]) -> None:
-        """
-        Have no later leader begin at the checkpoints of these leases.
-
-        One that was logged meanwhile keeps its mark, and has to be cleared again.
-        """
-        marks = {each: self._marks.get(each) for each in lease_ids}
-        await self._member.propose("v3", _checkpoint(dict.fromkeys(marks, 0)))
-        for lease_id, mark in marks.items():
-            if self._marks.get(lease_id) == mark:
-                self._marks.pop(lease_id, None)
 
 
 def _checkpoint(seconds_left: Mapping[int, int]) -> bytes:

@@ -11,6 +11,7 @@ from typing import Final, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.api_v3.authorization import Authorize
@@ -31,6 +32,8 @@ from kvd.v3.leases import Lease
 from kvd.v3.records import varint
 from kvd.v3.refusals import Refusal, Refused
 
+_log: Final = Logger(__name__)
+
 TTL_MAX: Final = 9_000_000_000
 _IDS: Final = (1 << 63) - 1
 PENDING_MAX: Final = 200
@@ -39,6 +42,9 @@ PENDING_MAX: Final = 200
 LATER_SECONDS: Final = 0.1
 """Time after which a keep-alive asks again that the leader could not answer; see ``LATER``."""
 
+WARNING_SECONDS: Final = 10.0
+"""Minimum time between two warnings about failed keep-alives."""
+
 
 class Leases:
     """
@@ -46,6 +52,8 @@ class Leases:
 
     :param authorize: checks reads; writes are checked where they are applied.
     :ivar later_seconds_max: longest time for which a keep-alive waits for the leader.
+    :ivar grace_seconds: delay of a keep-alive response that is not deducted from its TTL.
+        It must not exceed the election timeout, which a new leader adds to leases.
     :ivar clock: the clock of all leases, which counts while this member leads.
     :ivar renewals: questions to the leader, answered as by :meth:`LeaseClock.renew`.
     """
@@ -60,6 +68,9 @@ class Leases:
         self._clock = context.clock
         # A lease outlives an election.
         self._ttl_min = ceil(1.5 * context.config.election_timeout / 1000)
+        self.grace_seconds = min(context.config.election_timeout / 1000, 1.0)
+        self._failed_keep_alives = 0
+        self._next_warning = 0.0
         self._responses = context.responses
         self._randbelow = context.randbelow
         self._quota = quota
@@ -161,6 +172,20 @@ class Leases:
     def lease_keep_alive(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
         return KeepAliveStream(self, outlet, self._clock)
 
+    def keep_alive_failed(self, refusal: Refusal) -> None:
+        """Count a failed keep-alive stream, and log repeated failures."""
+        self._failed_keep_alives += 1
+        now = self._clock.seconds()
+        if self._failed_keep_alives > 1 and now >= self._next_warning:
+            _log.warn(
+                "{count} lease keep-alives failed, most recently with: {error}; leases "
+                "may expire unless this member can reach a leader that has a quorum",
+                count=self._failed_keep_alives,
+                error=refusal.text,
+            )
+            self._failed_keep_alives = 0
+            self._next_warning = now + WARNING_SECONDS
+
 
 class _KeepAlive:
     """
@@ -256,6 +281,8 @@ class KeepAliveStream:
 
     def _end(self, refusal: Refusal | None = None) -> None:
         self.stop()
+        if refusal is not None:
+            self._service.keep_alive_failed(refusal)
         self._outlet.end(refusal)
 
     def _go_on(self) -> None:
@@ -272,7 +299,7 @@ class KeepAliveStream:
         while pending and (ttl := pending[0].ttl) is not None:
             first = pending[0]
             if ttl:
-                ttl -= int(now - first.asked)
+                ttl -= max(0, ceil(now - first.asked - self._service.grace_seconds))
                 if ttl <= 0:
                     pending[0] = again = _KeepAlive(
                         first.lease_id, revision=first.revision, began=now

@@ -14,12 +14,13 @@ the waiting request, too::
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
 from kvd.errors import ErrorCode, RequestError, invariant
-from kvd.raft.messages import ConfigChange
+from kvd.raft.messages import ConfigChange, Entry, EntryKind
 from kvd.value_class import ValueClass
 
 _VERSION: Final = 1
@@ -105,6 +106,28 @@ def peek_request_id(data: bytes) -> RequestId:
     if version != _VERSION:
         raise _undecodable()
     return RequestId(member_id, sequence)
+
+
+def select_requests(
+    entries: Sequence[Entry], machine: str, first_bytes: bytes
+) -> list[tuple[int, bytes]]:
+    """
+    Select the requests to one state machine whose bodies start with certain bytes.
+
+    The other entries are skipped without being decoded or copied.
+
+    :param first_bytes: the possible values of the first byte of a body.
+    :returns: the log index and the body of each such request, in order.
+    """
+    name = bytes([len(machine)]) + machine.encode("ascii")
+    prefixes = tuple([name + bytes([first]) for first in first_bytes])
+    name_at = _HEAD.size - 1
+    body_at = name_at + len(name)
+    return [
+        (entry.index, entry.data[body_at:])
+        for entry in entries
+        if entry.data.startswith(prefixes, name_at) and entry.kind is EntryKind.NORMAL
+    ]
 
 
 def tag_change(change: ConfigChange, request_id: RequestId) -> ConfigChange:

@@ -14,6 +14,7 @@ from kvd.errors import Unavailable, UnavailableReason
 class _Waiter(NamedTuple):
     answer: Deferred[int]
     began: float
+    needs_apply: bool
 
 
 class _Round(NamedTuple):
@@ -44,7 +45,10 @@ class Reads:
         self.expired = 0
         self._gathering: list[_Waiter] = []
         self._rounds: dict[int, _Round] = {}
+        # Confirmed waiters with their read index: those that wait for it to be applied,
+        # and those that do not.
         self._confirmed: deque[tuple[int, _Waiter]] = deque()
+        self._releasable: deque[tuple[int, _Waiter]] = deque()
 
     def __len__(self) -> int:
         return self._count
@@ -55,12 +59,14 @@ class Reads:
 
     @property
     def has_confirmed(self) -> bool:
-        return bool(self._confirmed)
+        return bool(self._confirmed or self._releasable)
 
-    def wait(self, *, now: float) -> Deferred[int]:
+    def wait(self, *, now: float, needs_apply: bool = True) -> Deferred[int]:
         """
         Queue a read; fires with the applied index once it may be answered.
 
+        :param needs_apply: if false, fire with the read index as soon as a quorum has
+            confirmed it, however far this member is from applying it.
         :raises Unavailable: too many wait already.
         """
         if self._count >= self._pending_max:
@@ -68,7 +74,7 @@ class Reads:
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
         answer: Deferred[int] = Deferred()
-        self._gathering.append(_Waiter(answer, now))
+        self._gathering.append(_Waiter(answer, now, needs_apply))
         self._count += 1
         return answer
 
@@ -88,7 +94,9 @@ class Reads:
         """
         found = self._rounds.pop(context, None)
         if found is not None:
-            self._confirmed.extend((index, waiter) for waiter in found.waiters)
+            for waiter in found.waiters:
+                queue = self._confirmed if waiter.needs_apply else self._releasable
+                queue.append((index, waiter))
 
     def drop(self, context: int) -> None:
         """Move the reads of a round that will never be confirmed to a new one."""
@@ -108,6 +116,11 @@ class Reads:
 
         :returns: whether some of them are left for the next turn.
         """
+        while self._releasable:
+            index, waiter = self._releasable.popleft()
+            self._count -= 1
+            if not waiter.answer.called:
+                waiter.answer.callback(index)
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             if not has_time():
                 return True
@@ -134,6 +147,7 @@ class Reads:
 
         self._gathering = keep(self._gathering)
         self._confirmed = deque(pair for pair in self._confirmed if keep([pair[1]]))
+        self._releasable = deque(pair for pair in self._releasable if keep([pair[1]]))
         for context, found in list(self._rounds.items()):
             kept = keep(found.waiters)
             if kept:

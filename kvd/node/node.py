@@ -17,6 +17,7 @@ from kvd.apply.request import (
     Request,
     RequestId,
     encode_request,
+    select_requests,
     tag_change,
     untag_change,
 )
@@ -259,6 +260,11 @@ class Node:
         return self._raft.term
 
     @property
+    def last_index(self) -> int:
+        """Index of the last entry in this member's Raft log."""
+        return self._raft.log.last
+
+    @property
     def commit_index(self) -> int:
         return self._raft.commit
 
@@ -371,14 +377,44 @@ class Node:
 
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
+        return self._read(needs_apply=True)
+
+    def confirm_leadership(self) -> Deferred[int]:
+        """
+        Have a quorum confirm the leader, in a heartbeat round that starts after the call.
+
+        Unlike :meth:`read_index`, this waits neither for this member's disk nor for apply.
+
+        :returns: a commit index that covers every write acknowledged before the call.
+        :raises Unavailable: no confirmation within ``request_timeout_seconds``.
+        """
+        return self._read(needs_apply=False)
+
+    def _read(self, *, needs_apply: bool) -> Deferred[int]:
         if self._stopping or self._membership.is_leaving:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         try:
-            answer = self.reads.wait(now=self._clock.seconds())
+            answer = self.reads.wait(now=self._clock.seconds(), needs_apply=needs_apply)
         except Unavailable as error:
             return fail(error)
         self.driver.wake()
         return answer
+
+    def unapplied_requests(
+        self, machine: str, first_bytes: bytes, *, after: int
+    ) -> list[tuple[int, bytes]]:
+        """
+        List requests that are in the Raft log, committed or not, but not applied yet.
+
+        See :func:`kvd.apply.request.select_requests` for the selection and the result.
+
+        :param after: skip the entries up to this index.
+        """
+        log = self._raft.log
+        first = max(after, self._raft.applied_index, log.offset) + 1
+        if first > log.last:
+            return []
+        return select_requests(log.slice(first, log.last), machine, first_bytes)
 
     def reconfigure(self, change: ConfigChange) -> Deferred[Applied]:
         """

@@ -190,7 +190,7 @@ class V3:
         if kind is None:
             return _UNREADABLE
         if self.accounts.enabled:
-            refusal = self._unauthorized(request, getattr(request, kind))
+            refusal = self.unauthorized(request, getattr(request, kind))
             if refusal is not None:
                 return refusal
         if self._alarms:
@@ -362,7 +362,7 @@ class V3:
 
     # -- users --
 
-    def _unauthorized(self, request: Request, asked: Message) -> Refusal | None:
+    def unauthorized(self, request: Request, asked: Message) -> Refusal | None:
         """Find what forbids a client's request in the log; members' own are allowed."""
         by = request.requester
         if by.is_member:

@@ -7,7 +7,7 @@ from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.node.interfaces import Applied
 from kvd.v3.leases import Lease
 from kvd.v3.messages import Request
-from kvd.v3.refusals import LEASE_EXIST, LEASE_NOT_FOUND
+from kvd.v3.refusals import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
 from kvd.v3.results import Done
 
 
@@ -22,7 +22,11 @@ class FakeMachine:
     def apply(self, body):
         request = Request.FromString(body)
         kind = request.WhichOneof("request")
-        return getattr(self, kind)(getattr(request, kind))
+        asked = getattr(request, kind)
+        return self.unauthorized(request, asked) or getattr(self, kind)(asked)
+
+    def unauthorized(self, request, _asked):
+        return PERMISSION_DENIED if request.requester.user == "intruder" else None
 
     def _changed(self, lease_id):
         if self.lease_changes is not None:
@@ -55,6 +59,7 @@ class FakeMember:
     A member of a cluster with one log, which tests write for the others.
 
     :ivar held: applies nothing: proposals wait in ``log``.
+    :ivar lagging: like ``held``, and linearizable reads wait as well.
     :ivar committed: what waits there is known to be committed.
     :ivar quorum: reads and writes are confirmed.
     :ivar bodies: all that was proposed.
@@ -67,7 +72,7 @@ class FakeMember:
         self.clock = clock or Clock()
         self.term = 1
         self.is_leader = False
-        self.held = False
+        self.held = self.lagging = False
         self.committed = True
         self.quorum = True
         self.reads = 0
@@ -78,6 +83,18 @@ class FakeMember:
     @property
     def commit_index(self):
         return self.applied_index + (len(self.log) if self.committed else 0)
+
+    @property
+    def last_index(self):
+        return self.applied_index + len(self.log)
+
+    def unapplied_requests(self, machine, first_bytes, *, after):
+        assert machine == "v3"
+        return [
+            (index, body)
+            for index, (body, _) in enumerate(self.log, self.applied_index + 1)
+            if index > after and body[0] in first_bytes
+        ]
 
     def on_leader_changed(self, callback):
         self.callbacks.append(callback)
@@ -107,7 +124,7 @@ class FakeMember:
         answer = Deferred()
         self.bodies.append(body)
         self.log.append((body, answer))
-        if not self.held:
+        if not (self.held or self.lagging):
             self.apply_all()
         return answer
 
@@ -120,12 +137,20 @@ class FakeMember:
         return True
 
     def read_index(self):
+        if self.lagging:
+            return Deferred()
+        return self.confirm_leadership().addCallback(self._catch_up)
+
+    def _catch_up(self, _):
+        self.apply_all()
+        return self.applied_index
+
+    def confirm_leadership(self):
         self.reads += 1
         if not self.quorum:
             timed_out = UnavailableReason.TIMED_OUT
             return fail(Unavailable(timed_out, may_take_effect=False))
-        self.apply_all()
-        return succeed(self.applied_index)
+        return succeed(self.commit_index)
 
     def answer_as_leader(self, kind, answer):
         self.functions[kind] = answer
@@ -148,8 +173,10 @@ class FakeMember:
         grant.lease_grant.ID, grant.lease_grant.TTL = lease_id, ttl
         self.propose("v3", grant.SerializeToString())
 
-    def revoke(self, lease_id):
+    def revoke(self, lease_id, *, user=None):
         revoke = Request()
+        if user is not None:
+            revoke.requester.user = user
         revoke.lease_revoke.ID = lease_id
         self.propose("v3", revoke.SerializeToString())
 

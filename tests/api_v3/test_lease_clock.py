@@ -183,7 +183,7 @@ def test_t22_a_leader_that_stood_still_asks_before_it_renews_or_revokes():
         member.lead(is_leader=False)
         answer.callback(0)
 
-    member.read_index = deposed
+    member.confirm_leadership = deposed
     got = []
     member.clock.rightNow += 10
     Deferred.fromCoroutine(member.times.renew([7])).addErrback(
@@ -194,18 +194,19 @@ def test_t22_a_leader_that_stood_still_asks_before_it_renews_or_revokes():
     assert member.requests("lease_revoke") == []
 
 
-def test_a_confirmation_from_before_a_pause_is_none():
+def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
     member = counting()
-    member.grant(7, 50)
-    answer = Deferred()
-    member.read_index = lambda: answer
-    got = []
-    Deferred.fromCoroutine(member.times.renew([7])).addErrback(
-        lambda failure: got.append(failure.value)
-    )
-    member.clock.rightNow += 10
-    answer.callback(0)
-    assert isinstance(got[0], PeerError)
+    member.grant(7, 2)
+    member.run(1.9)
+    confirm, confirmation = member.confirm_leadership, Deferred()
+    member.confirm_leadership = lambda: confirmation
+    results = []
+    Deferred.fromCoroutine(member.times.renew([7])).addCallback(results.append)
+    member.confirm_leadership = confirm
+    member.run(0.9)
+    confirmation.callback(member.commit_index)
+    assert results == [[2]]
+    assert member.requests("lease_revoke") == []
 
 
 def test_time_in_which_the_process_stood_still_does_not_count():
@@ -218,18 +219,102 @@ def test_time_in_which_the_process_stood_still_does_not_count():
     assert 7 not in member.machine.leases
 
 
-def test_time_in_which_one_long_request_is_applied_does_not_count():
+def renew_while_lagging(member, *lease_ids):
+    """Renew leases, allowing time for the brief wait for apply."""
+    results = []
+    Deferred.fromCoroutine(member.times.renew(lease_ids)).addCallback(results.append)
+    member.run(0.3)
+    return results[0]
+
+
+def test_leases_are_renewed_and_expire_while_apply_lags():
     member = counting()
-    member.grant(7, 5)
-    member.held = True
-    member.grant(8, 60)  # in place of what takes so long
-    member.run(4)
-    member.held = False
+    member.grant(7, 2)
+    member.grant(8, 2)
+    member.run(0.1)
+    member.lagging = True
+    member.grant(9, 60)
+    for _ in range(3):
+        member.run(0.8)
+        assert renew(member, 7, 10) == [2, GONE]
+    assert [revoke.ID for revoke in member.requests("lease_revoke")] == [8]
+    assert renew_while_lagging(member, 7, 8, 9) == [2, LATER, LATER]
     member.apply_all()
-    member.run(4.5)
-    assert 7 in member.machine.leases
-    member.run(1.2)
+    assert renew(member, 7, 8, 9) == [2, GONE, 60]
+
+
+def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
+    member = counting()
+    member.grant(7, 60)
+    member.lagging = True
+    member.revoke(7)  # a faster member may have acknowledged this already
+    assert renew_while_lagging(member, 7) == [LATER]
+
+
+def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
+    member = counting()
+    member.grant(7, 2)
+    member.lagging = True
+    member.revoke(7, user="intruder")
+    for _ in range(10):
+        assert renew_while_lagging(member, 7) == [LATER]
+    member.apply_all()
+    assert renew(member, 7) == [2]
+
+
+def test_denied_revocations_do_not_keep_a_lease_from_expiring():
+    member = counting()
+    member.grant(7, 2)
+    member.lagging = True
+    member.revoke(7, user="intruder")
+    member.run(2.5)
+    member.apply_all()
     assert 7 not in member.machine.leases
+
+
+@pytest.mark.parametrize("committed", [True, False])
+@pytest.mark.parametrize("revoked_by_client", [True, False])
+def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
+    committed, revoked_by_client
+):
+    member = counting()
+    member.grant(7, 2)
+    member.lagging, member.committed = True, committed
+    if revoked_by_client:
+        member.revoke(7)
+    else:
+        member.run(2.5)
+    member.grant(7, 60)
+    member.run(10)
+    member.apply_all()
+    assert member.machine.leases[7].ttl == 60
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
+    committed,
+):
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.grant(8, 5)
+    member.lagging, member.committed = True, committed
+    for _ in range(2):
+        assert renew_while_lagging(member, 7, 8) == [1000 if committed else LATER, 5]
+    assert len(member.log) == 1
+
+
+def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.lagging = True
+    assert renew_while_lagging(member, 7) == [1000]
+    member.lead(is_leader=False)
+    member.lead()
+    member.run(0.1)
+    member.apply_all()
+    assert left(member, 7) == 1000
 
 
 def test_another_term_is_another_leadership_even_if_nobody_tells():
@@ -294,7 +379,7 @@ def test_slow_checks_of_leases_that_end_do_not_keep_a_checkpoint_out(first_end):
     """Each check takes five ticks, so that all of them begin at the same one of five."""
     member = counting(checkpoints=True, election_timeout=5000)
     member.grant(7, 1000)
-    member.read_index = lambda: deferLater(member.clock, 0.45)
+    member.confirm_leadership = lambda: deferLater(member.clock, 0.45, int)
     member.run(first_end - 10)
     for lease_id in range(100, 180):
         member.grant(lease_id, 10)
@@ -447,7 +532,7 @@ def test_t40_leases_that_are_revoked_leave_nothing_behind(leads):
     times = member.times
     assert not len(times._deadlines)
     assert not times._deadlines._order.runs()
-    assert not (times._revoking or times._marks or member.machine.lease_changes)
+    assert not (times._revoking or times._unapplied or member.machine.lease_changes)
 
 
 class _Grant:

@@ -8,7 +8,7 @@ from twisted.internet.defer import fail, succeed
 from kvd.api_v3.calls import Caller, LongMessage
 from kvd.api_v3.coroutine_calls import coroutine_rpcs
 from kvd.api_v3.leader_numbers import IDS_MAX, LeaderNumbers, decode_numbers
-from kvd.api_v3.leases import PENDING_MAX, Leases
+from kvd.api_v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.v3 import refusals
 from kvd.v3.accounts import Principal
@@ -467,3 +467,16 @@ def test_sizes_are_those_of_protobuf():
         encoded = LeaseTimeToLiveResponse(ID=number).SerializeToString()
         assert len(encoded) == (1 + varint_size(number) if number else 0)
     assert LeaseLeasesResponse().SerializeToString() == b""
+
+
+def test_repeated_keep_alive_failures_are_logged_at_a_bounded_rate(service, log_lines):
+    for _ in range(50):
+        service.leases.keep_alive_failed(refusals.TIMEOUT)
+    assert len(log_lines) == 1
+    assert log_lines[0].startswith("warn 2 lease keep-alives failed")
+    service.member.run(WARNING_SECONDS + 1)
+    service.member.ask_leader = lambda *_: fail(
+        Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
+    )
+    keep_alive(service, 7)
+    assert log_lines[1].startswith("warn 49 lease keep-alives failed")

@@ -149,8 +149,9 @@ def test_clients_can_rely_on_their_leases(seed):
 class Certain(LeaseClock):
     """Takes itself for the leader as long as it does not hear of another."""
 
-    async def _make_certain(self):
+    async def _confirm_leadership(self):
         self._take_changes()
+        return self._member.commit_index
 
 
 class Forgetful(LeaseClock):
@@ -163,7 +164,7 @@ class Forgetful(LeaseClock):
 class Hasty(LeaseClock):
     """Lets leases go on after an election as if they had never been renewed."""
 
-    def _first_deadline(self, lease):
+    def _first_deadline(self, _lease_id, lease):
         return self._began + lease.ttl / 2
 
 
