@@ -17,6 +17,7 @@ from twisted.protocols import amp
 from kvd.errors import PeerError
 from kvd.peer.box_connection import ASK
 from kvd.peer.commands import (
+    CHUNKS_IN_FLIGHT_MAX,
     PIECE_BYTES_MAX,
     Batch,
     Hello,
@@ -318,7 +319,7 @@ class AcceptedConnection(MessageConnection):
             self._incoming_snapshot = self._listener.snapshot_offered(
                 self, message, values["size"]
             )
-            self.answer(tag, SnapshotStart)
+            self.answer(tag, SnapshotStart, window=CHUNKS_IN_FLIGHT_MAX)
         elif self._incoming_snapshot is None:
             raise PeerError("a part of a snapshot that never began")
         elif name == SnapshotChunk.commandName:

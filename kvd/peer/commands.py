@@ -38,8 +38,11 @@ FACTS_BYTES_MAX = 1 << 20
 CHUNK_BYTES = 48 << 10
 """Size of the chunks of a snapshot, each of which is sent in one box."""
 
-CHUNKS_IN_FLIGHT_MAX = 8
-"""Maximum number of snapshot chunks on their way without an acknowledgement."""
+CHUNKS_IN_FLIGHT_MAX = 128
+"""Maximum number of unacknowledged snapshot chunks; 6 MiB per round trip."""
+
+DEFAULT_WINDOW_CHUNKS = 8
+"""Number of unacknowledged chunks allowed by a receiver that names none, as in kvd 1.0."""
 
 QUESTION_BYTES_MAX = 60_000
 """Maximum size of a question's body, and of its answer."""
@@ -211,17 +214,18 @@ class Ping(amp.Command):
 class SnapshotStart(amp.Command):
     """
     Begins a snapshot: ``message`` is an encoded ``InstallSnapshot``; ``size`` counts
-    its content.
+    its content. ``window`` is the number of unacknowledged chunks that the receiver
+    accepts.
     """
 
     arguments = [(b"message", amp.String()), (b"size", Number())]
-    response = _EMPTY
+    response = [(b"window", Number(optional=True))]
 
 
 class SnapshotChunk(amp.Command):
     """
-    A piece of a snapshot, answered when it is written; at most ``CHUNKS_IN_FLIGHT_MAX``
-    are unanswered.
+    A piece of a snapshot, acknowledged when it is written; see the ``window`` of
+    :class:`SnapshotStart`.
     """
 
     arguments = [(b"content", amp.String())]

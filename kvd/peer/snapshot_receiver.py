@@ -15,7 +15,7 @@ from kvd.errors import NoRoom, PeerError, StorageError
 from kvd.node.completion import completion_of
 from kvd.node.interfaces import Persistence, SnapshotWriter
 from kvd.peer.accepted_connection import AcceptedConnection
-from kvd.peer.commands import CHUNKS_IN_FLIGHT_MAX, SnapshotChunk, SnapshotEnd
+from kvd.peer.commands import CHUNKS_IN_FLIGHT_MAX, Received, SnapshotChunk, SnapshotEnd
 from kvd.peer.settings import PeerSettings
 from kvd.raft.messages import InstallSnapshot
 
@@ -91,6 +91,9 @@ class SnapshotStream:
             raise PeerError("a chunk of a snapshot that does not belong there")
         self._digest.update(content)
         self._waiting.append((content, tag))
+        if self._busy:
+            # On a slow link the sender's pings wait behind the rest of the window.
+            self._connection.tell(Received, size=len(content))
         self._go_on()
 
     def end(self, checksum: bytes, tag: bytes) -> None:

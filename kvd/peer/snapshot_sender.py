@@ -7,6 +7,7 @@ from __future__ import annotations
 import hashlib
 from collections import deque
 from collections.abc import Callable
+from typing import NoReturn
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -18,6 +19,7 @@ from kvd.peer.box_connection import Values
 from kvd.peer.commands import (
     CHUNK_BYTES,
     CHUNKS_IN_FLIGHT_MAX,
+    DEFAULT_WINDOW_CHUNKS,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
@@ -27,7 +29,7 @@ from kvd.peer.settings import PeerSettings
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot
 
-_READ_BYTES = CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX
+_READ_BYTES = 8 * CHUNK_BYTES
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -97,11 +99,12 @@ class SnapshotSender:
         self, reader: SnapshotReader, connection: DialledConnection
     ) -> None:
         message = self._message._replace(meta=reader.meta)
-        await self._answered(
+        started = await self._answered(
             connection.request(
                 SnapshotStart, message=encode_message(message), size=reader.size
             )
         )
+        window = min(started["window"] or DEFAULT_WINDOW_CHUNKS, CHUNKS_IN_FLIGHT_MAX)
         digest = hashlib.sha256()
         unanswered: deque[Deferred[Values]] = deque()
         try:
@@ -111,9 +114,13 @@ class SnapshotSender:
                 for start in range(0, len(block), CHUNK_BYTES):
                     chunk = block[start : start + CHUNK_BYTES]
                     digest.update(chunk)
-                    while len(unanswered) >= CHUNKS_IN_FLIGHT_MAX:
+                    while len(unanswered) >= window:
                         await self._answered(unanswered.popleft())
                     unanswered.append(connection.request(SnapshotChunk, content=chunk))
+                    if not self.sent_bytes:
+                        # A receiver without free space rejects the first chunk and closes
+                        # the connection. More data in flight could hide its reason.
+                        await self._answered(unanswered.popleft())
                     self.sent_bytes += len(chunk)
             while unanswered:
                 await self._answered(unanswered.popleft())
@@ -127,11 +134,11 @@ class SnapshotSender:
 
     async def _answered(
         self, answer: Deferred[Values], seconds: float | None = None
-    ) -> None:
+    ) -> Values:
         if seconds is None:
             seconds = self._settings.snapshot_stall_seconds
 
-        def timed_out(_: object, seconds: float) -> None:
+        def timed_out(_: object, seconds: float) -> NoReturn:
             raise PeerError(f"no progress within {seconds:g} seconds")
 
-        await answer.addTimeout(seconds, self._clock, timed_out)
+        return await answer.addTimeout(seconds, self._clock, timed_out)

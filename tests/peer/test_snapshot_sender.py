@@ -86,14 +86,25 @@ def test_messages_overtake_a_snapshot():
     assert rounds > 20
 
 
-def test_unacknowledged_chunks_are_bounded():
-    world, one, two = ready(bytes(10 << 20))
-    two.disk.delay_seconds = 3600
+def chunks_in_flight_when_the_disk_stalls(world, one, two):
     one.transport.send([ASKED])
+    while not (two.disk.writers and two.disk.writers[0].content):
+        world.run(0.0001)
+    two.disk.delay_seconds = 3600
     world.run(1)
     (_, client, _) = world.network.connections[-1]
-    assert len(client.written) < (CHUNKS_IN_FLIGHT_MAX + 1) * CHUNK_BYTES
-    assert two.disk.writes[0] <= CHUNKS_IN_FLIGHT_MAX * CHUNK_BYTES
+    return (len(client.written) - len(two.disk.writers[0].content)) // CHUNK_BYTES
+
+
+def test_several_mebibytes_of_a_snapshot_are_in_flight_and_no_more():
+    in_flight = chunks_in_flight_when_the_disk_stalls(*ready(bytes(20 << 20)))
+    assert in_flight == CHUNKS_IN_FLIGHT_MAX
+    assert in_flight * CHUNK_BYTES >= 4 << 20
+
+
+def test_a_receiver_that_names_no_window_gets_the_window_of_kvd_1_0(monkeypatch):
+    monkeypatch.setattr("kvd.peer.accepted_connection.CHUNKS_IN_FLIGHT_MAX", None)
+    assert chunks_in_flight_when_the_disk_stalls(*ready(bytes(20 << 20))) == 8
 
 
 def test_a_second_request_while_one_streams_changes_nothing():
@@ -272,7 +283,7 @@ def test_a_stream_by_hand_is_taken():
         [start_box(), chunk_box(b"")],
         [start_box(), chunk_box(b"0123456789"), end_box(GOOD), chunk_box(b"0")],
         [start_box(), chunk_box(b"0123456789"), end_box(GOOD), end_box(GOOD)],
-        [start_box(), b"".join(chunk_box(b"0") for _ in range(9))],
+        [start_box(size=1000), chunk_box(b"0") * (CHUNKS_IN_FLIGHT_MAX + 1)],
         [start_box(), start_box()],
         [start_box(InstallSnapshot(1, 3, 8, META))],
         [start_box(InstallSnapshot(3, 2, 8, META))],
