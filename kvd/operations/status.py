@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
@@ -24,7 +23,6 @@ from kvd.operations.request_counts import RequestCounts
 from kvd.operations.served_member import ServedMember
 from kvd.operations.versions import cluster_version
 
-_READ_SECONDS: Final = 1.0
 # Deprecated names of checks, still accepted in the path and in ?exclude=.
 _DEPRECATED_CHECKS: Final = {"room": "disk_space"}
 _NO_LEADER: Final = "there is no leader"
@@ -51,7 +49,7 @@ class Status:
     def health(self, request: Request) -> Response | Deferred[Response]:
         """
         Handle ``/health``: there is a leader, room on the disk, no alarm, and a
-        linearized read within 1 s.
+        linearizable read within the request timeout.
 
         ``?serializable=true`` asks this member only.
         """
@@ -67,11 +65,8 @@ class Status:
             return self._healthy(0)
         if not status.leader:
             return self._unhealthy("RAFT NO LEADER")
-        return (
-            self._member.node.read_index()
-            .addTimeout(_READ_SECONDS, self._member.clock)
-            .addCallbacks(self._healthy, self._not_read)
-        )
+        read_index = self._member.node.read_index()
+        return read_index.addCallbacks(self._healthy, self._not_read)
 
     def _healthy(self, _index: int) -> Response:
         self._member.v2.stats.count_get(ok=True)  # as etcd, which gets a key
@@ -88,8 +83,8 @@ class Status:
         if isinstance(failure.value, Unavailable):
             return self._unhealthy(f"RANGE ERROR:etcdserver: {failure.value}")
         # Cancelled: the client is gone.
-        failure.trap(DeferredTimeoutError, CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
-        return self._unhealthy("RANGE ERROR:context deadline exceeded")
+        failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
+        return self._unhealthy("RANGE ERROR:context canceled")
 
 
 def alive(member: ServedMember, request: Request) -> Response:
@@ -131,15 +126,17 @@ def ready(member: ServedMember, request: Request) -> Response | Deferred[Respons
 
     if not status.leader:
         return read(_NO_LEADER)
-    read_index = member.node.read_index().addTimeout(_READ_SECONDS, member.clock)
+    # Wait as long as any request may, as etcd does. With a shorter timeout, one slow disk
+    # would take every member out of a load balancer at once.
+    read_index = member.node.read_index()
     return read_index.addCallbacks(lambda _: "", _why_not_read).addCallback(read)
 
 
 def _why_not_read(failure: Failure) -> str:
     if isinstance(failure.value, Unavailable):
         return str(failure.value)
-    failure.trap(DeferredTimeoutError, CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
-    return f"no quorum responded within {_READ_SECONDS:g} s"
+    failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
+    return "the client disconnected"
 
 
 def _answer(name: str, checks: Mapping[str, str], request: Request) -> Response:

@@ -150,14 +150,16 @@ def test_health_asks_a_quorum(port, read):
     assert port.v2.stats.gets_success == 1
 
 
-def test_health_waits_for_a_second_only(port, read):
+def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
-    port.clock.advance(1)
+    port.clock.advance(6)
+    assert not client.said
+    timed_out = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
+    port.member.reads[0].errback(timed_out)
     (answer,) = read(client.said)
     assert answer.status == 503
-    assert answer.body == unhealthy(b"RANGE ERROR:context deadline exceeded")
+    assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
     assert answer["X-Content-Type-Options"] == "nosniff"
-    assert port.member.cancelled == 1
 
 
 def test_health_without_a_quorum(port, read):

@@ -224,15 +224,13 @@ def test_each_check_of_readiness_counts(port, name, value, line):
     assert line in answer.body.decode().split("\n")
 
 
-def test_readiness_waits_a_second_for_a_majority(port, read):
+def test_readyz_waits_for_a_quorum_as_long_as_a_request_may(port, read):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
-    port.clock.advance(1)
-    (answer,) = read(client.said)
-    assert answer.status == 503
-    assert (
-        b"[-]linearizable_read failed: no quorum responded within 1 s\n" in answer.body
-    )
-    assert port.member.cancelled == 1
+    port.clock.advance(6)
+    assert not client.said
+    port.member.reads[0].callback(1)
+    (response,) = read(client.said)
+    assert response.status == 200
 
 
 def test_readiness_says_why_a_read_failed(port, read, logged_failures):
