@@ -47,6 +47,7 @@ from kvd.machine import Applying, Restoring
 from kvd.node.completion import completion_of
 from kvd.node.context import NodeContext
 from kvd.node.interfaces import Applied
+from kvd.node.leader_contact import LeaderContact
 from kvd.node.linearizable_reads import Reads
 from kvd.node.proposals import Proposals
 from kvd.node.raft_traffic import RaftTraffic
@@ -124,6 +125,7 @@ class Driver:
         self._traffic = traffic
         self._proposals = proposals
         self._reads = reads
+        self.leader_contact: Final = LeaderContact(context, reads, self.wake)
         self._snapshots = snapshots
         self._callbacks = callbacks
         self._is_woken = False  # a turn follows when the present source has been read
@@ -142,6 +144,8 @@ class Driver:
         self._applied_all_at = 0.0  # when all committed entries were applied last
         # Answers to changes that took a vote away; see answer_removals.
         self._unestablished: list[tuple[RequestId, Applied]] = []
+        self.saves = 0  # number of completed saves
+        self.last_save_seconds = 0.0
         self.applied_term = 0
         self.stopped = False
 
@@ -223,10 +227,12 @@ class Driver:
             self._publish()
         now = self._clock.seconds()
         self._apply_until = now + APPLY_SECONDS
-        self._turn_core()
+        may_propose = self.leader_contact.check(now=now)
+        self._turn_core(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
-            self._turn_core()  # requests that waited for a leader go before the callback
+            # Requests that waited for a leader go before the callback.
+            self._turn_core(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
             self._applied_all_at = now
@@ -246,10 +252,10 @@ class Driver:
         if self._reads.release(applied, has_time=lambda: seconds() < until):
             self._go_on_later()
 
-    def _turn_core(self) -> None:
+    def _turn_core(self, may_propose: bool) -> None:
         raft = self.raft
         for _ in range(TURNS_MAX):
-            if self._proposals.has_outgoing:
+            if may_propose and self._proposals.has_outgoing:
                 batch = self._proposals.peek_batch()
                 if raft.propose(batch):
                     self._proposals.drop_batch(len(batch))
@@ -304,6 +310,8 @@ class Driver:
         )
 
     def _saved(self, failure: Failure | None) -> None:
+        self.saves += 1
+        self.last_save_seconds = self.saving_seconds
         persist, self._saving = self._saving, None
         ended, self._save_ended = self._save_ended, None
         if failure is not None:

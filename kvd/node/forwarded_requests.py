@@ -43,13 +43,18 @@ class ForwardedRequests:
     def __len__(self) -> int:
         return len(self._seen)
 
-    def admit(self, message: Propose, *, handing_over: bool) -> Propose | None:
+    def admit(
+        self, message: Propose, *, handing_over: bool, in_doubt: bool = False
+    ) -> Propose | None:
         """
         The part of a forwarded message that the core is to see now, None if nothing.
 
         While leadership is handed over, requests are held. Those for which the disk has no
         room are dropped without an answer, since this leader is about to hand over. A
         membership change is refused with an answer, so that its client may try again.
+
+        :param in_doubt: this member may have been deposed during a pause. Ordinary requests
+            are held then too.
         """
         kept, refused = [], []
         for kind, data in self._fresh(message):
@@ -69,7 +74,9 @@ class ForwardedRequests:
         if not kept:
             return None
         admitted = message._replace(proposals=tuple(kept))
-        if handing_over:
+        if handing_over or (
+            in_doubt and all(kind is EntryKind.NORMAL for kind, _ in kept)
+        ):
             self._hold(admitted)
             return None
         return admitted

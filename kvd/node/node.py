@@ -48,6 +48,7 @@ from kvd.node.promotion import Promotion
 from kvd.node.proposals import Proposals
 from kvd.node.raft_traffic import RaftTraffic
 from kvd.node.readiness import Readiness
+from kvd.node.slow_disk import SlowDiskDetector
 from kvd.node.snapshots import Snapshots
 from kvd.node.timeout_reasons import TimeoutReasons
 from kvd.node.upkeep import Upkeep
@@ -182,6 +183,12 @@ class Node:
             saving_seconds=lambda: self.driver.saving_seconds,
             yield_leadership=self._yield_leadership,
             failed=self._failed,
+        )
+        self._slow_disk = SlowDiskDetector(
+            context,
+            driver=self.driver,
+            traffic=self.traffic,
+            transfer=self.transfer_leadership,
         )
         self.comparison = Comparison(
             context,
@@ -556,7 +563,9 @@ class Node:
             if self.timeout_reasons.is_stale(now=now):
                 return
             fresh = self._forwarded.admit(
-                message, handing_over=self._raft.is_transferring
+                message,
+                handing_over=self._raft.is_transferring,
+                in_doubt=not self.driver.leader_contact.check(now=now),
             )
             if fresh is None:
                 return
@@ -589,6 +598,8 @@ class Node:
     def unreachable(self, member_id: int) -> None:
         """Report lost messages to the core."""
         self.traffic.failed(member_id)
+        if member_id == self._raft.leader:
+            self.driver.leader_contact.lost()
         self.driver.guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
@@ -672,6 +683,7 @@ class Node:
         self.driver.guarded(self._raft.tick)
         self.driver.wake()
         self._upkeep.tick()
+        self._slow_disk.tick()
         self._readiness.tick()
         self._membership.tick()
         self.comparison.tick()

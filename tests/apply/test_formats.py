@@ -17,13 +17,14 @@ from kvd.apply.request import (
     decode_request,
     encode_request,
     peek_request_id,
+    select_requests,
     tag_change,
     untag_change,
 )
 from kvd.apply.sections import DATA_MAX, SectionReader, encode_sections
 from kvd.errors import InvariantViolated, RequestError, StorageError
 from kvd.machine import Section
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
 
 unsigned = st.integers(min_value=0, max_value=2**64 - 1)
 
@@ -188,3 +189,20 @@ def test_changes_carry_their_askers_id():
     assert untag_change(tag_change(change, request_id)) == (request_id, change)
     with pytest.raises(InvariantViolated):
         untag_change(change)
+
+
+def test_requests_are_selected_by_machine_and_first_byte():
+    def entry(index, machine, body, kind=EntryKind.NORMAL):
+        data = encode_request(Request(machine, RequestId(1, index), 0, body))
+        return Entry(index, 1, kind, data)
+
+    entries = [
+        entry(1, "v3", b"a1"),
+        entry(2, "v3", b"c2"),
+        entry(3, "v2", b"a3"),
+        entry(4, "v3a", b"a4"),
+        entry(5, "v3", b"a5", EntryKind.CHANGE),
+        Entry(6, 1, EntryKind.NOOP, b""),
+        entry(7, "v3", b"b7"),
+    ]
+    assert select_requests(entries, "v3", b"ab") == [(1, b"a1"), (7, b"b7")]

@@ -176,3 +176,14 @@ def test_stopping_fails_every_read(core, reads):
     answer = reads.wait(now=0.0)
     reads.stop()
     assert result(answer).value.reason is UnavailableReason.STOPPED
+
+
+def test_a_leadership_confirmation_overtakes_reads_that_wait_for_apply(core, reads):
+    read = reads.wait(now=0)
+    confirmation = reads.wait(now=0, needs_apply=False)
+    reads.ask(now=0)
+    reads.confirm(core.asked[0], 9)
+    release(reads, 3)
+    assert result(confirmation) == 9
+    assert not read.called
+    assert len(reads) == 1
