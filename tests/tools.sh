@@ -8,6 +8,7 @@ declare -A package=(
     [zsh]=zsh [fish]=fish [promtool]=prometheus [systemd-analyze]=systemd
     [gcc]=gcc [python3-config]=python3-dev [nghttp]=nghttp2-client
     [h2load]=nghttp2-client [chromium]=chromium [haproxy]=haproxy [nginx]=nginx
+    [strace]=strace
 )
 declare -A used_by=(
     [etcd]="conformance tests and bench" [etcdctl]="client tests"
@@ -16,7 +17,7 @@ declare -A used_by=(
     [promtool]="tests of the alerts" [systemd-analyze]="tests of the units"
     [gcc]="tests of native code" [python3-config]="tests of native code"
     [nghttp]="HTTP/2 tests" [h2load]="HTTP/2 tests and bench"
-    [chromium]="tests of the web page"
+    [strace]="tests of slow disks" [chromium]="tests of the web page"
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
 )
 

@@ -1,13 +1,16 @@
-"""Leases of real clients outlive the leader, whether it is killed or stands still."""
+"""Leases of real clients outlive the leader, whether it is killed, paused or slow."""
 
 import os
+import shutil
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
-from tests.integration.conftest import run
+from tests.integration.conftest import require, run
 from tests.patience import until
 
 pytestmark = pytest.mark.slow
@@ -57,3 +60,46 @@ def test_t22_a_lease_that_is_kept_alive_outlives_the_leader(
         client.wait()
     until(lambda: etcdctl3(others, "get", "kept") == "", "the end of the lease")
     assert "already expired" in etcdctl3(others, "lease", "timetolive", lease_id)
+
+
+def test_a_lease_that_is_kept_alive_survives_a_leader_with_a_slow_disk(
+    make_cluster, etcdctl3
+):
+    """One follower is down, so that the leader cannot escape by a transfer."""
+    require(shutil.which("strace") is not None, "strace")
+    servers = make_cluster(3)
+    leader_name = servers[0].leader_name()
+    (leader,) = [server for server in servers if server.name == leader_name]
+    follower, absent = [server for server in servers if server is not leader]
+    absent.kill()
+    kept, abandoned = [
+        etcdctl3([follower], "lease", "grant", str(TTL)).split()[1] for _ in range(2)
+    ]
+    etcdctl3([follower], "put", "kept", "alive", f"--lease={kept}")
+    etcdctl3([follower], "put", "abandoned", "alive", f"--lease={abandoned}")
+    keep_alive = ["etcdctl", "--endpoints", follower.url, "lease", "keep-alive", kept]
+    slow_down = ["strace", "-f", "-p", str(leader.pid), "-o", os.devnull]
+    slow_down += ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_exit=700000"]
+    with ExitStack() as stack:
+        client, tracer = [
+            stack.enter_context(
+                subprocess.Popen(
+                    command,
+                    env={**os.environ, "ETCDCTL_API": "3"},
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                )
+            )
+            for command in (keep_alive, slow_down)
+        ]
+        stack.callback(client.kill)
+        stack.callback(tracer.terminate)
+        # More writes than the disk can keep up with, so that apply always lags.
+        with ThreadPoolExecutor(20) as writers:
+            for _ in range(15 * TTL):
+                writers.submit(leader.ask, "/v2/keys/load", "PUT", "value=1")
+                time.sleep(0.1)
+        require(tracer.poll() is None, "permission to trace a process")
+        assert "alive" in etcdctl3([follower], "get", "kept")
+        assert client.poll() is None, "the client gave up on its lease"
+        until(lambda: etcdctl3([follower], "get", "abandoned") == "", "the expiry")

@@ -298,5 +298,14 @@ def story(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
 
 
 run_story = partial(
-    story, names=("partition", "one_way_cut", "pause", "kill", "transfer", "drop")
+    story,
+    names=(
+        "partition",
+        "one_way_cut",
+        "pause",
+        "kill",
+        "transfer",
+        "drop",
+        "slow_disk",
+    ),
 )

@@ -175,7 +175,7 @@ def test_a_planted_bug_is_found(planted):
             super().__init__(context, *parts)
             self.clock = planted(context)
 
-    for seed in SEEDS:
+    for seed in range(30):
         try:
             run_story(seed, nemesis=Nemesis, service=Service)
         except BrokenPromise:

@@ -104,6 +104,7 @@ def search(*, first=0, seeds=SEEDS_MAX, parts=None, members=3, faults, **plan):
                 "upgrades": False,
                 "forced": "",
                 "lasting": False,
+                "delays": False,
                 **plan,
             },
         )

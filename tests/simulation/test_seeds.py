@@ -28,6 +28,7 @@ def test_every_seed_keeps_every_promise_and_every_fault_is_reached():
     if SEEDS >= ENOUGH_TO_COUNT:
         assert tally.rare() == []
         assert tally.reached["judged_meanwhile"]
+        assert tally.reached["judged_delays"]
 
 
 @pytest.mark.parametrize("seed", [3, 16, 1005])

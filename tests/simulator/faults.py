@@ -297,8 +297,7 @@ class Nemesis:
         run = machine.run if machine is not None else None
         if run is None:
             return None
-        run.process.pause()
-        return run.process.resume
+        return run.pause()
 
     # -- disks ----------------------------------------------------------------
 

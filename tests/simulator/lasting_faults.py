@@ -26,8 +26,11 @@ from tests.simulator.member import JudgedRun
 from tests.simulator.simulated_member import record_of
 
 PATIENCE_SECONDS: Final = 10.0
+PAUSE_SECONDS: Final = 2.0  # long enough for peers to drop their connections
 _LEASE: Final = 1 << 40
 _TTL: Final = 60
+_ABANDONED: Final = _LEASE + 1
+_SHORT_TTL: Final = 2
 _LEVEL: Final = 4  # of the cluster, from which on there are users of v3
 _LEADER_CHANGES: Final = {
     ChangeRefusal.TRANSFERRING,
@@ -56,6 +59,13 @@ def _marked_lease() -> list[pb.Request]:
         pb.Request(lease_grant=pb.LeaseGrantRequest(ID=_LEASE, TTL=_TTL)),
         pb.Request(lease_checkpoint=pb.LeaseCheckpointRequest(checkpoints=[mark])),
     ]
+
+
+def _is_revoked(run: JudgedRun, lease_id: int) -> bool:
+    """True if a member has a lease's revocation in its log, applied or not."""
+    revoke = member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
+    unapplied = run.node.unapplied_requests("v3", revoke[:1], after=0)
+    return lease_id not in run.v3.leases or any(body == revoke for _, body in unapplied)
 
 
 def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
@@ -104,6 +114,95 @@ class LastingFaults:
             self._judge_absence(self._random.choice(self._cluster.serving()))
         self._judge_full_disks()
         self._cluster.counts["judged_meanwhile"] += 1
+
+    def judge_delays(self) -> None:
+        """
+        Check leases under slow disks, and requests that queue at a paused member.
+
+        :raises Violated: a delay cost a lease or failed a request.
+        """
+        cluster = self._cluster
+        leader = cluster.leader()
+        if leader is None or leader.cluster.feature_level < _LEVEL:
+            return
+        members = leader.raft.status().configuration
+        floor = cluster.sizes.disk_floor_bytes
+        runs = [run for run in cluster.serving() if run.member_id in members.voters]
+        if len(runs) < 3:
+            return
+        self._wait(
+            "members to see that their disks have free space again",
+            lambda: all(run.node.room.fits(floor) for run in runs),
+        )
+        renewals = {run: ask for run, ask in self._count_leases() if run in runs}
+        self._judge_slow_disks(leader, renewals)
+        self._judge_pause(self._random.choice(runs), renewals)
+        cluster.counts["judged_delays"] += 1
+
+    def _judge_slow_disks(
+        self, leader: JudgedRun, renewals: dict[JudgedRun, LeaderNumbers]
+    ) -> None:
+        """Keep-alives succeed promptly, and an abandoned lease expires on time."""
+        self._fault = "slow disks"
+        cluster, runs = self._cluster, list(renewals)
+        election = cluster.sizes.election_seconds
+        for lease_id, ttl in ((_LEASE, _TTL), (_ABANDONED, _SHORT_TTL)):
+            grant = pb.Request(lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=ttl))
+            self._ask("a grant", leader, _propose("v3", member_request(grant)))
+        self._wait(
+            "the grant", lambda: all(_ABANDONED in run.v3.leases for run in runs)
+        )
+        slow = self._random.choice(([leader], runs))
+        # If every disk were slower than this, an election could not finish in time.
+        sync_seconds = election * (0.7 if slow is runs else 1.5)
+        for run in slow:
+            run.machine.disk.sync_seconds = sync_seconds
+        term, since = leader.raft.term, cluster.timeline.now
+        while not any(_is_revoked(run, _ABANDONED) for run in runs):
+            run, sent = self._random.choice(runs), cluster.timeline.now
+            if run.raft.term > term:  # a new leader restarts the TTL
+                term, since = run.raft.term, sent
+            if sent > since + _SHORT_TTL + 2 * election:
+                raise Violated("slow disks: an abandoned lease does not expire")
+            self._begin(run, _PUT)
+            self._keep_alive(run, renewals[run])
+            if cluster.timeline.now > sent + election:
+                raise Violated("slow disks: a keep-alive waited for a disk")
+            cluster.run(0.1)
+        for run in slow:
+            run.machine.disk.heal()
+        self._wait(
+            "members to apply everything",
+            lambda: (
+                len(
+                    {run.node.applied_index for run in runs}
+                    | {run.node.last_index for run in runs}
+                )
+                == 1
+            ),
+        )
+
+    def _judge_pause(
+        self, paused: JudgedRun, renewals: dict[JudgedRun, LeaderNumbers]
+    ) -> None:
+        """Requests that queue at a paused member succeed when it resumes."""
+        self._fault = "a paused member"
+        resume = paused.pause()
+        queued = {
+            "a write": self._begin(paused, _PUT),
+            "a read": self._begin(paused, lambda run: run.node.read_index()),
+            "a keep-alive": self._begin(paused, lambda _: renewals[paused].ask(_LEASE)),
+        }
+        self._cluster.run(PAUSE_SECONDS)
+        resume()
+        self._wait("queued requests", lambda: all(queued.values()))
+        for what, (result,) in queued.items():
+            if isinstance(result, BaseException):
+                raise Violated(f"a paused member: {what} that queued failed: {result}")
+
+    def _keep_alive(self, run: JudgedRun, renewals: LeaderNumbers) -> None:
+        if self._ask("a keep-alive", run, lambda _: renewals.ask(_LEASE)) != _TTL:
+            raise Violated(f"{self._fault}: a lease cannot be kept alive")
 
     def _judge_clocks(self, leader: JudgedRun) -> None:
         """Set the wall clocks: nobody loses the leadership."""
@@ -168,8 +267,7 @@ class LastingFaults:
         self._ask("a read", run, lambda run: run.node.read_index())
         self._ask("a deletion", run, _propose("v2", deletion))
         self._ask("a login", run, _propose("v3", member_request(login)))
-        if self._ask("a keep-alive", run, lambda _: renewals.ask(_LEASE)) != _TTL:
-            raise Violated("full disks: a lease cannot be kept alive")
+        self._keep_alive(run, renewals)
 
     def _judge_newcomer(self, asked: JudgedRun) -> None:
         """Have a member with room join: it gets its vote, and then the leadership."""
@@ -218,6 +316,12 @@ class LastingFaults:
 
     def _answer(self, what: str, run: JudgedRun, ask: Ask) -> object:
         """Ask once; an error is returned as any other answer."""
+        answers = self._begin(run, ask)
+        self._wait(f"{what} by {run.member_id}", lambda: bool(answers))
+        return answers[0]
+
+    def _begin(self, run: JudgedRun, ask: Ask) -> list[object]:
+        """Start a request; returns a list that will hold its result or error."""
         answers: list[object] = []
 
         def begin() -> None:
@@ -226,8 +330,7 @@ class LastingFaults:
             answer.addCallback(answers.append)
 
         run.process.after(0, begin)
-        self._wait(f"{what} by {run.member_id}", lambda: bool(answers))
-        return answers[0]
+        return answers
 
     def _wait(self, for_what: str, condition: Callable[[], bool]) -> None:
         def goes_on() -> bool:

@@ -14,8 +14,11 @@ from kvd.node.interfaces import Persistence, TransportEvents
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.testing.clock import SimulatedProcess, Timeline
 from kvd.turn import AfterReading
-from tests.simulator.questions import SimulatedQuestion
+from tests.simulator.questions import SILENCE_SECONDS, SimulatedQuestion
 from tests.simulator.snapshot_streams import Stream
+
+RESET_SECONDS = 0.01
+"""Time that a resumed process takes to notice that its connections were dropped."""
 
 
 class Link:
@@ -172,6 +175,12 @@ class SimulatedTransport:
         self.process = process
         self.peers: Collection[int] = ()
         self._told: set[int] = set()
+        self._dead_until = 0.0
+
+    def resumed(self, paused_seconds: float) -> None:
+        """After a long pause, peers have dropped the connections; writes go nowhere."""
+        if paused_seconds > SILENCE_SECONDS:
+            self._dead_until = self._network.timeline.now + RESET_SECONDS
 
     def flush(self) -> None:
         """Nothing: a message is on its way as soon as it is sent."""
@@ -236,7 +245,7 @@ class SimulatedTransport:
         network = self._network
         link = network.link(self._member_id, message.to)
         target = network.endpoints[message.to]
-        if link.cut:
+        if link.cut or network.timeline.now < self._dead_until:
             network.counts.cut += 1
             self._unreachable(message.to)
             return

@@ -322,6 +322,19 @@ class Run:
             return "the member has been permanently removed from the cluster"
         return ""
 
+    def pause(self) -> Callable[[], None]:
+        """Pause the process, as SIGSTOP does; returns the function that resumes it."""
+        timeline = self.owner.timeline
+        paused_at = timeline.now
+        self.process.pause()
+
+        def resume() -> None:
+            if self.ready and self.process.paused:
+                self.transport.resumed(timeline.now - paused_at)
+            self.process.resume()
+
+        return resume
+
     # -- the end --------------------------------------------------------------
 
     async def hand_over(self) -> None:

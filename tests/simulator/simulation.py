@@ -9,6 +9,7 @@ import attrs
 
 from tests.simulator.cluster import JudgedCluster
 from tests.simulator.faults import ALONE, FORCED, FORCED_ALONE, NAMES
+from tests.simulator.lasting_faults import PAUSE_SECONDS
 from tests.simulator.member import Parts
 from tests.simulator.simulated_member import Sizes
 from tests.simulator.transport import encode_and_decode
@@ -45,6 +46,7 @@ class SeedPlan:
     :ivar v3: whether clients of the v3 API take part.
     :ivar v3_grants: whether users and roles of that API are changed meanwhile.
     :ivar lasting: whether it is judged in the end, too, while faults last.
+    :ivar delays: whether slow disks and a paused member are checked in the end.
     """
 
     seed: int
@@ -62,6 +64,7 @@ class SeedPlan:
     v3: bool = False
     v3_grants: bool = False
     lasting: bool = False
+    delays: bool = False
     cloned: bool = False
     forced: str = ""
 
@@ -84,7 +87,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
     forced = ""
     if random.random() < FORCED_SHARE:
         forced = random.choice(FORCED if count > 1 else FORCED_ALONE)
-    return SeedPlan(
+    plan = SeedPlan(
         seed=seed,
         members=count,
         seconds=random.uniform(5.0, 9.0),
@@ -114,6 +117,8 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         lasting=seed % 16 == 6 and not forced,
         cloned=seed % 5 == 4 and count > 1,
     )
+    outlasts_pause = plan.sizes.request_timeout_seconds > PAUSE_SECONDS
+    return attrs.evolve(plan, delays=seed % 4 == 2 and outlasts_pause and not forced)
 
 
 @attrs.frozen(kw_only=True)

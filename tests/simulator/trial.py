@@ -202,6 +202,9 @@ class Trial:
             LastingFaults(cluster, Random(f"{self._seed} lasting")).judge()
             cluster.heal()
             self._wait("members to catch up", self._differ)
+        elif self._plan.delays:
+            LastingFaults(cluster, Random(f"{self._seed} delays")).judge_delays()
+            self._wait("members to catch up", self._differ)
 
     def _ask(self, probe: SimulatedClient, name: str, key: str, seconds: float) -> bool:
         """Ask the leader, again and again, until it says yes or no."""
