@@ -8,7 +8,7 @@ level  what takes part from it on
 2      machine ``v3``
 3      members that stay learners until they are promoted
 4      users and roles of the v3 API
-5      imports of keys with their revisions
+5      imports of keys with their revisions; owners of leases
 =====  ==================================================================================
 
 A cluster has the level that all of its members can apply
@@ -27,6 +27,8 @@ STAYING_LEARNERS: Final = 3
 V3_USERS: Final = 4
 
 IMPORTS: Final = 5
+
+LEASE_OWNERS: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release can apply."""

@@ -15,7 +15,7 @@ from zlib import crc32
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
 from kvd.v3.intervals import FROM_KEY, interval
-from kvd.v3.leases import Lease
+from kvd.v3.leases import Lease, Owner
 from kvd.v3.permissions import LeaseKeys, Ranges, Rights, allows, is_for_root
 from kvd.v3.refusals import Refusal
 from kvd.value_class import ValueClass
@@ -179,12 +179,38 @@ class Accounts:
             )
         if not self.is_current(principal):
             return refusals.AUTH_OLD_REVISION
-        lease_keys = LeaseKeys(leases)
-        if allows(self.rights_of(user), request, lease_keys):
+        lease_keys = LeaseKeys(leases, user.name, user.created)
+        rights = self.rights_of(user)
+        if allows(rights, request, lease_keys) and (
+            not isinstance(request, pb.LeaseRevokeRequest)
+            or self._may_overrule_owner(rights, leases.get(request.ID))
+        ):
             return None
         if lease_keys.is_too_much:
             return refusals.TOO_MANY_OPS
         return refusals.PERMISSION_DENIED
+
+    def _may_overrule_owner(self, rights: Rights, lease: Lease | None) -> bool:
+        """
+        True unless revoking a lease would take it from an owner with other permissions.
+
+        The keys of a lease do not protect it before its owner has attached one. Leases
+        of administrators are exempt, because they may be granted on behalf of others.
+        """
+        owner = None if lease is None else lease.owner
+        if owner is None or rights.is_root:
+            return True
+        user = self.users.get(owner.user)
+        if user is None or user.created != owner.created or ROOT in user.roles:
+            return True
+        return user.name == rights.user or rights.write.cover(
+            self.rights_of(user).write
+        )
+
+    def lease_owner(self, name: str) -> Owner | None:
+        """Return the owner of a lease that is granted now to the user with this name."""
+        user = self.users.get(name) if self.enabled else None
+        return None if user is None else Owner(user.name, user.created)
 
     def is_current(self, principal: Principal) -> bool:
         """True if the name is still that of the user who has proved it."""

@@ -23,7 +23,7 @@ from kvd.v3.change_log import NOTED_MAX, PastRevision, each_item
 from kvd.v3.hold import Hold
 from kvd.v3.importing import check_import, import_keys
 from kvd.v3.intervals import Interval, interval
-from kvd.v3.leases import LEASE_BYTES, Lease, lease_checksum
+from kvd.v3.leases import LEASE_BYTES, Lease, Owner, lease_checksum
 from kvd.v3.messages import (
     AuthRoleDeleteRequest,
     CompactionRequest,
@@ -87,6 +87,7 @@ NEAR_REVISIONS: Final = 1000
 
 _COMPARED_AT_ONCE: Final = 8 << 20  # bytes
 
+_LEASE_OWNERS_LEVEL: Final = 5
 _USERS_LEVEL: Final = 4  # the feature level from which on there are users and roles
 # The first byte of an alarm request, field 8; the fields of requests about users are higher.
 _LAST_BEFORE_USERS: Final = b"\x42"
@@ -142,6 +143,7 @@ class V3:
         matches_max: int = MATCHES_MAX,
     ) -> None:
         self._untaken_bytes_max = untaken_bytes_max
+        self._feature_level = 0  # of the cluster
         self._store = Store()
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
@@ -175,6 +177,7 @@ class V3:
 
     def raised(self, feature_level: int) -> None:
         """See ``Growing``: without users a snapshot is as it was before there were any."""
+        self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         self._store.time_ns = time_ns  # for note_changes; leases have their own clock
@@ -211,7 +214,7 @@ class V3:
         if kind == "compaction":
             return self._compact(request.compaction)
         if kind == "lease_grant":
-            return self._grant(request.lease_grant)
+            return self._grant(request.lease_grant, request.requester.user)
         if kind == "lease_revoke":
             lease = self.leases.get(request.lease_revoke.ID)
             if lease is None:
@@ -309,11 +312,15 @@ class V3:
         )
         return Done(store.revision)
 
-    def _grant(self, request: LeaseGrantRequest) -> Done | Refusal:
+    def _grant(self, request: LeaseGrantRequest, user: str) -> Done | Refusal:
         if request.ID in self.leases:
             return refusals.LEASE_EXIST
-        self.leases[request.ID] = Lease(request.TTL)
-        self._lease_sum += lease_checksum(request.ID, request.TTL)
+        # Members of release 1.0 know no owners, and must reach the same decisions.
+        owner: Owner | None = None
+        if self._feature_level >= _LEASE_OWNERS_LEVEL:
+            owner = self.accounts.lease_owner(user)
+        lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
+        self._lease_sum += lease_checksum(request.ID, lease)
         self.leases_granted += 1
         self._note_lease(request.ID)
         return Done(self._store.revision, request.TTL)
@@ -325,7 +332,7 @@ class V3:
         before = self._store.revision
         yield from transaction.end_lease(lease)
         del self.leases[lease_id]
-        self._lease_sum -= lease_checksum(lease_id, lease.ttl)
+        self._lease_sum -= lease_checksum(lease_id, lease)
         self.leases_revoked += 1
         self._note_lease(lease_id)
         yield from transaction.commit()

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 
 from kvd.sorted_set import OrderedSet
 from kvd.v3 import messages as pb
-from kvd.v3.intervals import Interval, interval
+from kvd.v3.intervals import EVERYTHING, Interval, interval
 from kvd.v3.leases import Lease
 
 
@@ -43,6 +43,10 @@ class Ranges:
             return False
         last = self._ends[at]
         return last is None or (end is not None and least < last and end <= last)
+
+    def cover(self, other: Ranges) -> bool:
+        """True if every key of ``other`` is among them."""
+        return all(self.contain(within) for within in other.parts_of(EVERYTHING))
 
     def parts_of(self, within: Interval) -> Iterator[Interval]:
         """Iterate over the parts of an interval that are among them, in ascending order."""
@@ -114,14 +118,29 @@ class LeaseKeys:
     """
     The keys of leases that one request is about; each lease is looked at once.
 
+    :param user: name of the user who makes the request.
+    :param created: the auth revision at which that user was added.
     :ivar is_too_much: true if the request needed more than :data:`WALKS_MAX`.
     """
 
-    def __init__(self, leases: Mapping[int, Lease]) -> None:
+    def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
         self._leases: Final = leases
+        self._user: Final = user
+        self._created: Final = created
         self._known: dict[int, bool] = {}
         self._left = WALKS_MAX
         self.is_too_much = False
+
+    def may_use(self, rights: Rights, lease_id: int) -> bool:
+        """True if the user owns a lease, or may write all of its keys."""
+        lease = self._leases.get(lease_id)
+        owner = None if lease is None else lease.owner
+        if owner is not None and (owner.user, owner.created) == (
+            self._user,
+            self._created,
+        ):
+            return True
+        return self.are_in(rights.write, lease_id)
 
     def are_in(self, ranges: Ranges, lease_id: int) -> bool:
         """True if all keys of a lease are among others; always the same ones in a request."""
@@ -169,7 +188,7 @@ def _put(rights: Rights, request: pb.PutRequest, leases: LeaseKeys) -> bool:
     return (
         rights.write.contain(within)
         and (not request.prev_kv or rights.read.contain(within))
-        and (not request.lease or leases.are_in(rights.write, request.lease))
+        and (not request.lease or leases.may_use(rights, request.lease))
     )
 
 
@@ -210,7 +229,7 @@ def _lease(
     request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
     leases: LeaseKeys,
 ) -> bool:
-    return leases.are_in(rights.write, request.ID)
+    return leases.may_use(rights, request.ID)
 
 
 def _time_to_live(

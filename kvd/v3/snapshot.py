@@ -15,6 +15,7 @@ Numbers are big-endian. A section is a row of items (``docs/design/snapshots.rst
     8 accounts    the switch of authentication, and the auth revision   absent: nothing of 8 to 10
     9 user                                                              was ever changed
    10 role, or a permission of the role before it
+   11 owned lease   id:8 ttl:8 remaining:8 created:8 user    from feature level 5 on
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from kvd.v3.accounts import Accounts
 from kvd.v3.change_log import ChangeLog, ChangeMap, each_change
 from kvd.v3.hold import Hold
 from kvd.v3.intervals import EVERYTHING
-from kvd.v3.leases import Lease, lease_checksum
+from kvd.v3.leases import Lease, Owner, lease_checksum
 from kvd.v3.messages import DecodeError
 from kvd.v3.ranges import batches
 from kvd.v3.records import (
@@ -50,6 +51,7 @@ _ITEM: Final = struct.Struct(">BI")
 _ITEM_BYTES: Final = 5
 _HEAD: Final = struct.Struct(">QQQ")
 _LEASE: Final = struct.Struct(">qqq")
+_OWNED_LEASE: Final = struct.Struct(">qqqQ")
 _ALARM: Final = struct.Struct(">QI")
 _COUNT: Final = struct.Struct(">I")
 _HEAD_KIND: Final = 1
@@ -62,6 +64,7 @@ _END_KIND: Final = 7
 _ACCOUNTS_KIND: Final = 8
 _USER_KIND: Final = 9
 _ROLE_KIND: Final = 10
+_OWNED_LEASE_KIND: Final = 11
 _NOTHING: Final = _ITEM.pack(_SEVERAL_KIND, _COUNT.size) + _COUNT.pack(0)
 # The heads of short changes, by their sizes.
 _CHANGE_HEADS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
@@ -164,10 +167,7 @@ def _items(
     yield head
     left = iter(leases.items())
     while some := list(islice(left, _STEP_ITEMS)):
-        yield [
-            _item(_LEASE_KIND, _LEASE.pack(id_, lease.ttl, lease.remaining))
-            for id_, lease in some
-        ]
+        yield [_lease_item(id_, lease) for id_, lease in some]
     for kind, items in accounts:
         while some_items := list(islice(items, _STEP_ITEMS)):
             yield [_item(kind, item) for item in some_items]
@@ -207,6 +207,14 @@ def _items(
     yield parts
 
 
+def _lease_item(lease_id: int, lease: Lease) -> bytes:
+    owner = lease.owner
+    if owner is None:
+        return _item(_LEASE_KIND, _LEASE.pack(lease_id, lease.ttl, lease.remaining))
+    numbers = _OWNED_LEASE.pack(lease_id, lease.ttl, lease.remaining, owner.created)
+    return _item(_OWNED_LEASE_KIND, numbers + owner.user.encode())
+
+
 def _place(store: Store, record: bytes) -> int:
     return (store.places.get(key_of(record)) or 0) if store.places else 0
 
@@ -235,6 +243,7 @@ def restoring(chunks: Iterable[bytes]) -> Generator[None, None, State]:
         InvariantViolated,
         IndexError,
         KeyError,
+        UnicodeDecodeError,
         DecodeError,
     ) as error:
         raise StorageError(f"v3 snapshot cannot be read: {error}") from error
@@ -256,10 +265,8 @@ def _read(source: _Reader) -> Generator[None, None, State]:
     left = _STEP_BYTES
     while True:
         kind, content = source.item()
-        if kind == _LEASE_KIND:
-            id_, ttl, remaining = _LEASE.unpack(content)
-            state.leases[id_] = Lease(ttl, remaining)
-            state.lease_sum += lease_checksum(id_, ttl)
+        if kind in (_LEASE_KIND, _OWNED_LEASE_KIND):
+            _restore_lease(state, kind, content)
         elif kind == _ALARM_KIND:
             member_id, alarm = _ALARM.unpack(content)
             state.alarms[member_id, alarm] = None
@@ -300,6 +307,17 @@ def _read(source: _Reader) -> Generator[None, None, State]:
     if state.leases:
         yield from _attach(state)
     return state
+
+
+def _restore_lease(state: State, kind: int, content: bytes) -> None:
+    owner = None
+    if kind == _LEASE_KIND:
+        lease_id, ttl, remaining = _LEASE.unpack(content)
+    else:
+        lease_id, ttl, remaining, created = _OWNED_LEASE.unpack_from(content)
+        owner = Owner(content[_OWNED_LEASE.size :].decode(), created)
+    lease = state.leases[lease_id] = Lease(ttl, remaining, owner)
+    state.lease_sum += lease_checksum(lease_id, lease)
 
 
 def _restore_record(store: Store, record: bytes, place: int) -> None:

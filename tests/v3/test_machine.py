@@ -155,7 +155,7 @@ END = _item(7)
         (_head(3, 0, 4) + _record(b"a", 4), "record out of place"),
         (_head(3, 0, 3) + _change(b"a", 4), "change out of place"),
         (_head(3, 0, 3) + _deletion(b"a", 3), "deletes what is not there"),
-        (_head(3, 0, 4) + _item(11), "unknown item"),
+        (_head(3, 0, 4) + _item(99), "unknown item"),
         (_head(3, 0, 3) + END, "does not end where it should"),
         (_head(3, 0, 4) + END + b"more", "does not end where it should"),
         (_head(3, 0, 3) + _item(5, b"\0\0\0\2") + _change(b"a", 3) + END, "not end"),
