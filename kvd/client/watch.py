@@ -34,6 +34,7 @@ from kvd.client.stream import Stream
 from kvd.client.values import Event, Node
 from kvd.client.wire import Answer, Request
 
+_CLUSTER_ID: Final = "x-etcd-cluster-id"
 _PROBES_MAX: Final = 10
 """Number of probes after which a silent watch is sent anew, on another connection if need be."""
 
@@ -80,6 +81,10 @@ class Watch(Stream[Change]):
     Events are fetched only when the program asks for the next one, so none pile up
     here.
 
+    A :class:`Relisted` also follows a restore from a backup that the watch can detect:
+    the cluster has a different ID, or an index below that of the watch. Only then can
+    indexes decrease.
+
     Hidden keys below the key are left out, as by a live watch of a member.
 
     .. versionadded:: 1.0
@@ -105,6 +110,7 @@ class Watch(Stream[Change]):
     member and that is at most twice ``watch_idle_seconds`` ago.
     """
     _waiting: Deferred[Change] | None = attrs.field(default=None, init=False)
+    _cluster_id: str | None = attrs.field(default=None, init=False)
     _backoff: Backoff
     _quorum_probe: QuorumProbe = attrs.field(init=False)
 
@@ -157,11 +163,16 @@ class Watch(Stream[Change]):
         """Send one request of the watch; None: it has to be sent again."""
         self._check_open()
         request = watch_request(self._key, recursive=self._recursive, index=index + 1)
+        request = attrs.evolve(request, wants_body=self._continues_history)
         accepted, endpoint = 0, self._failover.endpoints.in_order[0]
         trouble: ClientError | None = None
         try:
             answer = await self._long_poll(request, endpoint)
-            event, accepted = event_of(answer), index_of(answer)
+            if self._continues_history(answer.headers):
+                event, accepted = event_of(answer), index_of(answer)
+            else:
+                await self._check_not_restored(answer, index)
+                event = None
         except EventIndexCleared:
             if not self._relists:
                 raise
@@ -180,6 +191,33 @@ class Watch(Stream[Change]):
             self._is_known_to(endpoint)
         return event if concerns(self._key, event.node.key) else None
 
+    def _continues_history(self, headers: dict[str, str]) -> bool:
+        """Return False for a member of another cluster, or one behind the watch."""
+        cluster_id = headers.get(_CLUSTER_ID)
+        self._cluster_id = self._cluster_id or cluster_id
+        if cluster_id not in {None, self._cluster_id}:
+            return False
+        index = headers.get("x-etcd-index", "")
+        return not index.isdecimal() or int(index) >= (self.index or 0)
+
+    async def _check_not_restored(self, answer: Answer, index: int) -> None:
+        """
+        Tell a lagging member from a restored cluster with a linearizable read.
+
+        :raises EventIndexCleared: the cluster lacks the history up to ``index``.
+        """
+        current = index_of(answer)
+        if answer.headers.get(_CLUSTER_ID) in {None, self._cluster_id}:
+            try:
+                found = await self._failover.ask(get_request(self._key, quorum=True))
+                current = response_of(found).etcd_index
+            except KeyNotFound as absent:
+                current = absent.index
+            if current >= index:
+                return
+        message = "the cluster was restored or replaced"
+        raise EventIndexCleared(EventIndexCleared.CODE, message, "", current)
+
     async def _relisted(self) -> Relisted | None:
         before_seconds = self.current_seconds
         try:
@@ -188,7 +226,7 @@ class Watch(Stream[Change]):
             await self._backoff.wait(problem)
             return None
         self._backoff.reset()
-        self.index = index
+        self.index, self._cluster_id = index, None
         if before_seconds is None:
             return Relisted(node, index)
         return Relisted(node, index, self._clock.seconds() - before_seconds)

@@ -51,6 +51,8 @@ class Request:
     :ivar response_seconds: time limit for one endpoint, if the client's is longer.
     :ivar read_body: reader of an answer of status 200, for a body that is taken as it
         comes; None: it is collected. An error of the client from it is the request's.
+    :ivar wants_body: called with the response headers. If it returns False, the
+        connection is closed and the response has an empty body.
     """
 
     method: str
@@ -64,6 +66,9 @@ class Request:
     authorization: str = attrs.field(default="", repr=False)
     response_seconds: float = inf
     read_body: Callable[[IResponse], Deferred[bytes]] | None = attrs.field(
+        default=None, repr=False
+    )
+    wants_body: Callable[[dict[str, str]], bool] | None = attrs.field(
         default=None, repr=False
     )
 
@@ -183,6 +188,10 @@ class Wire:
             reading = request.read_body(response)
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
+        fields = _fields(response)
+        if request.wants_body is not None and not request.wants_body(fields):
+            reading.addErrback(lambda _: None).cancel()
+            return Answer(endpoint, response.code, fields, b"")
         # The body of a stream may take for ever; the body of a stream's refusal may not.
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
@@ -193,7 +202,7 @@ class Wire:
             None if is_endless else seconds,
             spent_seconds=clock.seconds() - begun_seconds,
         )
-        return Answer(endpoint, response.code, _fields(response), body)
+        return Answer(endpoint, response.code, fields, body)
 
     def close(self) -> Deferred[None]:
         """Close unused connections; fires when they are closed."""

@@ -69,7 +69,8 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
     * It is the directory as of one index, then as of each later change, one after the
       other; none is skipped unless history was lost, then the present state follows. No
-      index is smaller than the one before. ``settings`` holds all values of one index.
+      index is smaller than the one before, unless a restore has lowered the cluster's.
+      ``settings`` holds all values of one index.
     * A value that cannot be decoded, or that is not valid, changes nothing: the last
       good one, or the default, stays; it is reported, and is in ``rejected`` until
       another one comes or the key is gone.
@@ -208,8 +209,6 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         return key[len(self._path.rstrip("/")) + 1 :]
 
 
-def _written(node: Node | None) -> int | None:
-    """
-    The index of a value's last write, which no two values of a key have in common.
-    """
-    return None if node is None else node.modified_index
+def _written(node: Node | None) -> tuple[int, str | None] | None:
+    """Identify a key's last write. A restored cluster may reuse an index."""
+    return None if node is None else (node.modified_index, node.value)

@@ -296,6 +296,10 @@ class Subscription(Stream[Delivery]):
         self._seen = change.index
 
     def _take_all(self, relisted: Relisted) -> None:
+        if relisted.index < self._seen:
+            # The cluster was restored and reuses offsets, so any message may be new.
+            self._ready.append(Missed(0, relisted.index + 1))
+            return
         retained = messages_of(relisted.node)
         new = [each for each in retained if each.offset > self._seen]
         unseen_seconds = relisted.unwatched_seconds

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, DeferredQueue
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.client.errors import NoResponse, Unacknowledged
+from kvd.client.errors import ClientError, NoResponse, Unacknowledged
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.v3.errors import Compacted, refusal
@@ -80,6 +80,10 @@ class Relisted:
 Change: TypeAlias = Changes | Relisted
 
 
+class _MemberBehind(ClientError):
+    """The member's revision is lower than the one that the watch has reached."""
+
+
 @attrs.define(kw_only=True, eq=False, repr=False)
 class Watch(Stream[Change]):
     """
@@ -96,6 +100,10 @@ class Watch(Stream[Change]):
     connections break. What a compaction took from a watch that had fallen behind is replaced
     by one :class:`Relisted`. Members send changes unasked: when ``changes_max`` of the
     client's limits wait for the program, the rest stays with the member.
+
+    A :class:`Relisted` also follows a restore from a backup that the watch can detect:
+    the cluster has a different ID, or a revision below that of the watch. Only then can
+    revisions decrease.
 
     A watch has a connection of its own, from the first call of :meth:`next` on until
     :meth:`close`.
@@ -124,6 +132,7 @@ class Watch(Stream[Change]):
     )
     # Events of a revision whose rest is to come.
     _piece: list[Event] = attrs.field(factory=list, init=False)
+    _cluster_id: str | None = attrs.field(default=None, init=False)
     _is_level: bool = attrs.field(default=False, init=False)
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
@@ -227,13 +236,33 @@ class Watch(Stream[Change]):
             **self._options,
         }
         try:
-            await self._gateway.open(
-                "watch", {"create_request": request}, self._take, self._confirm
-            )
+            await self._stream(request)
         except Compacted:
             if not self._relists:
                 raise
             await self._relist()
+
+    async def _stream(self, request: Message) -> None:
+        """:raises Compacted: the cluster lacks the history that the watch needs."""
+        try:
+            await self._gateway.open(
+                "watch", {"create_request": request}, self._take, self._confirm
+            )
+        except _MemberBehind:
+            # A linearizable read tells a lagging member from a restored cluster.
+            listing = await anext(self._pages(self._keys, 1))
+            if listing.revision < (self._received or 0):
+                raise Compacted(200, "the cluster is behind the watch") from None
+            await self._backoff.wait()
+
+    def _check_member(self, header: Message) -> None:
+        """Check that a new stream continues the history that the watch has seen."""
+        cluster_id = header.get("cluster_id")
+        if self._cluster_id not in {None, cluster_id}:
+            raise Compacted(200, "the cluster ID has changed")
+        self._cluster_id = cluster_id
+        if int(header["revision"]) < (self._received or 0):
+            raise _MemberBehind
 
     def _take(self, found: Message, responses: Responses) -> None:
         """Take a response; the last revision in a piece of one waits for the next piece."""
@@ -242,6 +271,8 @@ class Watch(Stream[Change]):
             if found.get("compact_revision"):
                 raise Compacted(200, "the watch fell behind a compaction")
             raise refusal(200, found.get("cancel_reason") or "the watch was canceled")
+        if found.get("created"):
+            self._check_member(found["header"])
         events = [*self._piece, *map(self._event, found.get("events", ()))]
         changes = [
             Changes(tuple(group), revision)
@@ -293,4 +324,6 @@ class Watch(Stream[Change]):
         )
         self.current_seconds = begun_seconds
         kvs = tuple(kv for page in pages for kv in page.kvs)
+        # After a restore, the listing may be older than what was delivered before.
+        self._received = self._cluster_id = None
         self._deliver(Relisted(kvs, pages[0].revision, unwatched_seconds))

@@ -19,8 +19,9 @@ def removal(key, revision):
     return {"type": "DELETE", "kv": deleted(key, revision)}
 
 
-def begin(gateway, revision=4):
+def begin(gateway, revision=None):
     """Answer the last request with a stream that has just begun."""
+    revision = revision or created(gateway)["start_revision"] - 1
     response = gateway.last.begin()
     response.piece(line(revision, created=True))
     return response
@@ -165,7 +166,7 @@ def test_a_watch_goes_on_elsewhere_after_trouble(gateway, trouble):
 def test_progress_moves_a_quiet_watch_on(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     watch.next()
-    response = begin(gateway, 3)  # this member lags behind
+    response = begin(gateway)
     assert watch.revision == 4
     response.piece(line(900))
     assert watch.revision == 900

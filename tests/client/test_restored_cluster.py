@@ -1,0 +1,130 @@
+"""Watches detect a restored cluster, and do not mistake a lagging member for one."""
+
+import json
+
+import pytest
+from twisted.internet.error import ConnectionLost
+
+from kvd.client import EventIndexCleared, Relisted
+from kvd.client import v3 as v3_client
+from kvd.client.recipes import ConfigWatcher, Missed, Topic
+from tests.client.cluster import event, refusal, result, waiting
+from tests.client.v3.gateway import Gateway, kv, line
+
+
+@pytest.fixture
+def gateway():
+    return Gateway()
+
+
+def created(gateway, revision, cluster_id="1"):
+    assert gateway.methods[-1] == "watch"
+    header = {"revision": str(revision), "cluster_id": cluster_id}
+    response = gateway.last.begin()
+    message = {"result": {"header": header, "created": True}}
+    response.piece(json.dumps(message).encode() + b"\n")
+    return response
+
+
+def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
+    watch = gateway.client().watch("/k", after=22)
+    change = watch.next()
+    assert created(gateway, 3).dropped
+    assert not gateway.message.get("serializable")
+    gateway.respond(3)
+    gateway.respond(3, kvs=[kv("/k", "restored", 2)])
+    relisted = result(change)
+    assert (relisted.revision, relisted.kvs[0].text) == (3, "restored")
+    change = watch.next()
+    assert gateway.message["create_request"]["start_revision"] == 4
+    created(gateway, 3).piece(line(4, {"kv": kv("/k", "new", 4)}))
+    assert result(change).revision == 4
+
+
+def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
+    change = gateway.client().watch("/k", after=22).next()
+    created(gateway, 3)
+    gateway.respond(22)
+    gateway.clock.advance(0.05)
+    assert gateway.message["create_request"]["start_revision"] == 23
+    created(gateway, 22).piece(line(23, {"kv": kv("/k", "new", 23)}))
+    assert isinstance(result(change), v3_client.Changes)
+
+
+def test_a_v3_watch_relists_in_another_cluster_that_has_passed_it(gateway):
+    change = gateway.client().watch("/k", after=22).next()
+    created(gateway, 22).end(ConnectionLost())
+    gateway.clock.advance(0.05)
+    created(gateway, 30, cluster_id="2")
+    gateway.respond(30)
+    assert result(change) == v3_client.Relisted((), 30)
+    assert not created(gateway, 30, cluster_id="2").dropped
+
+
+def test_a_v3_watch_that_must_not_relist_fails(gateway):
+    change = gateway.client().watch("/k", after=22, relist=False).next()
+    created(gateway, 3)
+    gateway.respond(3)
+    with pytest.raises(v3_client.Compacted):
+        result(change)
+
+
+def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
+    watch = cluster.client().watch("/k", after_index=22)
+    change = watch.next()
+    assert cluster.last.begin(Etcd_Index=3).dropped
+    for _ in range(2):
+        assert cluster.last.target == "/v2/keys/k?quorum=true"
+        cluster.last.answer(404, refusal(100, index=3))
+    assert result(change) == Relisted(None, 3)
+    watch.next()
+    assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=4"
+
+
+def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
+    change = cluster.client().watch("/k", after_index=22).next()
+    cluster.last.begin(Etcd_Index=3)
+    cluster.last.answer(200, event("get"), Etcd_Index=22)
+    cluster.clock.advance(0.05)
+    assert waiting(change)
+    assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=23"
+    cluster.last.answer(200, event(index=23), Etcd_Index=22)
+    assert result(change).action == "set"
+
+
+def test_a_v2_watch_relists_in_another_cluster_that_has_passed_it(cluster):
+    watch = cluster.client().watch("/k", after_index=22)
+    watch.next()
+    cluster.last.answer(200, event(index=23), Etcd_Index=22, Etcd_Cluster_Id="1")
+    change = watch.next()
+    cluster.last.answer(200, event(index=25), Etcd_Index=30, Etcd_Cluster_Id="2")
+    cluster.last.answer(404, refusal(100, index=30))
+    assert result(change) == Relisted(None, 30)
+    watch.next()
+    assert not cluster.last.begin(Etcd_Index=30, Etcd_Cluster_Id="2").dropped
+
+
+def test_a_v2_watch_that_must_not_relist_fails(cluster):
+    change = cluster.client().watch("/k", after_index=22, relist=False).next()
+    cluster.last.begin(Etcd_Index=3)
+    cluster.last.answer(200, event("get"), Etcd_Index=3)
+    with pytest.raises(EventIndexCleared):
+        result(change)
+
+
+def test_a_config_watcher_takes_another_value_at_a_reused_revision(gateway):
+    config = ConfigWatcher(gateway.client(), "/app")
+    config.start()
+    gateway.respond(22, kvs=[kv("/app/limit", "lost", 3)])
+    created(gateway, 3)
+    gateway.respond(3)
+    gateway.respond(3, kvs=[kv("/app/limit", "new", 3)])
+    assert dict(config) == {"limit": "new"}
+
+
+def test_a_subscription_reports_a_gap_when_offsets_are_reused(cluster):
+    item = Topic(cluster.client(), "/topic").subscribe(after=22).next()
+    cluster.last.begin(Etcd_Index=3)
+    for _ in range(2):
+        cluster.last.answer(404, refusal(100, index=3))
+    assert result(item) == Missed(0, 4)
