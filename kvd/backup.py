@@ -42,7 +42,7 @@ def run(
 
     :raises Failed: with a line for each problem.
     """
-    context.arguments(0, "kvd: expected no arguments but flags")
+    context.arguments(0, "kvd: backup takes only flags, no positional arguments")
     given = {name: context.text(name) for name in _FOLDERS}
     folders = {name: os.path.abspath(path) for name, path in given.items() if path}
     keep = context.number("keep")
@@ -55,7 +55,9 @@ def run(
         date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
         folders["backup-dir"] += f"/{date}"
     if context.on("with-v3"):
-        context.warn("kvd: with-v3: a backup always has the keys of both APIs")
+        context.warn(
+            "kvd: with-v3 is not needed: a backup always includes both v2 and v3 data"
+        )
     member, backup = (
         StorageSettings(data_folder=folders[data], wal_folder=folders.get(wal, ""))
         for data, wal in (("data-dir", "wal-dir"), ("backup-dir", "backup-wal-dir"))
@@ -78,7 +80,7 @@ def run(
     except StorageError as error:
         raise _failed(explain(error, folders)) from None
     except KeyboardInterrupt:
-        raise _failed("interrupted; nothing was left behind") from None
+        raise _failed("interrupted; the partial backup was removed") from None
     finally:
         signal.signal(signal.SIGTERM, before)
     for note in done.notes:
@@ -114,14 +116,14 @@ def _outdated(series: str, newest: str, *, keep: int) -> list[str]:
 def _problems(folders: Mapping[str, str], keep: int) -> list[str]:
     """Problems that show before anything is read."""
     problems = [
-        f"{name}: expected a folder (--{name} FOLDER)"
+        f"{name}: this flag is required (--{name} DIR)"
         for name in ("data-dir", "backup-dir")
         if name not in folders
     ]
     if keep < 0:
-        problems.append(f"keep: expected a number of backups (got {keep})")
+        problems.append(f"keep: expected a non-negative number of backups (got {keep})")
     if keep and "backup-wal-dir" in folders:
-        problems.append("keep: expected no backup-wal-dir beside it")
+        problems.append("keep: cannot be combined with backup-wal-dir")
     taken = [
         (name, os.path.realpath(folders[name]))
         for name in ("data-dir", "wal-dir")
@@ -132,13 +134,16 @@ def _problems(folders: Mapping[str, str], keep: int) -> list[str]:
             continue
         path = folders[name]
         problems += [
-            f"{name}: {place} is a symbolic link, expected a folder that does not exist yet"
+            (
+                f"{name}: {place} is a symbolic link; use a directory that does not exist "
+                "yet"
+            )
             for place in (path, path + UNFINISHED)
             if os.path.islink(place)
         ]
         path = os.path.realpath(path)
         problems += [
-            f"{name}: {path} lies in {other}, expected a place outside"
+            f"{name}: {path} is inside {other}; choose a directory outside it"
             for other, folder in taken
             if os.path.commonpath([path, folder]) == folder
         ]
@@ -158,13 +163,13 @@ def explain(error: StorageError, folders: Mapping[str, str]) -> str:
     line = f"{option}: {error}" if option else str(error)
     data = folders["data-dir"]
     if "wal-dir" not in folders and error.path == f"{data}/member/wal":
-        line += "; if the member has a wal-dir, name it with --wal-dir"
+        line += "; if the member uses a separate WAL directory, pass it with --wal-dir"
     if error.path == data and error.offset < 0:
-        line += "; expected a folder with a member's log in it"
+        line += "; expected a member's data directory"
     if error.offset >= 0:
-        line += "; make the backup of another member, this one has to be replaced"
+        line += "; back up another member instead, and replace this one"
     if error.path in {folders["backup-dir"], folders.get("backup-wal-dir")}:
-        line += "; expected a folder that is empty, or does not exist yet"
+        line += "; use a directory that is empty or does not exist yet"
     return line
 
 

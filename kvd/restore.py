@@ -38,17 +38,18 @@ from kvd.v3.snapshot import VERSION
 _PIECE_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512  # a database has whole sectors; a checksum may follow
 _COMMAND: Final = """
-restore <snapshot>            make a data folder of a snapshot of etcd's, with the keys of the v3 API
-    --data-dir folder         a folder that does not exist yet, or is empty; not a mounted one, but one inside it
-    --bump-revision number    skip so many revisions, and count all before them as compacted
-    --skip-hash-check         take a snapshot that does not agree with its checksum
-    --mark-compacted          accepted for compatibility with etcdutl: skipped revisions always count as compacted
+restore <snapshot>            create a data directory from an etcd v3 snapshot
+    --data-dir directory      an empty or new directory that is not a mount point
+    --bump-revision number    add this to the revision and compact earlier revisions
+    --skip-hash-check         accept a snapshot whose checksum does not match
+    --mark-compacted          accepted for etcdutl compatibility; always in effect
 
-    The folder has the keys of the v3 API, their past, leases, users and roles. The snapshot is a
-    file of etcdctl snapshot save, or member/snap/db of an etcd that was stopped: one that was killed
-    has its last writes only in its log. Start the folder with --force-new-cluster, and let other
-    members join. Clients that have seen newer revisions than the snapshot's notice skipped ones, and
-    read anew.
+    The data directory gets the v3 keys with their history, leases, users and roles.
+    The snapshot is a file from etcdctl snapshot save, or member/snap/db of an etcd
+    that was shut down cleanly. (If etcd was killed, its last writes are only in its
+    WAL.) Start the restored member with --force-new-cluster, then add the other
+    members. With --bump-revision, clients that have seen later revisions notice the
+    restore and read their keys again.
 """
 
 
@@ -60,18 +61,22 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 def run(context: Context) -> None:
     """Make a data folder."""
-    (file,) = context.arguments(1, "kvd: expected one snapshot (kvd restore --help)")
+    (file,) = context.arguments(
+        1, "kvd: expected exactly one snapshot file (see kvd restore --help)"
+    )
     folder, bump = context.text("data-dir"), context.number("bump-revision")
     if not folder:
-        raise Failed("kvd: data-dir: expected a folder for the data")
+        raise Failed("kvd: data-dir: this flag is required (--data-dir DIR)")
     folder = os.path.abspath(folder)
     if os.path.ismount(folder):
         raise Failed(
-            f"kvd: data-dir: {folder} is mounted, and the data takes its place as a whole: "
-            "name a folder inside it",
+            f"kvd: data-dir: {folder} is a mount point, which restore cannot replace; "
+            "use a subdirectory of it",
         )
     if not 0 <= bump <= REVISION_MAX:
-        raise Failed("kvd: bump-revision: expected a number of revisions")
+        raise Failed(
+            "kvd: bump-revision: the number of revisions is negative or too large"
+        )
     try:
         v3 = _read_snapshot(file, bump, skips_sum=context.on("skip-hash-check"))
         _make_folder(folder, v3)
@@ -80,7 +85,9 @@ def run(context: Context) -> None:
     except OSError as error:
         raise Failed(f"kvd: {error.filename}: {error.strerror}") from None
     except KeyboardInterrupt:
-        raise Failed("kvd: interrupted; nothing was left behind") from None
+        raise Failed(
+            "kvd: interrupted; the partial data directory was removed"
+        ) from None
     context.say(
         f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} leases, "
         f"{len(v3.accounts.users)} users\n"
@@ -113,7 +120,7 @@ def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
     """:raises StorageError: the file is no snapshot, or damaged."""
     v3 = V3()
     if not os.stat(path).st_size:
-        raise StorageError("the file is empty", path=path)
+        raise StorageError("the snapshot file is empty", path=path)
     with (
         open(path, "rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data,
@@ -129,7 +136,9 @@ def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
             raise StorageError(str(error), path=path) from error
         except BlockingIOError as error:
             raise StorageError(
-                "an etcd runs on it; use etcdctl snapshot save", path=path
+                "the database is in use by a running etcd; take a snapshot with "
+                "etcdctl snapshot save",
+                path=path,
             ) from error
     return v3
 
@@ -141,12 +150,12 @@ def _check_sum(data: mmap.mmap) -> None:
     if not rest:
         return  # a database from etcd's own data folder has no checksum
     if rest != checksum.digest_size:
-        raise StorageError("the file is cut, or no snapshot of etcd's")
+        raise StorageError("the file is truncated or is not an etcd snapshot")
     size = len(data) - rest
     for at in range(0, size, _PIECE_BYTES):
         checksum.update(data[at : min(at + _PIECE_BYTES, size)])
     if data[size:] != checksum.digest():
-        raise StorageError("the snapshot does not agree with its checksum")
+        raise StorageError("the snapshot's checksum does not match its contents")
 
 
 def _cluster_without_members() -> ClusterMachine:

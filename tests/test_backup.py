@@ -106,7 +106,10 @@ def test_flags_are_etcdctls(shell, running):
         "--with-v3",
     )
     assert status == 0
-    assert "with-v3: a backup always has the keys of both APIs" in shell.err
+    assert (
+        "with-v3 is not needed: a backup always includes both v2 and v3 data"
+        in shell.err
+    )
     assert not os.path.exists(shell.path("b/member/wal"))
     assert len(os.listdir(shell.path("log/of/b"))) == 2
     assert shell.backup("--with-v3=false", to="c") == 0
@@ -118,8 +121,8 @@ def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
     worker.finish(persistence.save(state(), entries(1, 2), None))
     assert shell.backup() == 1
     assert shell.err == (
-        f"kvd: wal-dir: {shell.path('d/member/wal')}: No such file or directory; "
-        "if the member has a wal-dir, name it with --wal-dir\n"
+        f"kvd: wal-dir: {shell.path('d/member/wal')}: No such file or directory; if "
+        "the member uses a separate WAL directory, pass it with --wal-dir\n"
     ).replace("wal-dir: /", "data-dir: /", 1)
     assert shell.backup("--wal-dir", shell.path("w")) == 0
     assert shell.out.splitlines()[1] == "no snapshot"
@@ -132,13 +135,13 @@ def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
         (
             [],
             [
-                "kvd: data-dir: expected a folder (--data-dir FOLDER)",
-                "kvd: backup-dir: expected a folder (--backup-dir FOLDER)",
+                "kvd: data-dir: this flag is required (--data-dir DIR)",
+                "kvd: backup-dir: this flag is required (--backup-dir DIR)",
             ],
         ),
         (["--bogus", "x"], ["flag provided but not defined: -bogus"]),
         (["--data-dir"], ["flag needs an argument: -data-dir"]),
-        (["one"], ["kvd: expected no arguments but flags"]),
+        (["one"], ["kvd: backup takes only flags, no positional arguments"]),
     ],
 )
 def test_a_mistake_is_a_line(shell, arguments, lines):
@@ -158,8 +161,8 @@ def test_help_tells_every_flag(shell):
 def test_what_is_no_member_is_said(shell):
     assert shell.backup() == 1
     assert shell.err == (
-        f"kvd: data-dir: {shell.path('d')}: there is no member's data; expected a folder "
-        "with a member's log in it\n"
+        f"kvd: data-dir: {shell.path('d')}: there is no member's data; expected a "
+        "member's data directory\n"
     )
     (shell.folder / "d").write_text("a file")
     assert shell.backup() == 1
@@ -172,8 +175,8 @@ def test_a_folder_that_is_in_use_is_left_alone(shell, running):
     (shell.folder / "b" / "precious").write_text("x")
     assert shell.backup() == 1
     assert shell.err == (
-        f"kvd: backup-dir: {shell.path('b')}: it is not empty; expected a folder that "
-        "is empty, or does not exist yet\n"
+        f"kvd: backup-dir: {shell.path('b')}: it is not empty; use a directory that "
+        "is empty or does not exist yet\n"
     )
     assert os.listdir(shell.path("b")) == ["precious"]
     os.remove(shell.path("b/precious"))
@@ -183,9 +186,9 @@ def test_a_folder_that_is_in_use_is_left_alone(shell, running):
 def test_a_backup_never_goes_into_what_it_copies_or_through_a_link(shell, running):
     for place in ("d", "d/member/wal/b", "d/x"):
         assert shell.backup(to=place) == 1
-        assert "lies in data-dir, expected a place outside" in shell.err
+        assert "is inside data-dir; choose a directory outside it" in shell.err
     assert shell.backup("--backup-wal-dir", shell.path("b/wal")) == 1
-    assert "lies in backup-dir" in shell.err
+    assert "is inside backup-dir" in shell.err
     os.mkdir(shell.path("elsewhere"))
     for name in ("b", "b.unfinished"):
         os.symlink(shell.path("elsewhere"), shell.path(name))
@@ -214,7 +217,7 @@ def test_damage_is_one_line_with_file_and_offset(shell, running):
     assert shell.backup() == 1
     (line,) = shell.err.splitlines()
     assert line.startswith(f"kvd: data-dir: {path} at offset 88: a damaged record")
-    assert line.endswith("of another member, this one has to be replaced")
+    assert line.endswith("back up another member instead, and replace this one")
     assert sorted(os.listdir(shell.folder)) == ["d"]
 
 
@@ -256,7 +259,7 @@ def test_sigterm_removes_what_is_unfinished(shell, running):
         "--data-dir", shell.path("d"), "--backup-dir", shell.path("b"), disk=disk
     )
     assert status == 1
-    assert shell.err == "kvd: interrupted; nothing was left behind\n"
+    assert shell.err == "kvd: interrupted; the partial backup was removed\n"
     assert sorted(os.listdir(shell.folder)) == ["d"]
     assert signal.getsignal(signal.SIGTERM) is before
 
@@ -281,7 +284,7 @@ def test_the_module_is_a_program():
         [sys.executable, "-m", "kvd.backup"], capture_output=True, check=False
     )
     assert done.returncode == 1
-    assert done.stderr.startswith(b"kvd: data-dir: expected")
+    assert done.stderr.startswith(b"kvd: data-dir: this flag is required")
 
 
 def test_dated_backups_are_kept_up_to_a_number(shell, running):
@@ -332,4 +335,4 @@ def test_a_number_of_backups_to_keep_is_a_number(shell, keep):
 
 def test_dated_backups_have_no_log_folder_of_their_own(shell, running):
     assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
-    assert shell.err == "kvd: keep: expected no backup-wal-dir beside it\n"
+    assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"

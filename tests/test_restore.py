@@ -114,10 +114,10 @@ def test_no_store_begins_near_the_end_of_all_revisions():
     data = database(filled())
     last = REVISION_MAX - filled().v3.revision
     assert restored(data, bump=last).put(b"new").revision == REVISION_MAX + 1
-    with pytest.raises(StorageError, match="leaves too few for writes"):
+    with pytest.raises(StorageError, match="too high to allow further writes"):
         restored(data, bump=last + 1)
     raised = {(REVISION_MAX + 1).to_bytes(8, "big") + b"_" + bytes(8): b""}
-    with pytest.raises(StorageError, match="leaves too few for writes"):
+    with pytest.raises(StorageError, match="too high to allow further writes"):
         restored(written(key=raised))
 
 
@@ -157,7 +157,7 @@ def test_revisions_are_missing_only_where_they_were_compacted():
     assert (other.v3.revision, other.v3.compacted_revision) == (701, 699)
     assert [kv.key for kv in everything(other)] == [b"2", b"3", b"700", b"701"]
     for compacted, first in ((0, 4), (698, 699)):
-        with pytest.raises(StorageError, match=f"revisions from {first} to 699"):
+        with pytest.raises(StorageError, match=f"revisions {first} to 699"):
             restored(written(key=items, meta=compaction(compacted)))
 
 
@@ -248,7 +248,7 @@ def test_a_page_that_is_below_itself_ends():
     data[at + 24 : at + 32] = leaf
     begin = int.from_bytes(leaf, "little") * 4096
     data[begin] ^= 1
-    with pytest.raises(StorageError, match="replaced by another one"):
+    with pytest.raises(StorageError, match="wrong page ID"):
         list(BoltReader(bytes(data)).items(b"key"))
 
 
@@ -262,7 +262,7 @@ def test_pages_that_are_below_several_others_end():
         for number in range(leaf + 1, top + 1)
     )
     data = b"".join((*file.pages(), *branches))
-    with pytest.raises(StorageError, match="in several places"):
+    with pytest.raises(StorageError, match="referenced more than once"):
         list(BoltReader(data).items(b"key"))
 
 
@@ -271,7 +271,7 @@ def test_items_that_share_their_bytes_are_damage():
     end = data.index(b"0000")
     for at in range(end - 99 * 16, end, 16):
         data[at + 12 : at + 16] = (end // 2).to_bytes(4, "little")  # bytes of a value
-    with pytest.raises(StorageError, match="in the same place"):
+    with pytest.raises(StorageError, match="items overlap"):
         list(BoltReader(bytes(data) + bytes(end)).items(b"key"))
 
 
@@ -333,18 +333,21 @@ def test_the_database_of_an_etcd_that_runs_is_refused(shell):
     with shell.file.open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
-    assert shell.err.endswith("an etcd runs on it; use etcdctl snapshot save\n")
+    assert shell.err.endswith(
+        "the database is in use by a running etcd; take a snapshot with etcdctl "
+        "snapshot save\n"
+    )
 
 
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [
-        ((), "kvd: expected one snapshot"),
-        (("a", "b", "--data-dir", "c"), "kvd: expected one snapshot"),
-        (("a",), "kvd: data-dir: expected a folder for the data"),
+        ((), "kvd: expected exactly one snapshot"),
+        (("a", "b", "--data-dir", "c"), "kvd: expected exactly one snapshot"),
+        (("a",), "kvd: data-dir: this flag is required (--data-dir DIR)"),
         (
             ("a", "--data-dir", "b", "--bump-revision", "-1"),
-            "kvd: bump-revision: expected a",
+            "kvd: bump-revision: the number of revisions is",
         ),
         (
             ("a", "--data-dir", "b", "--skip-hash-check=maybe"),
@@ -354,12 +357,12 @@ def test_the_database_of_an_etcd_that_runs_is_refused(shell):
         (("--data-dir",), "flag needs an argument: -data-dir"),
         (
             ("a", "--data-dir", "/proc"),
-            "kvd: data-dir: /proc is mounted, and the data takes",
+            "kvd: data-dir: /proc is a mount point",
         ),
         (("/nowhere", "--data-dir", "b"), "kvd: /nowhere: No such file or directory"),
         (
             (__file__, "--data-dir", "b"),
-            f"kvd: {__file__}: this is no database of etcd's",
+            f"kvd: {__file__}: the file is not an etcd database",
         ),
     ],
 )
@@ -376,7 +379,7 @@ def test_a_file_that_was_cut_or_changed_is_refused(shell):
     assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
     assert (
         shell.err
-        == f"kvd: {shell.file}: the snapshot does not agree with its checksum\n"
+        == f"kvd: {shell.file}: the snapshot's checksum does not match its contents\n"
     )
     asked = (shell.file, "--data-dir", shell.folder / "k")
     assert shell.run("--skip-hash-check=false", *asked) == 1
@@ -384,11 +387,12 @@ def test_a_file_that_was_cut_or_changed_is_refused(shell):
     shell.file.write_bytes(data[:-1])
     assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
     assert (
-        shell.err == f"kvd: {shell.file}: the file is cut, or no snapshot of etcd's\n"
+        shell.err
+        == f"kvd: {shell.file}: the file is truncated or is not an etcd snapshot\n"
     )
     shell.file.write_bytes(b"")
     assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
-    assert shell.err == f"kvd: {shell.file}: the file is empty\n"
+    assert shell.err == f"kvd: {shell.file}: the snapshot file is empty\n"
 
 
 def test_help_is_printed(shell):

@@ -99,9 +99,10 @@ class FounderDiscovery:
             is_proxied=bool(proxy),
         )
         self._log.info(
-            "looking for the other founders at the discovery service {url}{proxy}",
+            "discovering the other initial members through the discovery service "
+            "{url}{proxy}",
             url=config.discovery,
-            proxy=f" through {proxy}" if proxy else "",
+            proxy=f" via proxy {proxy}" if proxy else "",
         )
         return TokenDiscovery(
             registry=Registry(url=config.discovery, fetch=fetch),
@@ -119,7 +120,7 @@ class FounderDiscovery:
 
         config = self._config
         self._log.info(
-            "looking for the founders in the DNS records of {domain}",
+            "discovering the initial members from the DNS SRV records of {domain}",
             domain=config.discovery_srv,
         )
         return SrvDiscovery(

@@ -31,7 +31,7 @@ FORCED: Final = "force-new-cluster"
 
 _READ_BYTES: Final = 1 << 20
 _WAY_OUT: Final = (
-    "; make a backup of its data-dir with kvd backup, and start that "
+    "; back up its data directory with kvd backup and start from the backup instead "
     "(docs/backup.rst, Making a backup)"
 )
 _log = Logger()
@@ -40,10 +40,10 @@ _log = Logger()
 def backup_problem(config: Config, member: Identity) -> str:
     """Describe why a backup does not start without ``force-new-cluster``."""
     return (
-        f"data-dir {storage_settings(config).data_folder}: a backup of member "
-        f"{member.member_id:x} of cluster {member.cluster_id:x}, whose members do not "
-        "know this one; start it once with --force-new-cluster (docs/backup.rst, "
-        "Restoring a cluster)"
+        f"data-dir {storage_settings(config).data_folder}: this is a backup of member "
+        f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
+        "that cluster; to restore it, start it once with --force-new-cluster "
+        "(docs/backup.rst, Restoring a cluster)"
     )
 
 
@@ -72,8 +72,8 @@ async def force(
     found = opened.recovered
     if found.hard_state.term > TERM_FIRST_MAX:
         raise ConfigError(
-            f"force-new-cluster: its term, {found.hard_state.term}, cannot come from "
-            f"elections, and no other member could ever join it{_WAY_OUT}"
+            f"force-new-cluster: this member's Raft term ({found.hard_state.term}) is "
+            f"implausibly high, so no other member could ever join it{_WAY_OUT}"
         )
     cluster = ClusterMachine(feature_level_max=feature_level_max)
     if found.snapshot is not None:
@@ -82,7 +82,7 @@ async def force(
     if identity.member_id in cluster.removed:
         raise ConfigError(
             f"force-new-cluster: member {identity.member_id:x} was removed from its "
-            f"cluster and can never be a member again{_WAY_OUT}"
+            f"cluster, and its ID cannot be reused{_WAY_OUT}"
         )
     own = MemberRecord(
         identity.member_id, config.name, config.initial_advertise_peer_urls, ()
@@ -121,7 +121,7 @@ async def _restore(opened: Opened, cluster: ClusterMachine) -> None:
         while not restore_cluster(cluster, content):
             piece = await reader.read(_READ_BYTES)
             if not piece:
-                raise StorageError("the snapshot says nothing of the cluster")
+                raise StorageError("the snapshot contains no cluster membership")
             content += piece
     finally:
         reader.close()
@@ -135,24 +135,24 @@ def _log_result(
 ) -> None:
     if backup_of is not None:
         _log.warn(
-            "force-new-cluster: what was a backup of member {member_id:x} of cluster "
-            "{cluster_id:x} is a cluster of its own now",
+            "force-new-cluster: started a new cluster from the backup of member "
+            "{member_id:x} of cluster {cluster_id:x}",
             member_id=backup_of.member_id,
             cluster_id=backup_of.cluster_id,
         )
     for change in changes:
         if change.kind is ChangeKind.REMOVE:
             _log.warn(
-                "force-new-cluster: member {name}{member_id:x} is removed; it must not "
-                "run any more: set its data folder aside",
+                "force-new-cluster: removed member {name}{member_id:x}; stop that "
+                "member and move its data directory aside",
                 name=f"{name} " if (name := names[change.member_id]) else "",
                 member_id=change.member_id,
             )
     (record,) = cluster.members()
     _log.warn(
-        "force-new-cluster: the only member is {name}, id {member_id:x}, on {urls}; "
-        "start it without force-new-cluster from now on, and add the others anew "
-        "(docs/backup.rst, Restoring a cluster)",
+        "force-new-cluster: the only member is now {name} (ID {member_id:x}) at "
+        "{urls}; omit force-new-cluster from future starts, and add the other members "
+        "again (docs/backup.rst, Restoring a cluster)",
         name=names[record.member_id],
         member_id=record.member_id,
         urls=",".join(record.peer_urls),

@@ -69,13 +69,16 @@ def forced_changes(
     :param own: the record with which this member is added if it is none yet.
     """
     me = own.member_id
-    invariant(me not in cluster.removed, "a removed member is never one again")
+    invariant(me not in cluster.removed, "a removed member cannot be added again")
     done: list[ConfigChange] = []
 
     def change(kind: ChangeKind, record: MemberRecord) -> None:
         made = ConfigChange(kind, record.member_id, encode_record(record))
         outcome = cluster.change(made)
-        invariant(isinstance(outcome, MemberRecord), f"{made} was refused: {outcome}")
+        invariant(
+            isinstance(outcome, MemberRecord),
+            f"forced membership change {made} was rejected: {outcome}",
+        )
         done.append(made)
 
     known = cluster.member(me)

@@ -37,9 +37,9 @@ LOG_SECONDS: Final = 10.0
 """Time between two log lines that name the missing founders."""
 
 _WAYS_OUT: Final = (
-    ". To begin without one, leave it out of initial-cluster on all members and add it "
-    "later. If the cluster has run before, this member's data is lost or not mounted "
-    "(docs/clusters.rst, Replacing a lost disk)"
+    ". To start without a member, remove it from initial-cluster on all members and "
+    "add it later. If the cluster has run before, this member's data is lost or not "
+    "mounted (docs/clusters.rst, Replacing a lost disk)"
 )
 
 
@@ -160,7 +160,7 @@ class Founding:
         now = self._clock.seconds()
         if self._logged_at is not None and now - self._logged_at < LOG_SECONDS:
             return
-        begins = "a new cluster begins when all of them are there"
+        begins = "a new cluster starts only when all of them are running"
         log = self._log.info
         if self._logged_at is not None:
             log = self._log.warn
@@ -168,7 +168,7 @@ class Founding:
         self._logged_at = now
         self._waiting(" and ".join(self._others[each] for each in sorted(silent)))
         log(
-            "waiting for founders: {silent}; {begins}",
+            "waiting for initial members: {silent}; {begins}",
             begins=begins,
             silent=", ".join(
                 f"{self._others[member_id]} ({why})"

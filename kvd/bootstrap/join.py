@@ -93,7 +93,9 @@ class JoinRequest:
                     refusals += refusal.problems
         if refusals:
             raise ConfigError(refusals[-1:])
-        return self._no_answer("; ".join(unreachable) or "it names no other member")
+        return self._no_answer(
+            "; ".join(unreachable) or "initial-cluster lists no other member"
+        )
 
     async def _answers(self, urls: Sequence[str]) -> list[ClusterFacts | PeerError]:
         try:
@@ -113,9 +115,9 @@ class JoinRequest:
         if self._begun is not None:
             return Joined(self._begun, ())
         raise ConfigError(
-            "initial-cluster: cannot fetch cluster info from peer urls: could "
-            f"not retrieve cluster information from the given URLs ({why}); "
-            "expected the peer URLs of members that run"
+            "initial-cluster: cannot fetch cluster info from peer urls: could not "
+            f"retrieve cluster information from the given URLs ({why}); list the peer "
+            "URLs of running members"
         )
 
     async def _find_own(self, facts: ClusterFacts) -> Joined:
@@ -127,9 +129,9 @@ class JoinRequest:
         theirs, ours = version_number(facts.version), version_number(CLUSTER_VERSION)
         if theirs is not None and ours is not None and theirs[:2] > ours[:2]:
             raise ConfigError(
-                "initial-cluster: incompatible with current running cluster: "
-                f"its version is {facts.version}, this member's "
-                f"{CLUSTER_VERSION}; expected a newer kvd"
+                "initial-cluster: incompatible with current running cluster: the "
+                f"cluster has version {facts.version}, but this member has "
+                f"{CLUSTER_VERSION}; install a newer kvd"
             )
         if facts.feature_level > self._feature_level_max:
             too_old = UpgradeRequired(
@@ -153,10 +155,10 @@ class JoinRequest:
         """
         if facts.cluster_id != begun.cluster_id:
             raise ConfigError(
-                f"data-dir: it belongs to member {begun.member_id:x} of cluster "
-                f"{begun.cluster_id:x}, and initial-cluster leads to cluster "
-                f"{facts.cluster_id:x}; name members of its own cluster, or set "
-                "the data folder aside and start this member with an empty one"
+                f"data-dir: the data belongs to member {begun.member_id:x} of cluster "
+                f"{begun.cluster_id:x}, but initial-cluster points to cluster "
+                f"{facts.cluster_id:x}; correct initial-cluster, or move the data "
+                "directory aside and start this member with an empty one"
             )
         return Joined(begun, facts.members)
 
@@ -167,8 +169,9 @@ class JoinRequest:
             raise self._invalid(
                 facts,
                 "member count is unequal",
-                f"initial-cluster names {len(wanted)}, the cluster has "
-                f"{len(facts.members)}; {_count_advice(facts, wanted, self._config.name)}",
+                f"initial-cluster lists {len(wanted)}, but the cluster has "
+                f"{len(facts.members)}; "
+                f"{_count_advice(facts, wanted, self._config.name)}",
             )
         found: dict[str, MemberRecord] = {}
         for record in facts.members:
@@ -181,7 +184,8 @@ class JoinRequest:
                     facts,
                     "PeerURLs: no match found for existing member "
                     f"({record.member_id:x}, [{' '.join(record.peer_urls)}])",
-                    "expected its peer URLs, all of them, as the cluster has them",
+                    "list all of that member's peer URLs exactly as the cluster has "
+                    "them",
                 )
         return found[self._config.name]
 
@@ -232,9 +236,7 @@ def _count_advice(
             if named.intersection(map(place_of, record.peer_urls))
         ]
         if len(same) > 1:
-            return (
-                f'{len(same)} members are called "{name}"; give each a name of its own'
-            )
+            return f'{len(same)} members are named "{name}"; give each a unique name'
     known = {place_of(url) for each in facts.members for url in each.peer_urls}
     unknown = [
         name
@@ -242,5 +244,8 @@ def _count_advice(
         if not known.intersection(map(place_of, urls))
     ]
     if unknown and own_name not in unknown:
-        return f"it does not have {' and '.join(unknown)}: name only those that it has"
-    return "add this member to the cluster first, and name all members"
+        return (
+            f"the cluster does not include {' and '.join(unknown)}, so list only its "
+            "current members"
+        )
+    return "add this member to the cluster first, and list all members"

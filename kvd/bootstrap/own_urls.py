@@ -116,7 +116,8 @@ class OwnUrls:
             if self._clock.seconds() + RETRY_SECONDS > self._deadline:
                 return frozenset()
             self._log.warn(
-                "{host} of peer URL {url} has no address; looking again in {seconds:g} s",
+                "cannot resolve host {host} of peer URL {url}; retrying in "
+                "{seconds:g} s",
                 host=place_of(url).host,
                 url=url,
                 seconds=RETRY_SECONDS,
@@ -129,5 +130,5 @@ def _shown(urls: Places) -> str:
     shown = []
     for url, places in urls.items():
         hosts = sorted(address for _, address, _ in places)
-        shown.append(f"{url} is at {', '.join(hosts) or 'no address'}")
+        shown.append(f"{url} resolves to {', '.join(hosts) or 'no address'}")
     return "; ".join(shown)

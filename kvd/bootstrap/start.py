@@ -100,7 +100,8 @@ class Bootstrap:
         if found.identity is not None and (found.snapshot or found.entries):
             if self._config.discovery:
                 self._log.warn(
-                    "discovery: {url} is ignored: this member belongs to a cluster already",
+                    "discovery: ignoring {url} because this member already belongs to "
+                    "a cluster",
                     url=self._config.discovery,
                 )
             return await self._recovered(opened, found.identity, read_seconds)
@@ -137,8 +138,8 @@ class Bootstrap:
         found = opened.recovered
         at = f"snapshot at index {found.snapshot.index}, " if found.snapshot else ""
         self._log.info(
-            "recovered in {seconds:.1f} s: {snapshot}{entries} log entries, term "
-            "{term}",
+            "recovered from disk in {seconds:.1f} s: {snapshot}{entries} log entries, "
+            "term {term}",
             seconds=seconds,
             snapshot=at,
             entries=len(found.entries),
@@ -170,10 +171,11 @@ class Bootstrap:
         was_forced = await opened.persistence.has_registered(FORCED)
         if was_forced and has_option:
             self._log.warn(
-                "force-new-cluster is ignored: it was done at the last start, and would remove "
-                "the members that were added since; take it out of the environment or the "
-                "configuration file. To do it again all the same, remove the file "
-                "{folder}/member/discovery and start this member anew",
+                "force-new-cluster is ignored because it was already applied at the "
+                "last start, and repeating it would remove any members added since. "
+                "Remove it from the environment or the configuration file. To force a "
+                "new cluster again, delete {folder}/member/discovery and restart this "
+                "member",
                 folder=storage_settings(self._config).data_folder,
             )
         elif was_forced:
@@ -183,7 +185,7 @@ class Bootstrap:
     async def _join(self, opened: Opened) -> tuple[Identity, Log]:
         """Join a running cluster; the log comes from its leader."""
         begun = opened.recovered.identity
-        self._log.info("asking the members of the cluster about this one")
+        self._log.info("fetching the member list from the existing cluster")
         self._peer_ports.reject()
         request = JoinRequest(
             config=self._config,
@@ -199,7 +201,7 @@ class Bootstrap:
             await opened.persistence.new_folder()
             await opened.persistence.initialise(joined.identity)
         self._log.info(
-            "joining cluster {cluster_id:x} of {count} members",
+            "joining cluster {cluster_id:x}, which has {count} members",
             cluster_id=joined.identity.cluster_id,
             count=len(joined.members),
         )
@@ -226,7 +228,7 @@ class Bootstrap:
                 raise
             raise ConfigError(lines_about(failed, self._config)) from None
         self._log.info(
-            "founders: {cluster}",
+            "discovered the initial members: {cluster}",
             cluster=",".join(
                 f"{name}={url}" for name, urls in config.initial_cluster for url in urls
             ),
@@ -247,8 +249,9 @@ class Bootstrap:
         begun = opened.recovered.identity
         if begun is not None and begun != identity:
             raise ConfigError(
-                "initial-cluster: was another one when this member was begun; "
-                "restore it, or remove the data folder"
+                "initial-cluster: the value has changed since this member's first "
+                "start; restore the previous value, or delete the data directory to "
+                "start over"
             )
         agreed = await self._ask_founders(identity, members, opened.persistence)
         if begun is None:
@@ -258,7 +261,7 @@ class Bootstrap:
         )
         await opened.persistence.save(hard_state, entries, None)
         self._log.info(
-            "new cluster of {names}",
+            "bootstrapping a new cluster; initial members: {names}",
             names=", ".join(name for name, _ in self._config.initial_cluster),
         )
         return identity, Log(hard_state=hard_state, snapshot=None, entries=entries)
@@ -297,7 +300,10 @@ class Bootstrap:
             alone = Founders({own: folder.folder_id}, self._feature_level_max)
             await persistence.keep_founders(alone)
             return alone
-        self._log.info("asking the other founders whether this member has run before")
+        self._log.info(
+            "checking with the other initial members that this member has not been "
+            "bootstrapped before"
+        )
         told = folder.folder_id if is_known else UNKNOWN
         alone = Founders({own: told}, self._feature_level_max)
         port = self._founders = FoundingTransport(

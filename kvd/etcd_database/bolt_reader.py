@@ -27,7 +27,7 @@ class BoltReader:
         # The two first pages, whatever the size of a page is.
         metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._meta(at))]
         if not metas:
-            raise StorageError("this is no database of etcd's")
+            raise StorageError("the file is not an etcd database")
         _, self._page_bytes, root = max(metas)
         self._buckets: Final = {
             name: value
@@ -54,14 +54,14 @@ class BoltReader:
         if value is None:
             return
         if len(value) < bolt.BUCKET.size:
-            raise StorageError("a bucket has no place in the database")
+            raise StorageError("corrupt etcd database: a bucket header is truncated")
         page, _ = bolt.BUCKET.unpack_from(value)
         # A small bucket has page number 0, and its only page follows inside the value.
         found = self._page(page) if page else _elements(value, bolt.BUCKET.size)
         before = b""
         for name, item, is_bucket in self._apart(found):
             if name < before:
-                raise StorageError("the names of the database are out of order")
+                raise StorageError("corrupt etcd database: keys are out of order")
             before = name
             if not is_bucket:
                 yield name, item
@@ -72,7 +72,7 @@ class BoltReader:
         for name, value, is_bucket in items:
             left -= len(name) + len(value)
             if left < 0:
-                raise StorageError("items of the database are in the same place")
+                raise StorageError("corrupt etcd database: items overlap")
             yield name, value, is_bucket
 
     def _page(self, page: int) -> Iterator[_Item]:
@@ -82,22 +82,26 @@ class BoltReader:
         pages = [page]  # to be read, the next one at the end
         while pages:
             if len(pages) > unread:
-                raise StorageError("a page of the database is in several places")
+                raise StorageError(
+                    "corrupt etcd database: a page is referenced more than once"
+                )
             unread -= 1
             page = pages.pop()
             begin = page * self._page_bytes
             if begin + bolt.PAGE_HEAD.size > len(data):
-                raise StorageError("the database ends too early")
+                raise StorageError("corrupt etcd database: the file is truncated")
             number, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
             if number != page:
-                raise StorageError("a page of the database was replaced by another one")
+                raise StorageError(
+                    "corrupt etcd database: a page has the wrong page ID"
+                )
             if flags != bolt.BRANCH:
                 yield from _elements(data, begin)
                 continue
             begin += bolt.PAGE_HEAD.size
             end = begin + count * bolt.BRANCH_ELEMENT.size
             if end > len(data):
-                raise StorageError("a page of the database leads to none")
+                raise StorageError("corrupt etcd database: a branch page is truncated")
             below = bolt.BRANCH_ELEMENT.iter_unpack(data[begin:end])
             pages += reversed([below_page for *_, below_page in below])
 
@@ -106,16 +110,16 @@ def _elements(data: bytes | mmap, begin: int) -> Iterator[_Item]:
     """Yield the items of a leaf."""
     end = begin + bolt.PAGE_HEAD.size
     if end > len(data):
-        raise StorageError("the database ends too early")
+        raise StorageError("corrupt etcd database: the file is truncated")
     _, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
     if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
-        raise StorageError("a page of the database is none")
+        raise StorageError("corrupt etcd database: a leaf page is invalid")
     for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):
         kind, to_name, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(data, at)
         name = at + to_name
         value = name + name_bytes
         if value + value_bytes > len(data):
-            raise StorageError("the database ends too early")
+            raise StorageError("corrupt etcd database: the file is truncated")
         yield (
             data[name:value],
             data[value : value + value_bytes],

@@ -34,7 +34,7 @@ def history_of(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
         yield from _history_of(database, bump)
     except (DecodeError, struct.error, LookupError, ValueError) as error:
         raise StorageError(
-            f"an item of the database cannot be read: {error}"
+            f"corrupt etcd database: cannot decode an item: {error}"
         ) from error
 
 
@@ -54,7 +54,8 @@ def _history_of(database: BoltReader, bump: int) -> Iterator[bytes]:
     revision += bump
     if revision > REVISION_MAX:
         raise StorageError(
-            f"revision {revision} leaves too few for writes; expected {REVISION_MAX} at most"
+            f"revision {revision} is too high to allow further writes; the maximum is "
+            f"{REVISION_MAX}"
         )
     yield from encode_history(
         revision=revision,
@@ -92,8 +93,7 @@ def _look_through(
         due = max(revision, compacted) + 1
         if changed > due:
             raise StorageError(
-                f"the database is damaged: there is nothing of the revisions from {due} "
-                f"to {changed - 1}"
+                f"corrupt etcd database: revisions {due} to {changed - 1} are missing"
             )
         if changed != revision:
             keys.clear()

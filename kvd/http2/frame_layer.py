@@ -146,7 +146,9 @@ class FrameLayer(FrameSender):
         charged_from = self._last_id + 1
         if not self._begun:
             if not data.startswith(frames.PREFACE[:end]):
-                raise ConnectionFault(frames.PROTOCOL_ERROR, "this is no preface")
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "invalid connection preface"
+                )
             if end < len(frames.PREFACE):
                 self._unread = data
                 return
@@ -155,7 +157,9 @@ class FrameLayer(FrameSender):
         while end - at >= 9 and self._left > 0:
             size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
             if size > FRAME_BYTES_MAX:
-                raise ConnectionFault(frames.FRAME_SIZE_ERROR, "a frame is too long")
+                raise ConnectionFault(
+                    frames.FRAME_SIZE_ERROR, "frame exceeds the maximum frame size"
+                )
             begin = at + 9
             if begin + size > end:
                 break
@@ -165,7 +169,9 @@ class FrameLayer(FrameSender):
             at = begin + size
             content = data[begin:at]
             if self._open_block is not None and kind != frames.CONTINUATION:
-                raise ConnectionFault(frames.PROTOCOL_ERROR, "a head is not complete")
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "expected a CONTINUATION frame"
+                )
             if kind == frames.DATA:
                 if stream_id < charged_from and flags & frames.END_STREAM:
                     # The request runs now, but its headers counted in an earlier call.
@@ -189,7 +195,9 @@ class FrameLayer(FrameSender):
         self._receive_window -= size
         if self._receive_window < _RECEIVE_WINDOW >> 1:
             if self._receive_window < 0:
-                raise ConnectionFault(frames.FLOW_CONTROL_ERROR, "too much data")
+                raise ConnectionFault(
+                    frames.FLOW_CONTROL_ERROR, "DATA exceeds the flow-control window"
+                )
             credit = _RECEIVE_WINDOW - self._receive_window
             self._output.append(frames.window_update(0, credit))
             self._receive_window = _RECEIVE_WINDOW
@@ -223,7 +231,7 @@ class FrameLayer(FrameSender):
     def _read_for_closed(self, stream_id: int) -> None:
         """Judge data for a stream that is closed, or never was open."""
         if not stream_id or stream_id > self._last_id or not stream_id & 1:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "data without a stream")
+            raise ConnectionFault(frames.PROTOCOL_ERROR, "DATA frame on an idle stream")
         self._spend(1)
         if stream_id not in self._abandoned:
             self._refuse_frame(stream_id, frames.STREAM_CLOSED)
@@ -234,12 +242,19 @@ class FrameLayer(FrameSender):
                 block = _without_padding(block)
             if flags & frames.WITH_PRIORITY:
                 if len(block) < 5:
-                    raise ConnectionFault(frames.FRAME_SIZE_ERROR, "no priority")
+                    raise ConnectionFault(
+                        frames.FRAME_SIZE_ERROR,
+                        "HEADERS frame is too short for its priority",
+                    )
                 if _number_at(block, 0) == stream_id:
-                    raise ConnectionFault(frames.PROTOCOL_ERROR, "depends on itself")
+                    raise ConnectionFault(
+                        frames.PROTOCOL_ERROR, "stream depends on itself"
+                    )
                 block = block[5:]
         if not stream_id & 1 or not self._has_settings:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "a head comes unexpectedly")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "HEADERS before SETTINGS or on an invalid stream"
+            )
         if flags & frames.END_HEADERS:
             self._read_block(stream_id, flags, block)
         else:
@@ -247,11 +262,13 @@ class FrameLayer(FrameSender):
 
     def _read_continuation(self, stream_id: int, flags: int, content: bytes) -> None:
         if self._open_block is None or self._open_block[0] != stream_id:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "nothing is to be continued")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "unexpected CONTINUATION frame"
+            )
         _, first_flags, block = self._open_block
         block += content
         if len(block) > _HEADER_BLOCK_BYTES_MAX:
-            raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "a head is too long")
+            raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "header block is too large")
         self._spend(_SETTINGS_COST)
         if flags & frames.END_HEADERS:
             self._open_block = None
@@ -302,7 +319,9 @@ class FrameLayer(FrameSender):
         if stream is None:
             self._spend(1)
             if stream_id not in self._abandoned:
-                raise ConnectionFault(frames.STREAM_CLOSED, "the stream is closed")
+                raise ConnectionFault(
+                    frames.STREAM_CLOSED, "HEADERS frame on a closed stream"
+                )
             return
         if stream.has_ended:
             self.reset(stream, frames.STREAM_CLOSED)
@@ -315,24 +334,26 @@ class FrameLayer(FrameSender):
 
     def _read_window_update(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
-            raise ConnectionFault(frames.FRAME_SIZE_ERROR, "a window of a wrong size")
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "WINDOW_UPDATE frame has the wrong length"
+            )
         more = _number_at(content, 0)
         if not stream_id:
             if not more:
                 raise ConnectionFault(
-                    frames.PROTOCOL_ERROR, "a window grows by nothing"
+                    frames.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment"
                 )
             self._send_window += more
             if self._send_window > WINDOW_MAX:
                 raise ConnectionFault(
-                    frames.FLOW_CONTROL_ERROR, "a window is too large"
+                    frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
                 )
             return
         stream = self.streams.get(stream_id)
         if stream is None:
             if stream_id > self._last_id or not stream_id & 1:
                 raise ConnectionFault(
-                    frames.PROTOCOL_ERROR, "a window without a stream"
+                    frames.PROTOCOL_ERROR, "WINDOW_UPDATE frame on an idle stream"
                 )
         elif not more:
             self.reset(stream, frames.PROTOCOL_ERROR)
@@ -360,19 +381,29 @@ class FrameLayer(FrameSender):
             self._read_priority(stream_id, content)
         elif kind == frames.GOAWAY:
             if stream_id:
-                raise ConnectionFault(frames.PROTOCOL_ERROR, "not of a stream")
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "GOAWAY frame with a nonzero stream ID"
+                )
             if len(content) < 8:
-                raise ConnectionFault(frames.FRAME_SIZE_ERROR, "too short")
+                raise ConnectionFault(
+                    frames.FRAME_SIZE_ERROR, "GOAWAY frame is too short"
+                )
         elif kind == frames.PUSH_PROMISE:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "a client promises nothing")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "clients must not send PUSH_PROMISE"
+            )
         else:
             self._spend(1)
 
     def _read_reset(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
-            raise ConnectionFault(frames.FRAME_SIZE_ERROR, "a reset of a wrong size")
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "RST_STREAM frame has the wrong length"
+            )
         if not stream_id & 1 or stream_id > self._last_id:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "a reset without a stream")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "RST_STREAM frame on an idle stream"
+            )
         self._spend(_RESET_COST)
         stream = self.streams.get(stream_id)
         if stream is not None:
@@ -380,9 +411,13 @@ class FrameLayer(FrameSender):
 
     def _read_settings(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "settings of a stream")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "SETTINGS frame with a nonzero stream ID"
+            )
         if len(content) % 6 or (flags & frames.ACK and content):
-            raise ConnectionFault(frames.FRAME_SIZE_ERROR, "settings of a wrong size")
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "SETTINGS frame has the wrong length"
+            )
         if flags & frames.ACK:
             self._spend(1)
             return
@@ -390,14 +425,21 @@ class FrameLayer(FrameSender):
         for name, value in frames.SETTING.iter_unpack(content):
             if name == frames.INITIAL_WINDOW_SIZE:
                 if value > WINDOW_MAX:
-                    raise ConnectionFault(frames.FLOW_CONTROL_ERROR, "a wrong window")
+                    raise ConnectionFault(
+                        frames.FLOW_CONTROL_ERROR,
+                        "SETTINGS_INITIAL_WINDOW_SIZE is too large",
+                    )
                 self._resize_windows(value - self._stream_window)
                 self._stream_window = value
             elif name == frames.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_MAX <= value < 1 << 24:
-                    raise ConnectionFault(frames.PROTOCOL_ERROR, "a wrong frame size")
+                    raise ConnectionFault(
+                        frames.PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE is out of range"
+                    )
             elif name == frames.ENABLE_PUSH and value > 1:
-                raise ConnectionFault(frames.PROTOCOL_ERROR, "push is on or off")
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1"
+                )
         self._spend(_SETTINGS_COST)
         self._output.append(frames.SETTINGS_ACK)
 
@@ -408,15 +450,19 @@ class FrameLayer(FrameSender):
         for stream in list(self.streams.values()):
             if stream.send_window + more > WINDOW_MAX:
                 raise ConnectionFault(
-                    frames.FLOW_CONTROL_ERROR, "a window is too large"
+                    frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
                 )
             self._open_window(stream, more)
 
     def _read_ping(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "a ping of a stream")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "PING frame with a nonzero stream ID"
+            )
         if len(content) != 8:
-            raise ConnectionFault(frames.FRAME_SIZE_ERROR, "a ping of a wrong size")
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "PING frame has the wrong length"
+            )
         if flags & frames.ACK:
             self.pongs += 1
             return
@@ -427,7 +473,9 @@ class FrameLayer(FrameSender):
         """Check a priority, which is ignored: streams have equal turns."""
         self._spend(1)
         if not stream_id:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "a priority without a stream")
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "PRIORITY frame with stream ID 0"
+            )
         if len(content) != 5:
             self._refuse_frame(stream_id, frames.FRAME_SIZE_ERROR)
         elif _number_at(content, 0) == stream_id:
@@ -472,5 +520,5 @@ def _number_at(data: bytes, at: int) -> int:
 
 def _without_padding(content: bytes) -> bytes:
     if not content or content[0] >= len(content):
-        raise ConnectionFault(frames.PROTOCOL_ERROR, "more padding than data")
+        raise ConnectionFault(frames.PROTOCOL_ERROR, "padding is longer than the frame")
     return content[1 : len(content) - content[0]]

@@ -354,7 +354,7 @@ class FrameSender:
         try:
             data = stream.take(size)
         except Exception:  # noqa: BLE001 -- the client must see that something lacks
-            _log.failure("while making an answer")
+            _log.failure("internal error while producing a response")
             self._hold(stream.held_bytes - held, stream.unsent_bytes - unsent)
             self.reset(stream, frames.INTERNAL_ERROR)
             return 0

@@ -78,9 +78,9 @@ class HeaderDecoder:
                 elif _STATIC_COUNT < index <= _STATIC_COUNT + len(entries):
                     field = entries[_STATIC_COUNT - index]
                 else:
-                    raise HeaderBlockError("no such index")
+                    raise HeaderBlockError("HPACK table index is out of range")
             elif first & 0x60 == 0x20:
-                raise HeaderBlockError("the table is resized behind a field")
+                raise HeaderBlockError("HPACK table size update after a header field")
             else:
                 mask = 0x3F if first & 0x40 else 0x0F
                 index = first & mask
@@ -99,7 +99,7 @@ class HeaderDecoder:
             if left >= 0:
                 fields.append(field)
             elif left < -self._list_bytes_max:
-                raise HeaderBlockError("the fields are far too many")
+                raise HeaderBlockError("the HTTP/2 header list is too large")
         return fields if left >= 0 else None
 
     def _name(self, index: int) -> bytes:
@@ -107,7 +107,7 @@ class HeaderDecoder:
             return _STATIC[index - 1][0]
         if index <= _STATIC_COUNT + len(self._entries):
             return self._entries[_STATIC_COUNT - index][0]
-        raise HeaderBlockError("no such index")
+        raise HeaderBlockError("HPACK table index is out of range")
 
     def _add(self, field: Field) -> None:
         size = len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
@@ -139,7 +139,9 @@ class HeaderDecoder:
                 size, at = _integer(block, at, 0x1F)
             resizes += 1
             if size > TABLE_BYTES or resizes > _RESIZES_MAX:
-                raise HeaderBlockError("the table is larger than allowed")
+                raise HeaderBlockError(
+                    "HPACK table size update is too large or repeated too often"
+                )
             self.changes += 1
             self._table_bytes_max = size
             self._shrink(size)
@@ -155,13 +157,13 @@ def _integer(block: bytes, at: int, value: int) -> tuple[int, int]:
         if byte < 0x80:
             return value, position + 1
         shift += 7
-    raise HeaderBlockError("an integer has no end")
+    raise HeaderBlockError("HPACK integer is truncated or too large")
 
 
 def _string(block: bytes, at: int) -> tuple[bytes, int]:
     """Read a string, and where it ends."""
     if at >= len(block):
-        raise HeaderBlockError("a string is missing")
+        raise HeaderBlockError("HPACK string literal is missing")
     first = block[at]
     size = first & 0x7F
     at += 1
@@ -169,11 +171,13 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
         size, at = _integer(block, at, 0x7F)
     end = at + size
     if end > len(block):
-        raise HeaderBlockError("a string is cut off")
+        raise HeaderBlockError("HPACK string literal is truncated")
     text = block[at:end]
     if first >= 0x80:
         try:
             text = decode_huffman(text)
         except HPACKDecodingError as error:
-            raise HeaderBlockError("wrong Huffman code") from error
+            raise HeaderBlockError(
+                "invalid Huffman encoding in an HPACK string"
+            ) from error
     return text, end

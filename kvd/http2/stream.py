@@ -144,7 +144,9 @@ class Stream:
             self._held_now = 0
             if not queue:
                 if self.unsent_bytes != size - left:
-                    raise ValueError("an answer has another size than was said")
+                    raise ValueError(
+                        "the response body does not match its declared size"
+                    )
                 break
             if not pieces:
                 break

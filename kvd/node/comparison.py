@@ -148,19 +148,22 @@ class Comparison:
         for checksum, count in votes.most_common(1):
             if count > len(voters) // 2:
                 self._majority = checksum
-                self._check_own(f"{count} of {len(voters)} voters agree on another one")
+                self._check_own(
+                    f"{count} of {len(voters)} voting members agree on a different "
+                    "checksum"
+                )
 
     def _check_own(self, why: str) -> None:
         if self._own == self._majority:
             self._checksums.doubted = False
             self._log_differing()
             return
-        why = f"this member's state at log index {self.index} is wrong: {why}"
+        why = f"this member's data at Raft index {self.index} is corrupt: {why}"
         if self._checksums.doubted:
             self._differs(why)
             return
         self._checksums.doubted = True
-        _log.error("{why}; asking once more", why=why)
+        _log.error("{why}; repeating the corruption check to confirm", why=why)
         self._asked_at = self._clock.seconds()
         self._submit(NAME, QUESTION)
 
@@ -171,9 +174,9 @@ class Comparison:
         odd = {member for member, answer in answers.items() if answer != self._own}
         for member_id in sorted(odd - self._logged):
             _log.error(
-                "the state of member {member_id:x} at log index {index} is not that of "
-                "the majority; if it says so again, it stops and has to be replaced "
-                "(docs/recovery.rst, A wrong state)",
+                "the data of member {member_id:x} at Raft index {index} differs from "
+                "the majority's; if a second check confirms this, that member will "
+                "stop and must be replaced (docs/recovery.rst, A wrong state)",
                 member_id=member_id,
                 index=self.index,
             )
@@ -184,8 +187,8 @@ class Comparison:
         answers = self._checksums.answers.values()
         if not self._over and not self._majority and len(set(answers)) > 1:
             _log.error(
-                "members have different states at log index {index}, and no majority "
-                "says which one is right (docs/recovery.rst, A wrong state)",
+                "the members' data differs at Raft index {index}, and no majority "
+                "agrees on one version (docs/recovery.rst, A wrong state)",
                 index=self.index,
             )
         self._over = True

@@ -155,13 +155,16 @@ class DiskRoom:
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:
             _log.error(
-                "{free} bytes are free, less than disk-reserve-bytes ({floor}): "
-                "writes are refused until there is room again",
+                "only {free} bytes of disk space are free, less than "
+                "disk-reserve-bytes ({floor}); rejecting writes until space is freed",
                 free=free_bytes,
                 floor=self._floor_bytes,
             )
         elif self.is_low and not is_low:
-            _log.info("{free} bytes are free again: writes go on", free=free_bytes)
+            _log.info(
+                "{free} bytes of disk space are free; accepting writes again",
+                free=free_bytes,
+            )
         self.free_bytes = self._left = free_bytes
         self.is_low = is_low
 

@@ -175,10 +175,10 @@ class Driver:
                 StorageError | StateDiffers | DataLost | EntriesLost | UpgradeRequired,
             ):
                 # The program is not at fault, so that a traceback would not help.
-                _log.critical("the member stops: {error}", error=error)
+                _log.critical("fatal error: {error}", error=error)
             else:
                 _log.failure(
-                    "the member stops: {error}",
+                    "fatal error: {error}",
                     failure=Failure(error),  # type: ignore[no-untyped-call]  # Twisted's
                     error=error,
                 )
@@ -302,7 +302,9 @@ class Driver:
         self._transport.send(messages)
 
     def _save(self, persist: Persist) -> None:
-        invariant(self._saving is None, "two saves under way")
+        invariant(
+            self._saving is None, "started a WAL write while another was in progress"
+        )
         self._saving = persist
         self._saving_since = self._clock.seconds()
         self._persistence.save_for(
@@ -329,12 +331,15 @@ class Driver:
 
     def failed(self, failure: Failure) -> None:
         """The errback form of :meth:`fail`."""
-        self.fail(failure.value or KvdError("failed without an error"))
+        self.fail(failure.value or KvdError("unknown failure"))
 
     # -- applying -------------------------------------------------------------------
 
     def _apply(self, committed: tuple[Entry, ...]) -> None:
-        invariant(self._restoring is None, "entries to apply during a restore")
+        invariant(
+            self._restoring is None,
+            "cannot apply entries while a snapshot is being restored",
+        )
         if self._is_publishing and self._is_ahead_of_watchers():
             self.raft.applied(self.raft.applied_index)  # the core keeps the entries
             return
@@ -402,7 +407,9 @@ class Driver:
             self._is_publishing = self._applier.publish()
         except WatchersFailed:
             _log.failure(
-                "while telling watchers, which have ended", level=LogLevel.error
+                "internal error while sending events to watchers; their watches were "
+                "canceled",
+                level=LogLevel.error,
             )
             self._is_publishing = True  # other watchers still wait
         if self._is_publishing:
@@ -494,14 +501,17 @@ class Driver:
             self._callbacks.log_compacted()
 
     def _begin_restore(self, meta: SnapshotMeta) -> None:
-        invariant(self._restoring is None, "two restores under way")
+        invariant(
+            self._restoring is None,
+            "started a snapshot restore while another was in progress",
+        )
         self._snapshots.installed(meta)
         self._unfinished = None  # the snapshot replaces what the entry has changed
         self._restoring = Deferred.fromCoroutine(self._restore(meta))
         self._restoring.addErrback(self.failed)
 
     async def _restore(self, meta: SnapshotMeta) -> None:
-        _log.info("restoring from the snapshot at index {i}", i=meta.index)
+        _log.info("restoring state from the snapshot at index {i}", i=meta.index)
         await self.load(meta)
         self._restoring = None
         if self.stopped:
@@ -517,7 +527,8 @@ class Driver:
         try:
             invariant(
                 reader.meta.index == meta.index,
-                f"the newest snapshot is at {reader.meta.index}, not at {meta.index}",
+                f"the newest snapshot is at index {reader.meta.index}, expected index "
+                f"{meta.index}",
             )
             chunks: deque[bytes] = deque()
             while chunk := await reader.read(RESTORE_CHUNK_BYTES):

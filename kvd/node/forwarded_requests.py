@@ -103,7 +103,7 @@ class ForwardedRequests:
                         continue
             except (RequestError, InvariantViolated) as error:
                 raise PeerError(
-                    f"a forwarded request is undecodable: {error}"
+                    f"cannot decode a request forwarded by a peer: {error}"
                 ) from error
             if request_id not in seen:
                 seen[request_id] = None

@@ -92,9 +92,9 @@ class LeaderRequests:
         function = self._functions.get(kind)
         may_answer = kind in self._any_role or self._raft.leader == self._member_id
         if self._stopped or not may_answer:
-            return fail(PeerError("this member does not lead"))
+            return fail(PeerError("this member is not the leader"))
         if function is None:
-            return fail(PeerError("this member does not know such requests"))
+            return fail(PeerError("this member does not support the requested RPC"))
         return maybeDeferred(function, body).addErrback(_log_fault)
 
     # -- asking ---------------------------------------------------------------------
@@ -188,5 +188,5 @@ class LeaderRequests:
 def _log_fault(failure: Failure) -> Failure:
     """Log a failure that is a fault of ours, where it happened."""
     if not isinstance(failure.value, KvdError | CancelledError):
-        _log.failure("a request of a member", failure)
+        _log.failure("internal error while handling an RPC from a peer", failure)
     return failure

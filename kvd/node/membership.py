@@ -124,10 +124,10 @@ class Membership:
         if not voters or self.is_leaving or len(voters) - len(missing) >= needed:
             return
         _log.warn(
-            "no majority: {here} of {voters} voters are in touch, {needed} are needed to "
-            "elect a leader. Start {missing}. Only if their disks are lost for good: "
-            "start the member that knows most, on its own data folder, with "
-            "--force-new-cluster (docs/recovery.rst, A lost majority)",
+            "no quorum: {here} of {voters} voting members are reachable, but {needed} "
+            "are needed to elect a leader. Start {missing}. Only if their disks are "
+            "permanently lost, restart the most up-to-date member on its own data "
+            "directory with --force-new-cluster (docs/recovery.rst, A lost majority)",
             here=len(voters) - len(missing),
             voters=len(voters),
             needed=needed,
@@ -142,9 +142,9 @@ class Membership:
         if not self.is_leaving:
             self.is_leaving = True
             _log.warn(
-                "this member was removed from the cluster; it ends when {others} say "
-                "that a majority of them can do without its vote, and serves no client "
-                "until then",
+                "this member was removed from the cluster and no longer serves "
+                "clients; it will exit once the remaining members ({others}) confirm "
+                "that they have a quorum without it",
                 others=", ".join(f"{other:x}" for other in sorted(self._peers)),
             )
 
@@ -185,19 +185,20 @@ class Membership:
     def _log_doubtful_removal(self, member_id: int, others: int, voters: int) -> None:
         if self._raft.leader:
             _log.error(
-                "member {member_id:x} says that this one was removed from the cluster, "
-                "which has a leader and goes on: there are two clusters of one id, as "
-                "force-new-cluster makes them. Stop {member_id:x}, set its data folder "
-                "aside, remove it here and add it anew (docs/recovery.rst, Two clusters "
-                "of one id)",
+                "split brain: member {member_id:x} reports that this member was "
+                "removed, but this cluster still has a leader. Two clusters share one "
+                "ID, which force-new-cluster can cause. Stop {member_id:x}, move its "
+                "data directory aside, then remove it from this cluster and add it "
+                "again (docs/recovery.rst, Two clusters of one id)",
                 member_id=member_id,
             )
         else:
             _log.error(
-                "member {member_id:x} says that this one was removed from the cluster; "
-                "{others} of {voters} voters have not said so, and there is no leader. "
-                "If the cluster goes on without this member, stop it and set its data "
-                "folder aside (docs/recovery.rst, Two clusters of one id)",
+                "member {member_id:x} reports that this member was removed from the "
+                "cluster; {others} of {voters} voting members have not confirmed "
+                "this, and there is no leader. If the cluster is running without this "
+                "member, stop it and move its data directory aside "
+                "(docs/recovery.rst, Two clusters of one id)",
                 member_id=member_id,
                 others=others,
                 voters=voters,

@@ -587,7 +587,10 @@ class Node:
         try:
             request_id, _ = untag_change(decode_change(message.change))
         except InvariantViolated as error:
-            raise PeerError(f"a refusal of an unknown change: {error}") from error
+            raise PeerError(
+                "the leader rejected a membership change that cannot be decoded: "
+                f"{error}"
+            ) from error
         refused = ReconfigurationRefused(message.refusal.value)
         self.proposals.refuse(request_id, refused)
 

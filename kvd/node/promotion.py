@@ -63,7 +63,10 @@ class Promotion:
         learner = self._raft.promotable(self._published)
         if learner == NOBODY:
             return
-        _log.info("learner {learner:x} has caught up and is to vote", learner=learner)
+        _log.info(
+            "learner {learner:x} has caught up; promoting it to a voting member",
+            learner=learner,
+        )
         self._under_way = True
         change = ConfigChange(ChangeKind.ADD_VOTER, learner)
         self._reconfigure(change).addCallbacks(self._done, self._refused)

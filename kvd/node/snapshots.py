@@ -124,7 +124,8 @@ class Snapshots:
         if not self.lacks_room:
             self.lacks_room = True
             _log.warn(
-                "a snapshot waits for room on the disk; the last one had {size} bytes",
+                "postponing a snapshot until there is enough disk space; the previous "
+                "one was {size} bytes",
                 size=self.newest_bytes,
             )
 
@@ -156,7 +157,8 @@ class Snapshots:
             return succeed(None)
         if finish and not self._aborted:
             _log.info(
-                "stops once the snapshot is written, within {seconds:g} s",
+                "waiting up to {seconds:g} s for the current snapshot to finish "
+                "before stopping",
                 seconds=FINISH_SECONDS,
             )
             self._deadline = self._clock.callLater(FINISH_SECONDS, self._give_up)
@@ -166,8 +168,8 @@ class Snapshots:
 
     def _give_up(self) -> None:
         _log.warn(
-            "the snapshot is not finished after {seconds:g} s and is given up; the next "
-            "start reads the log instead",
+            "abandoning the unfinished snapshot after {seconds:g} s; the next start "
+            "will replay the WAL instead",
             seconds=FINISH_SECONDS,
         )
         self._aborted = True
@@ -197,7 +199,7 @@ class Snapshots:
         return b"".join(piece)
 
     async def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
-        _log.info("snapshot at index {index} begins", index=meta.index)
+        _log.info("saving a snapshot at index {index}", index=meta.index)
         began = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
         size, applied_bytes = 0, self._raft.applied_bytes
@@ -232,7 +234,7 @@ class Snapshots:
         self.newest_since = now = self._clock.seconds()
         self.save_seconds.observe(now - began)
         _log.info(
-            "snapshot at index {index} is durable, {size} bytes",
+            "saved the snapshot at index {index} ({size} bytes)",
             index=meta.index,
             size=size,
         )

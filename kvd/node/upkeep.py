@@ -111,8 +111,9 @@ class Upkeep:
         self._raising = False
         if self._cluster.feature_level >= level:
             _log.info(
-                "the cluster is at feature level {reached}; its members cannot go back to a "
-                "release without it (docs/upgrades.rst, Upgrades and downgrades)",
+                "the cluster is now at feature level {reached}; members can no longer "
+                "be downgraded to a release that does not support it "
+                "(docs/upgrades.rst, Upgrades and downgrades)",
                 reached=level,
             )
 
@@ -183,8 +184,8 @@ class Upkeep:
         elif not self._is_only_choice:
             self._is_only_choice = True
             _log.warn(
-                "no other member is known to have room and a working disk: "
-                "this one leads on"
+                "cannot transfer leadership, because no other member is known to have "
+                "a working disk with free space; this member remains the leader"
             )
 
     def _check_save(self) -> None:
@@ -200,6 +201,7 @@ class Upkeep:
         self._is_stuck = seconds > self._settings.request_timeout_seconds
         if self._is_stuck and not was_stuck:
             _log.error(
-                "the disk has been at work on a save for {seconds:.0f} s",
+                "a write to the WAL has been in progress for {seconds:.0f} s; check "
+                "the disk",
                 seconds=seconds,
             )

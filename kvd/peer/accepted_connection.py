@@ -129,7 +129,9 @@ class AcceptedConnection(MessageConnection):
         self.transport.setTcpKeepAlive(True)
         self.transport.registerProducer(self, True)
         self._hello_call = self._clock.callLater(
-            self._settings.hello_seconds, self.drop, "no Hello came"
+            self._settings.hello_seconds,
+            self.drop,
+            "timed out waiting for the peer handshake (Hello)",
         )
 
     def receive_boxes(self, data: bytes) -> None:
@@ -149,7 +151,9 @@ class AcceptedConnection(MessageConnection):
             if name == Members.commandName and ASK in box:
                 self._members_requested(box[ASK], box)
             elif name != Hello.commandName or ASK not in box or self.member_list:
-                raise PeerError("something else than a Hello")
+                raise PeerError(
+                    "expected a peer handshake (Hello), but received another command"
+                )
             else:
                 self._hello_received(box[ASK], box)
         elif name == Batch.commandName:
@@ -159,7 +163,7 @@ class AcceptedConnection(MessageConnection):
         elif name == Received.commandName and self.send_queue is not None:
             pass  # it only shows that the connection works
         elif ASK not in box:
-            raise PeerError("a command without a tag")
+            raise PeerError("the peer sent a command without a request tag")
         elif name == Ping.commandName:
             self.count_unread()
             self.answer(box[ASK], Ping)
@@ -168,7 +172,9 @@ class AcceptedConnection(MessageConnection):
         elif self.purpose is Purpose.SNAPSHOT:
             self._snapshot_command(name, box)
         else:
-            raise PeerError("a command that does not belong here")
+            raise PeerError(
+                "the peer sent a command that is not valid on this connection"
+            )
 
     # -- Hello ---------------------------------------------------------------------
 
@@ -186,8 +192,8 @@ class AcceptedConnection(MessageConnection):
             return version
         return HelloRejection(
             Refusal.VERSION,
-            f"peer protocol versions {oldest} to {newest} offered,"
-            f" {OLDEST_VERSION} to {PROTOCOL_VERSION} understood",
+            f"no common peer protocol version: {oldest} to {newest} offered, "
+            f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported",
         )
 
     def _hello_received(self, tag: bytes, box: amp.AmpBox) -> None:
@@ -199,7 +205,9 @@ class AcceptedConnection(MessageConnection):
         try:
             purpose = Purpose(values["purpose"])
         except ValueError:
-            raise PeerError("a purpose that we do not know") from None
+            raise PeerError(
+                "the peer handshake requested an unknown connection type"
+            ) from None
         hello = HelloFields(
             cluster_id=values["cluster"],
             member_id=values["member"],
@@ -284,7 +292,9 @@ class AcceptedConnection(MessageConnection):
         if not self.member_list:
             self.member_list = self._listener.facts()
         if start >= len(self.member_list):
-            raise PeerError("a question behind the end of the list of members")
+            raise PeerError(
+                "the peer requested an offset past the end of the member list"
+            )
         piece = self.member_list[start : start + PIECE_BYTES_MAX]
         size = len(self.member_list)
         self.answer(tag, Members, version=version, size=size, piece=piece)
@@ -311,17 +321,24 @@ class AcceptedConnection(MessageConnection):
         tag = box[ASK]
         if name == SnapshotStart.commandName:
             if self._incoming_snapshot is not None:
-                raise PeerError("a second snapshot on one connection")
+                raise PeerError(
+                    "the peer started a second snapshot on the same connection"
+                )
             values = self.parsed(SnapshotStart.parseArguments, box)
             message = self.decoded(values["message"])
             if not isinstance(message, InstallSnapshot):
-                raise PeerError("a snapshot that is none")
+                raise PeerError(
+                    "the snapshot transfer did not start with an InstallSnapshot "
+                    "message"
+                )
             self._incoming_snapshot = self._listener.snapshot_offered(
                 self, message, values["size"]
             )
             self.answer(tag, SnapshotStart, window=CHUNKS_IN_FLIGHT_MAX)
         elif self._incoming_snapshot is None:
-            raise PeerError("a part of a snapshot that never began")
+            raise PeerError(
+                "the peer sent snapshot data before starting a snapshot transfer"
+            )
         elif name == SnapshotChunk.commandName:
             values = self.parsed(SnapshotChunk.parseArguments, box)
             self._incoming_snapshot.chunk(values["content"], tag)
@@ -329,13 +346,15 @@ class AcceptedConnection(MessageConnection):
             values = self.parsed(SnapshotEnd.parseArguments, box)
             self._incoming_snapshot.end(values["checksum"], tag)
         else:
-            raise PeerError("a command that does not belong here")
+            raise PeerError(
+                "the peer sent a command that is not valid on this connection"
+            )
 
     # -- ends ----------------------------------------------------------------------
 
     def pauseProducing(self) -> None:
         if self.send_queue is None:
-            self.drop("it does not read its answers")
+            self.drop("the peer is not reading its responses")
         super().pauseProducing()
 
     def connection_closed(self, why: str) -> None:

@@ -37,11 +37,11 @@ ERROR_DESCRIPTION = b"_error_description"
 
 REASON_CHARACTERS_MAX = 300
 
-_HTTP = "it speaks HTTP, as clients do: they are served at listen-client-urls"
+_HTTP = "received HTTP on the peer port; clients must connect to listen-client-urls"
 # Other protocols by their first two bytes, which stand where a box has a key's length.
 _OTHER_PROTOCOLS = {
     **dict.fromkeys((b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), _HTTP),
-    b"\x16\x03": "it speaks TLS, and listen-peer-urls has http here",
+    b"\x16\x03": "received a TLS handshake, but this URL in listen-peer-urls uses http",
 }
 
 # Any: each command has arguments of its own types.
@@ -174,15 +174,15 @@ class BoxConnection(amp.BinaryBoxProtocol):
     def proto_key(self, string: bytes) -> str:
         box: amp.AmpBox = self._currentBox  # type: ignore[assignment]  # untyped
         if string and len(box) >= BOX_KEYS_MAX:
-            raise PeerError("a box with too many keys")
+            raise PeerError("an AMP message from the peer has too many keys")
         if string and sum(map(len, box.values())) > BOX_BYTES_MAX:
-            raise PeerError("a box with too many bytes")
+            raise PeerError("an AMP message from the peer is too large")
         return str(super().proto_key(string))
 
     def lengthLimitExceeded(self, length: int) -> None:
         raise PeerError(
             _OTHER_PROTOCOLS.get(length.to_bytes(2, "big"))
-            or f"an AMP key of {length} bytes"
+            or f"an AMP key from the peer is too long: {length} bytes"
         )
 
     def ampBoxReceived(self, box: amp.AmpBox) -> None:
@@ -196,13 +196,18 @@ class BoxConnection(amp.BinaryBoxProtocol):
         tag = box.get(ERROR if refused else ANSWER, b"")
         question = self._questions.get(tag)
         if question is None:
-            raise PeerError("a box that is no command and answers nothing")
+            raise PeerError(
+                "an AMP message from the peer is neither a command nor a response to "
+                "one"
+            )
         command, answer = question
         if refused:
             del self._questions[tag]
             why = box.get(ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
             answer.errback(
-                Declined(printable(why) or "the other side failed to answer")
+                Declined(
+                    printable(why) or "the peer returned an error without a description"
+                )
             )
             return
         # An answer without sense ends the connection, which fails all questions on it.
@@ -219,7 +224,9 @@ class BoxConnection(amp.BinaryBoxProtocol):
         try:
             values: Values = parse(box, self)
         except (KeyError, ValueError) as problem:
-            raise PeerError(f"a box without sense: {problem!r}") from None
+            raise PeerError(
+                f"malformed AMP message from the peer: {problem!r}"
+            ) from None
         return values
 
     # -- silence -------------------------------------------------------------------
@@ -231,7 +238,9 @@ class BoxConnection(amp.BinaryBoxProtocol):
         def passed() -> None:
             self._silent_ticks += 1
             if self._silent_ticks > silent_max:
-                self.drop(f"silent for {silent_max * interval_seconds:g} seconds")
+                self.drop(
+                    f"nothing received for {silent_max * interval_seconds:g} seconds"
+                )
                 return
             self._tick_call = self._clock.callLater(interval_seconds, passed)
             self.tick()

@@ -51,8 +51,8 @@ QUESTIONS_IN_FLIGHT_MAX = 16
 """Maximum number of questions on one connection without an answer, each way."""
 
 OTHER_FOLDER = (
-    "it has another data folder than before: its data was lost, so it has to be replaced "
-    "(docs/clusters.rst, Replacing a dead member)"
+    "the member's data directory has changed, so its data was lost and it must be "
+    "replaced (docs/clusters.rst, Replacing a dead member)"
 )
 """Reason for which a connection is refused, or ended once the member's folder is known."""
 
@@ -87,7 +87,9 @@ class Number(amp.Argument):
 
     def fromString(self, inString: bytes) -> int:
         if len(inString) != _NUMBER.size:
-            raise PeerError(f"a number of {len(inString)} bytes")
+            raise PeerError(
+                f"an integer from the peer has the wrong length: {len(inString)} bytes"
+            )
         value: int = _NUMBER.unpack(inString)[0]
         return value
 
@@ -108,7 +110,9 @@ def decode_founders(data: bytes) -> dict[int, int]:
     :raises PeerError: other bytes.
     """
     if len(data) % _FOUNDER.size:
-        raise PeerError(f"founders in {len(data)} bytes")
+        raise PeerError(
+            f"the list of initial members has an invalid length: {len(data)} bytes"
+        )
     return dict(_FOUNDER.iter_unpack(data))
 
 

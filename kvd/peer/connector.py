@@ -59,7 +59,7 @@ def dial(
         if isinstance(problem, PeerError):
             return failure
         if isinstance(problem, DeferredTimeout | ConnectingCancelledError):
-            return Failure(PeerError(f"no answer within {seconds:g} seconds"))
+            return Failure(PeerError(f"no response within {seconds:g} seconds"))
         return Failure(PeerError(_reason(failure)))
 
     def cancel(_: object) -> None:

@@ -88,7 +88,7 @@ class DialledConnection(MessageConnection):
         self.purpose = purpose
         self._ping_outstanding = False
         self.welcome: Deferred[DialledConnection] = Deferred(
-            lambda _: self.drop("given up")
+            lambda _: self.drop("the request was canceled")
         )
         self.on_message: Callable[[Message], None] | None = None
         self.on_question: Callable[[bytes, bytes], Deferred[bytes]] | None = None
@@ -132,11 +132,17 @@ class DialledConnection(MessageConnection):
             refusal = _refusal(values) if ours and meant else None
             return HelloRefused(printable(values["reason"]), refusal)
         if not ours:
-            return HelloRefused(f"it belongs to cluster {values['cluster']:x}")
+            return HelloRefused(
+                f"the peer belongs to a different cluster, {values['cluster']:x}"
+            )
         if not meant:
-            return HelloRefused(f"it is member {values['member']:x}")
+            return HelloRefused(
+                f"a different member, {values['member']:x}, is listening at this URL"
+            )
         if not OLDEST_VERSION <= values["version"] <= PROTOCOL_VERSION:
-            return HelloRefused(f"it chose protocol version {values['version']}")
+            return HelloRefused(
+                f"the peer chose unsupported protocol version {values['version']}"
+            )
         if self._expected_folder and values["folder"] != self._expected_folder:
             return HelloRefused(OTHER_FOLDER)
         try:
@@ -158,7 +164,9 @@ class DialledConnection(MessageConnection):
         elif self.on_question is not None and name == Question.commandName:
             self.answer_question(box)
         elif name != Received.commandName or not self.welcome.called:
-            raise PeerError("a command that a dialler does not take")
+            raise PeerError(
+                "the peer sent a command that is not valid on an outgoing connection"
+            )
 
     def other_member(self) -> int:
         return self._expected
@@ -169,7 +177,7 @@ class DialledConnection(MessageConnection):
 
     def question_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         if self.on_question is None:
-            return fail(PeerError("questions are not answered here"))
+            return fail(PeerError("this connection does not accept RPCs"))
         return self.on_question(kind, body)
 
     def tick(self) -> None:

@@ -28,8 +28,8 @@ from kvd.peer.snapshot_receiver import SnapshotReceiver
 _LOST: Final = {
     Refusal.BOOTSTRAPPED: NOTHING_HERE,
     Refusal.REMOVED: (
-        "; if it was added again since, start it with initial-cluster-state: existing; "
-        "otherwise add it first (docs/clusters.rst, Replacing a dead member)"
+        "; add the member again if you have not yet done so, then start it with "
+        "initial-cluster-state: existing (docs/clusters.rst, Replacing a dead member)"
     ),
 }
 
@@ -127,6 +127,6 @@ class FoundingTransport:
             except PeerError as problem:
                 problems.append(str(problem))
             else:
-                connection.drop("it has answered")
+                connection.drop("the request completed")
                 return connection.founder_state
         raise PeerError("; ".join(problems))

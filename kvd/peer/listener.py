@@ -110,7 +110,9 @@ class PeerListener:
     def stop(self) -> list[Deferred[None]]:
         """Accept no more; returns a Deferred for the end of each connection."""
         self._running = False
-        return [each.finish("we are stopping") for each in tuple(self._accepted)]
+        return [
+            each.finish("this member is stopping") for each in tuple(self._accepted)
+        ]
 
     def received_bytes(self, member_id: int) -> int:
         """Bytes received from this member since the start."""
@@ -126,7 +128,7 @@ class PeerListener:
         self._processes.pop(member_id, None)
         for connection in tuple(self._accepted):
             if connection.member_id == member_id:
-                connection.finish("it is no member any more")
+                connection.finish("the peer is no longer a member")
 
     def _accept(self) -> AcceptedConnection | None:
         if not self._running:
@@ -134,7 +136,7 @@ class PeerListener:
         if len(self._strangers) >= self._settings.strangers_max:
             oldest = next(iter(self._strangers))
             del self._strangers[oldest]
-            oldest.drop("too many connections without a Hello")
+            oldest.drop("too many connections are waiting for a peer handshake (Hello)")
         connection = AcceptedConnection(
             clock=self._clock,
             settings=self._settings,
@@ -153,8 +155,8 @@ class PeerListener:
         if hello.cluster_id != ours.cluster_id:
             return HelloRejection(
                 Refusal.OTHER_CLUSTER,
-                f"member {hello.member_id:x} of cluster {hello.cluster_id:x} knocked at"
-                f" cluster {ours.cluster_id:x}",
+                f"cluster ID mismatch: member {hello.member_id:x} of cluster "
+                f"{hello.cluster_id:x} tried to connect to cluster {ours.cluster_id:x}",
             )
         if hello.expected != ours.member_id or hello.member_id in {
             ours.member_id,
@@ -162,8 +164,8 @@ class PeerListener:
         }:
             return HelloRejection(
                 Refusal.OTHER_MEMBER,
-                f"member {hello.member_id:x} looked for member {hello.expected:x}"
-                f" and found {ours.member_id:x}",
+                f"member ID mismatch: member {hello.member_id:x} expected member "
+                f"{hello.expected:x} but reached {ours.member_id:x}",
             )
         if (
             not self._peers
@@ -197,8 +199,8 @@ class PeerListener:
     def _stranger(self, hello: HelloFields) -> HelloRejection:
         return HelloRejection(
             Refusal.STRANGER,
-            f"member {hello.member_id:x} is not known to member"
-            f" {self.identity.member_id:x} (yet)",
+            f"member {hello.member_id:x} is not yet known to member "
+            f"{self.identity.member_id:x}",
         )
 
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
@@ -277,13 +279,14 @@ class PeerListener:
             before = self._incoming.get(connection.member_id)
             self._incoming[connection.member_id] = connection
             if before is not None:
-                before.drop("a newer connection of the same member takes its place")
+                before.drop("replaced by a newer connection from the same member")
                 self._look_for_copies(before, connection)
             peer = self._peers.get(connection.member_id)
             if peer is None:
                 self._remotes.add(connection.member_id)
                 self._log.info(
-                    "member {member_id:x} at {address} is not known here yet, and heard",
+                    "accepted a connection from member {member_id:x} at {address}, "
+                    "which is not yet in this member's member list",
                     member_id=connection.member_id,
                     address=connection.address,
                 )
@@ -310,9 +313,9 @@ class PeerListener:
         self._processes[member_id] = [*others[-1:], process_id], returns
         if returns % RETURNS_LOGGED == RETURNS_MAX + 1:
             self._log.error(
-                "member {member_id:x} runs twice, at {before} and at {address}: one of them has a "
-                "copy of the other's data. Stop both, remove the member and add it again "
-                "(docs/clusters.rst, Replacing a lost disk)",
+                "member {member_id:x} is running twice, at {before} and at {address}; "
+                "one uses a copy of the other's data directory. Stop both, remove the "
+                "member and add it again (docs/clusters.rst, Replacing a lost disk)",
                 member_id=member_id,
                 before=before.address,
                 address=connection.address,
@@ -330,7 +333,7 @@ class PeerListener:
     ) -> Deferred[bytes]:
         """Answer a question of a known member."""
         if self._answer is None or connection.member_id not in self._peers:
-            return fail(PeerError("the member is not known here"))
+            return fail(PeerError("the sender is not a known member"))
         return self._answer(kind, body)
 
     def snapshot_offered(
@@ -362,7 +365,7 @@ class PeerListener:
                 self._log_refusal(connection, why)
             return
         self._log.info(
-            "connection from member {member_id:x} at {address} ended: {why}",
+            "connection from member {member_id:x} at {address} closed: {why}",
             member_id=connection.member_id,
             address=connection.address,
             why=why,
@@ -386,7 +389,7 @@ class PeerListener:
         self._refusals_logged[why] = now
         log = self._log.info if is_new else self._log.warn
         log(
-            "refused a connection from {address}: {why}",
+            "rejected a peer connection from {address}: {why}",
             address=connection.address,
             why=why,
         )

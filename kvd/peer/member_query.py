@@ -69,7 +69,9 @@ class _MembersConnection(BoxConnection):
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
         super().__init__(clock=clock, settings=settings)
         self._document = bytearray()
-        self.facts: Deferred[ClusterFacts] = Deferred(lambda _: self.drop("given up"))
+        self.facts: Deferred[ClusterFacts] = Deferred(
+            lambda _: self.drop("the request was canceled")
+        )
 
     def connectionMade(self) -> None:
         self._ask()
@@ -91,21 +93,23 @@ class _MembersConnection(BoxConnection):
     def _take(self, values: Values) -> None:
         version, size, piece = values["version"], values["size"], values["piece"]
         if not OLDEST_VERSION <= version <= PROTOCOL_VERSION:
-            raise PeerError(f"it speaks protocol version {version}")
+            raise PeerError(f"the peer uses unsupported protocol version {version}")
         if size > FACTS_BYTES_MAX:
-            raise PeerError(f"a list of members of {size} bytes")
+            raise PeerError(f"the peer's member list is too large: {size} bytes")
         self._document += piece
         if not piece or len(self._document) > size:
-            raise PeerError("a list of members that does not fit together")
+            raise PeerError("the peer's member list does not match its declared size")
         if len(self._document) < size:
             self._ask()
             return
         try:
             facts = decode_facts(bytes(self._document))
         except RequestError:
-            raise PeerError("a list of members that cannot be read") from None
+            raise PeerError("cannot decode the peer's member list") from None
         if not facts.members:
-            raise PeerError("it does not know the members (yet)")
+            raise PeerError(
+                "the peer returned an empty member list; it may still be starting"
+            )
         self._end(facts)
 
     def _end(self, outcome: ClusterFacts | PeerError) -> None:
@@ -113,10 +117,12 @@ class _MembersConnection(BoxConnection):
             self.facts.errback(outcome)
         else:
             self.facts.callback(outcome)
-        self.drop("it has answered")
+        self.drop("the request completed")
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:  # noqa: ARG002 -- the other sides use it
-        raise PeerError("a command that a member query does not take")
+        raise PeerError(
+            "the peer sent an unexpected command during a member list request"
+        )
 
     def connection_closed(self, why: str) -> None:
         if not self.facts.called:

@@ -96,7 +96,9 @@ class MessageConnection(BoxConnection):
         :raises PeerError: not a message from them to us.
         """
         if self.purpose is not Purpose.MESSAGES:
-            raise PeerError("messages on a connection that is not for them")
+            raise PeerError(
+                "the peer sent Raft messages on a connection opened for another purpose"
+            )
         self._unreported_bytes += len(piece)
         if self._unreported_bytes >= RECEIVED_BYTES:
             self.tell(Received, size=self._unreported_bytes)
@@ -104,7 +106,9 @@ class MessageConnection(BoxConnection):
         for encoded in self._messages.add(piece):
             message = self.decoded(encoded)
             if isinstance(message, InstallSnapshot):
-                raise PeerError("a snapshot among the messages")
+                raise PeerError(
+                    "the peer sent a snapshot on the connection for Raft messages"
+                )
             self.message_received(message)
             if self.closed:
                 return
@@ -115,7 +119,9 @@ class MessageConnection(BoxConnection):
         """
         message = self.decoded(encoded)
         if self.purpose is not Purpose.MESSAGES or type(message) not in URGENT:
-            raise PeerError("a message that may not overtake others")
+            raise PeerError(
+                "the peer sent a Raft message as urgent that must be delivered in order"
+            )
         self.message_received(message)
 
     def decoded(self, encoded: Data) -> Message:
@@ -128,8 +134,8 @@ class MessageConnection(BoxConnection):
         other = self.other_member()
         if message.to != self._identity.member_id or message.sender != other:
             raise PeerError(
-                f"a message from {message.sender:x} to {message.to:x}"
-                f" on the connection of {other:x}"
+                f"misaddressed Raft message from {message.sender:x} to {message.to:x} "
+                f"on the connection with member {other:x}"
             )
         return message
 
@@ -146,9 +152,9 @@ class MessageConnection(BoxConnection):
             questions, or too many wait.
         """
         if self.version < QUESTIONS_VERSION:
-            return fail(PeerError("the release of the other side answers no questions"))
+            return fail(PeerError("the peer's kvd release is too old to support RPCs"))
         if self._asked >= QUESTIONS_IN_FLIGHT_MAX:
-            return fail(PeerError("too many questions wait for the other side"))
+            return fail(PeerError("too many RPCs to the peer are in flight"))
         self._asked += 1
         answer: Deferred[bytes] = Deferred()
 
@@ -166,9 +172,11 @@ class MessageConnection(BoxConnection):
         :raises PeerError: it makes no sense, or too many wait for an answer.
         """
         if ASK not in box or self.purpose is not Purpose.MESSAGES:
-            raise PeerError("a question that does not belong here")
+            raise PeerError(
+                "the peer sent an RPC without a tag or on the wrong connection"
+            )
         if self._answering >= QUESTIONS_IN_FLIGHT_MAX:
-            raise PeerError("too many questions at a time")
+            raise PeerError("the peer sent too many concurrent RPCs")
         self.count_unread()
         values = self.parsed(Question.parseArguments, box)
         tag = box[ASK]
@@ -177,7 +185,7 @@ class MessageConnection(BoxConnection):
         def answered(body: bytes) -> None:
             self._answering -= 1
             if len(body) > QUESTION_BYTES_MAX:
-                self.decline(tag, "the answer is too long")
+                self.decline(tag, "the RPC response is too large")
             else:
                 self.answer(tag, Question, body=body)
 
@@ -197,7 +205,7 @@ class MessageConnection(BoxConnection):
         if self.full:
             self._unread += 1
             if self._unread > UNREAD_MAX:
-                raise PeerError("it does not read its answers")
+                raise PeerError("the peer is not reading its responses")
 
     # -- sending -------------------------------------------------------------------
 

@@ -59,7 +59,10 @@ class Reassembly:
                 break
             length: int = _LENGTH.unpack_from(whole, position)[0]
             if not 0 < length <= self._message_bytes_max:
-                raise PeerError(f"a message of {length} bytes")
+                raise PeerError(
+                    f"a Raft message from the peer has an invalid length: {length} "
+                    "bytes"
+                )
             if start + length > end:
                 self._wanted = FRAME_BYTES + length
                 break

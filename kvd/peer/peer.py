@@ -112,7 +112,7 @@ class Peer:
         self._failures = 0
         if self.connection is not None:
             if self.url not in urls:
-                self.connection.drop("the member has other peer URLs now")
+                self.connection.drop("the member's peer URLs changed")
             return
         if self._attempt is not None:
             self._attempt.cancel()
@@ -146,7 +146,7 @@ class Peer:
         if self.connection is not None:
             if self.send_queue is not None:
                 self.send_queue.flush()
-            return self.connection.finish("we are stopping")
+            return self.connection.finish("this member is stopping")
         return succeed(None)
 
     # -- dialling ------------------------------------------------------------------
@@ -154,14 +154,18 @@ class Peer:
     def _dial(self) -> None:
         self._wait = None
         if not self.urls:
-            self._failed(Failure(PeerError("it has no peer URLs")))
+            self._failed(Failure(PeerError("the member has no peer URLs")))
             return
         self.url = self.urls[self._failures % len(self.urls)]
         attempt = self._attempt = self._dialler.dial(
             self.url, expected=self.member_id, purpose=Purpose.MESSAGES
         )
         attempt.addCallbacks(self._connected, self._failed)
-        attempt.addErrback(lambda failure: self._log.failure("a peer", failure))
+        attempt.addErrback(
+            lambda failure: self._log.failure(
+                "internal error while connecting to a peer", failure
+            )
+        )
 
     def _connected(self, connection: DialledConnection) -> None:
         self._attempt = None
@@ -226,7 +230,7 @@ class Peer:
         if why != self._logged_reason and rounds >= PATIENT_ROUNDS:
             self._logged_reason = why
             self._log.warn(
-                "cannot send to member {member_id:x} at {url}: {why}",
+                "cannot connect to member {member_id:x} at {url}: {why}",
                 member_id=self.member_id,
                 url=self.url,
                 why=why,
@@ -246,7 +250,7 @@ class Peer:
         self._logged_reason = why
         self.counts.disconnections += 1
         self._log.warn(
-            "lost member {member_id:x} at {url}: {why}",
+            "lost the connection to member {member_id:x} at {url}: {why}",
             member_id=self.member_id,
             url=self.url,
             why=why,

@@ -61,7 +61,8 @@ class SendQueue:
         waiting = self._queued_bytes + len(self._rest)
         if size > self._settings.message_bytes_max:
             _log.error(
-                "a message of {size} bytes to member {member_id:x} is too large",
+                "dropped a Raft message to member {member_id:x} because it is too "
+                "large: {size} bytes",
                 size=size,
                 member_id=self._member_id,
             )

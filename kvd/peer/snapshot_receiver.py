@@ -88,7 +88,10 @@ class SnapshotStream:
             or self._ending is not None
             or not content
         ):
-            raise PeerError("a chunk of a snapshot that does not belong there")
+            raise PeerError(
+                "the peer sent a snapshot chunk that is empty, out of order or past "
+                "the end"
+            )
         self._digest.update(content)
         self._waiting.append((content, tag))
         if self._busy:
@@ -102,11 +105,11 @@ class SnapshotStream:
         """
         if self._received_bytes != self.size or self._ending is not None:
             raise PeerError(
-                f"a snapshot of {self.size} bytes that ends after"
-                f" {self._received_bytes}"
+                f"the snapshot transfer ended after {self._received_bytes} of "
+                f"{self.size} bytes"
             )
         if checksum != self._digest.digest():
-            raise PeerError("a snapshot whose checksum is wrong")
+            raise PeerError("checksum mismatch in the received snapshot")
         self._ending = (checksum, tag)
         self._go_on()
 
@@ -116,8 +119,8 @@ class SnapshotStream:
             self._over = True
             self._stop_stall()
             self._log.warn(
-                "snapshot from member {member_id:x} came to nothing after"
-                " {received} of {size} bytes: {why}",
+                "receiving a snapshot from member {member_id:x} failed after "
+                "{received} of {size} bytes: {why}",
                 member_id=self.member_id,
                 received=self._received_bytes,
                 size=self.size,
@@ -145,7 +148,9 @@ class SnapshotStream:
             )
         else:
             self._stall_call = self._clock.callLater(
-                self._stall_seconds, self._connection.drop, "the snapshot stalled"
+                self._stall_seconds,
+                self._connection.drop,
+                "the snapshot transfer stalled",
             )
 
     def _written(self, _: object, chunks: list[tuple[bytes, bytes]]) -> None:
@@ -156,8 +161,8 @@ class SnapshotStream:
         if not self._begun:
             self._begun = True
             self._log.info(
-                "snapshot at index {index} begins to arrive from member {member_id:x},"
-                " {size} bytes",
+                "receiving a snapshot at index {index} from member {member_id:x} "
+                "({size} bytes)",
                 index=self.message.meta.index,
                 member_id=self.member_id,
                 size=self.size,
@@ -177,7 +182,7 @@ class SnapshotStream:
             return
         self._over = True
         self._log.info(
-            "snapshot at index {index} from member {member_id:x} is complete",
+            "received the snapshot at index {index} from member {member_id:x}",
             index=self.message.meta.index,
             member_id=self.member_id,
         )
@@ -193,18 +198,21 @@ class SnapshotStream:
         if isinstance(failure.value, NoRoom):
             self._over = True
             self._without_room(self, failure.value)
-            self._connection.decline(tag, f"it has no room: {failure.value}")
-            self._connection.finish("there is no room for the snapshot")
+            self._connection.decline(
+                tag, f"the receiver does not have enough disk space: {failure.value}"
+            )
+            self._connection.finish("not enough disk space for the snapshot")
             self._release()
             return
         if not isinstance(failure.value, StorageError):
-            self._log.failure("receiving a snapshot", failure)
+            self._log.failure("internal error while receiving a snapshot", failure)
         else:
             self._log.error(
-                "cannot write a snapshot: {why}", why=failure.getErrorMessage()
+                "cannot write the received snapshot to disk: {why}",
+                why=failure.getErrorMessage(),
             )
         self._over = True
-        self._connection.drop(f"cannot write it: {failure.getErrorMessage()}")
+        self._connection.drop(f"cannot write the snapshot: {failure.getErrorMessage()}")
         self._release()
 
     def _stop_stall(self) -> None:
@@ -253,9 +261,9 @@ class SnapshotReceiver:
         """
         if self._current is not None:
             if message.term < self._current[1].message.term:
-                raise PeerError("a snapshot of a newer leader is under way")
-            self._current[0].drop("a newer snapshot takes its place")
-            self.ended(self._current[0], "a newer one takes its place")
+                raise PeerError("already receiving a snapshot from a newer leader")
+            self._current[0].drop("superseded by a newer snapshot")
+            self.ended(self._current[0], "superseded by a newer snapshot")
         stream = SnapshotStream(
             persistence=self._persistence,
             connection=connection,
@@ -281,7 +289,7 @@ class SnapshotReceiver:
     def stop(self) -> Deferred[None]:
         """Give up what is under way; fires when the disk is left alone."""
         if self._current is not None:
-            self.ended(self._current[0], "we are stopping")
+            self.ended(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
     def _without_room(self, stream: SnapshotStream, why: NoRoom) -> None:
@@ -289,8 +297,9 @@ class SnapshotReceiver:
         if not self._lacks_room:
             self._lacks_room = True
             self._log.error(
-                "the leader's snapshot of {size} bytes does not fit on the disk: {why}; "
-                "without it this member cannot follow, and serves what it has",
+                "not enough disk space for the leader's snapshot of {size} bytes: "
+                "{why}; this member cannot catch up and serves stale data until you "
+                "free some space",
                 size=stream.size,
                 why=why,
             )

@@ -69,7 +69,7 @@ class SnapshotSender:
         if self._dialling is not None:
             self._dialling.cancel()
         if self._connection is not None:
-            self._connection.drop("the snapshot was given up")
+            self._connection.drop("the snapshot transfer was canceled")
 
     async def _run(self) -> None:
         reader = await self._persistence.open_snapshot()
@@ -79,7 +79,7 @@ class SnapshotSender:
             try:
                 connection = await self._dialling
             except CancelledError:
-                raise PeerError("the snapshot was given up") from None
+                raise PeerError("the snapshot transfer was canceled") from None
             finally:
                 self._dialling = None
             self._connection = connection
@@ -87,13 +87,13 @@ class SnapshotSender:
                 await self._stream(reader, connection)
             finally:
                 self._connection = None
-                connection.finish("the snapshot has ended")
+                connection.finish("the snapshot transfer is over")
         finally:
             reader.close()
 
     def _check(self) -> None:
         if self._cancelled:
-            raise PeerError("the snapshot was given up")
+            raise PeerError("the snapshot transfer was canceled")
 
     async def _stream(
         self, reader: SnapshotReader, connection: DialledConnection
@@ -139,6 +139,8 @@ class SnapshotSender:
             seconds = self._settings.snapshot_stall_seconds
 
         def timed_out(_: object, seconds: float) -> NoReturn:
-            raise PeerError(f"no progress within {seconds:g} seconds")
+            raise PeerError(
+                f"the snapshot transfer made no progress for {seconds:g} seconds"
+            )
 
         return await answer.addTimeout(seconds, self._clock, timed_out)

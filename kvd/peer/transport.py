@@ -300,17 +300,17 @@ class AmpTransport:
             ok = not isinstance(result, Failure)
             if isinstance(result, Failure):
                 _log.warn(
-                    "snapshot to member {member_id:x} came to nothing: {why}",
+                    "sending a snapshot to member {member_id:x} failed: {why}",
                     member_id=member_id,
                     why=result.getErrorMessage(),
                 )
                 if not isinstance(result.value, PeerError | StorageError):
-                    _log.failure("sending a snapshot", result)
+                    _log.failure("internal error while sending a snapshot", result)
                 if isinstance(result.value, Declined):
                     return
             else:
                 _log.info(
-                    "snapshot of {size} bytes sent to member {member_id:x}",
+                    "sent a snapshot of {size} bytes to member {member_id:x}",
                     size=sender.sent_bytes,
                     member_id=member_id,
                 )

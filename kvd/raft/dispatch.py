@@ -53,7 +53,7 @@ TERM_FIRST_MAX: Final = 1 << 62
 def step(state: State, message: Message) -> None:
     """Handle a message; no content can do harm that Raft excludes."""
     if message.to != state.me or message.sender == state.me:
-        state.notice("misdirected", sender=f"{message.sender:x}")
+        state.notice("misaddressed_message", sender=f"{message.sender:x}")
         return
     if message.term - state.term > TERM_STEP_MAX and (
         state.term or message.term > TERM_FIRST_MAX
@@ -110,7 +110,7 @@ def _refuse_term(state: State, message: Message) -> None:
     if message.sender != state.doubted:
         state.doubted = message.sender
         state.notice(
-            "term_refused",
+            "term_rejected",
             sender=f"{message.sender:x}",
             term=message.term,
             reason="the term is too far ahead to result from elections",

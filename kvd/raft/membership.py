@@ -79,7 +79,7 @@ def forwarded(state: State, sender: int, data: bytes) -> None:
     if state.role is Role.LEADER:
         refusal = propose(state, decode_change(data))
     if refusal is not None:
-        state.notice("change_refused", reason=refusal.value)
+        state.notice("change_rejected", reason=refusal.value)
         state.messages.append(ChangeRefused(sender, state.me, 0, refusal, data))
 
 

@@ -172,7 +172,9 @@ def append_answered(state: State, message: AppendResponse) -> None:
     index = message.index
     last = state.log.last
     if index > last:
-        state.notice("impossible_answer", sender=f"{message.sender:x}", index=index)
+        state.notice(
+            "invalid_append_response", sender=f"{message.sender:x}", index=index
+        )
         return
     probing = progress.state is ProgressState.PROBE
     if progress.accepted(index, last):

@@ -79,7 +79,7 @@ def ended(state: State, member_id: int, ok: bool) -> None:
     if not ok:
         progress.snapshot_index = 0
     progress.become_probe(paused=True)
-    state.notice("snapshot_ended", to=f"{member_id:x}", ok=ok)
+    state.notice("snapshot_transfer_finished", to=f"{member_id:x}", ok=ok)
 
 
 def tick(state: State) -> None:

@@ -45,8 +45,10 @@ def discovery(monkeypatch):
 def test_a_discovered_member_founds_its_cluster(house, discovery):
     house.start(DISCOVERED)
     house.run()
-    house.line(level="info", text="founders: default=http://localhost:2380")
-    house.line(level="info", text="new cluster of default")
+    house.line(level="info", text="initial members: default=http://localhost:2380")
+    house.line(
+        level="info", text="bootstrapping a new cluster; initial members: default"
+    )
     house.line(level="info", text="ready to serve")
     house.stop()
     # With data nobody is asked.
@@ -54,7 +56,7 @@ def test_a_discovered_member_founds_its_cluster(house, discovery):
     house.lines.clear()
     house.start(DISCOVERED)
     house.run()
-    house.line(level="warn", text=f"discovery: {URL} is ignored")
+    house.line(level="warn", text=f"discovery: ignoring {URL}")
     house.line(level="info", text="ready to serve")
     assert discovery.asked == []
     house.stop()
@@ -127,7 +129,9 @@ def test_a_member_stopped_while_it_waited_goes_on(house, discovery):
     discovery.put("1", "other=http://10.0.0.9:2380")
     house.start(DISCOVERED)
     house.run(0.5)
-    house.line(level="info", text="founders: default=http://localhost:2380,other=")
+    house.line(
+        level="info", text="initial members: default=http://localhost:2380,other="
+    )
     house.stop()
 
 
@@ -169,7 +173,7 @@ def test_a_joining_member_may_find_the_others_in_the_dns(house, monkeypatch):
     )
     house.run(0.1)
     house.line(level="info", text="found member 0=http://10.0.0.9:2380")
-    house.line(level="info", text="asking the members of the cluster about this one")
+    house.line(level="info", text="fetching the member list from the existing cluster")
     assert [client[:2] for client in house.reactor.tcpClients] == [("10.0.0.9", 2380)]
     house.stop()
 
@@ -194,7 +198,7 @@ def test_own_url_must_be_one_of_initial_cluster_under_whatever_name(house):
     text = (
         "--initial-cluster has default=http://10.0.0.7:2380 but missing from "
         "--initial-advertise-peer-urls=http://me.example:2380 "
-        "(http://10.0.0.7:2380 is at 10.0.0.7)"
+        "(http://10.0.0.7:2380 resolves to 10.0.0.7)"
     )
     house.line(level="critical", text=text)
     assert house.process.said == ["prepare", 1]

@@ -100,9 +100,9 @@ def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
     house.run()
     for _, urls in THREE.initial_cluster[1:]:  # they never said their names
         gone = member_id_of(urls, THREE.initial_cluster_token)
-        house.line(level="warn", text=f"force-new-cluster: member {gone:x} is removed")
-    house.line(level="warn", text="the only member is default, id ")
-    house.line(level="warn", text="start it without force-new-cluster from now on")
+        house.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
+    house.line(level="warn", text="the only member is now default (ID ")
+    house.line(level="warn", text="omit force-new-cluster from future starts")
     assert b"201 Created" in house.ask(PUT)
     assert members(house).count(b'"id"') == 1
     assert b'"peerURLs":["http://localhost:2380"]' in members(house)
@@ -113,7 +113,7 @@ def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
         house.lines.clear()
         service = house.start(config)
         house.run()
-        assert not any("is removed" in text for _, text in house.lines)
+        assert not any("removed member" in text for _, text in house.lines)
         assert b'"value":"1"' in house.ask(GET)
         assert members(house).count(b'"id"') == 1
         house.stop()
@@ -145,7 +145,7 @@ def test_an_option_that_was_forgotten_removes_no_members_that_were_added_since(h
         house.run()
         said = " ".join(text for _, text in house.lines)
         assert ("force-new-cluster is ignored" in said) == is_ignored
-        assert ("is removed" in said) == is_removed
+        assert ("removed member" in said) == is_removed
         house.stop()
     house.disk.remove("/data/member/discovery")  # as the line says
     house.lines.clear()
@@ -248,7 +248,10 @@ def test_a_backup_starts_only_by_force(house):
     house.run()
     assert house.process.said == ["prepare", 1]
     line = house.line(level="critical", text="cannot start")
-    assert "data-dir /backup: a backup of member 8e9e05c52164694d of cluster" in line
+    assert (
+        "data-dir /backup: this is a backup of member 8e9e05c52164694d of cluster"
+        in line
+    )
     assert "start it once with --force-new-cluster (docs/backup.rst" in line
     house.stop()
     for config in (RESTORED, attrs.evolve(RESTORED, force_new_cluster=False)):
@@ -274,7 +277,7 @@ def test_a_term_that_no_election_made_is_left_behind_by_a_backup(house, snapshot
     house.start(attrs.evolve(CONFIG, force_new_cluster=True))
     house.run()
     line = house.line(level="critical", text="cannot start: force-new-cluster: ")
-    assert "make a backup of its data-dir with kvd backup" in line
+    assert "back up its data directory with kvd backup" in line
     house.stop()
     back_up_house(house)
     service = house.start(RESTORED)
@@ -299,7 +302,7 @@ def test_a_backup_with_a_snapshot_keeps_every_index(house):
     house.stop()
     house.start(RESTORED)
     house.run()
-    house.line(level="info", text="recovered in 0.0 s: snapshot at index")
+    house.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
     after = [house.ask(each).split(b"\r\n\r\n")[1] for each in (every, watch)]
     assert after == before
     house.stop()
@@ -474,7 +477,7 @@ def test_a_member_that_was_removed_is_told_what_to_do():
     machine.save(HardState(term=2, vote=2, commit=8), [gone])
     machine.reopen()
     with pytest.raises(
-        ConfigError, match=r"was removed from its cluster .* kvd backup"
+        ConfigError, match=r"was removed from its cluster, .* kvd backup"
     ):
         forced(machine)
 
@@ -508,7 +511,9 @@ def test_a_snapshot_without_the_cluster_stops_it():
         SnapshotMeta(5, 2, Configuration(frozenset({ME, 2, 3}))), b"not one of ours"
     )
     machine.reopen()
-    with pytest.raises(StorageError, match="the snapshot says nothing of the cluster"):
+    with pytest.raises(
+        StorageError, match="the snapshot contains no cluster membership"
+    ):
         forced(machine)
     assert machine.reopen().recovered.entries[-1].index == 7
 

@@ -15,7 +15,7 @@ from kvd.bootstrap.founding import LOG_SECONDS, RETRY_SECONDS, Founding
 from kvd.cluster.folders import UNKNOWN, Founders, FounderState
 from kvd.errors import DataLost, PeerError
 
-SILENT = PeerError("no answer within 3 seconds")
+SILENT = PeerError("no response within 3 seconds")
 LOST = DataLost("member 1 has already been bootstrapped")
 LEVEL = 4
 ALL = Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
@@ -175,7 +175,8 @@ def test_the_log_names_the_missing_founders_at_once_and_again():
         asking = Asking(SILENT, alone(3))
         assert [level for level, _ in lines] == ["info"]
         assert lines[0][1].startswith(
-            "waiting for founders: two at http://m2:2380 (no answer within 3 seconds); "
+            "waiting for initial members: two at http://m2:2380 (no response within 3 "
+            "seconds); "
         )
         assert asking.waiting == ["two at http://m2:2380"]
         # All members of a new cluster say it, so it gives no advice yet.

@@ -104,8 +104,10 @@ def test_a_member_that_was_not_added_is_refused():
 def test_a_member_that_the_cluster_does_not_have_any_more_is_named():
     """As after a restore, with the configuration of the founding."""
     line = refusal(running(ONE, NEW))
-    assert "initial-cluster names 3, the cluster has 2" in line
-    assert line.endswith("; it does not have other: name only those that it has")
+    assert "initial-cluster lists 3, but the cluster has 2" in line
+    assert line.endswith(
+        "; the cluster does not include other, so list only its current members"
+    )
 
 
 def test_a_name_that_two_members_share_is_told():
@@ -113,7 +115,7 @@ def test_a_name_that_two_members_share_is_told():
     config = attrs.evolve(CONFIG, name="one", initial_cluster=cluster)
     line = refusal(running(ONE, TWO, NEW), config)
     assert "member count is unequal" in line
-    assert line.endswith('2 members are called "one"; give each a name of its own')
+    assert line.endswith('2 members are named "one"; give each a unique name')
 
 
 def test_all_peer_urls_of_each_member_must_be_named():
@@ -164,10 +166,10 @@ def test_without_an_answer_nothing_is_begun():
     line = refusal(world)
     assert line.startswith(
         "initial-cluster: cannot fetch cluster info from peer urls: could not retrieve "
-        "cluster information from the given URLs (http://m1:2380: no answer within"
+        "cluster information from the given URLs (http://m1:2380: no response within"
     )
     alone = attrs.evolve(CONFIG, initial_cluster=CONFIG.initial_cluster[2:])
-    assert "it names no other member" in refusal(world, alone)
+    assert "initial-cluster lists no other member" in refusal(world, alone)
 
 
 def test_contradictory_options_are_refused_without_a_question():
@@ -205,9 +207,9 @@ def test_a_member_that_has_joined_is_not_compared_with_its_options_again():
 def test_the_files_of_a_member_do_not_join_another_cluster():
     line = refusal(running(ONE, TWO, NEW), begun=Identity(7, 0xC9))
     assert line.startswith(
-        "data-dir: it belongs to member 7 of cluster c9, and initial-"
+        "data-dir: the data belongs to member 7 of cluster c9, but initial-"
     )
-    assert "leads to cluster c1" in line
+    assert "points to cluster c1" in line
 
 
 def test_a_member_that_lost_its_data_does_not_join_again():

@@ -69,7 +69,7 @@ def test_a_name_for_another_address_is_told_with_it():
     assert line == (
         "initial-advertise-peer-urls: --initial-cluster has me=http://one.example:1 but "
         "missing from --initial-advertise-peer-urls=http://10.0.0.2:1 "
-        "(http://one.example:1 is at 10.0.0.1, fd::1)"
+        "(http://one.example:1 resolves to 10.0.0.1, fd::1)"
     )
 
 
@@ -90,7 +90,7 @@ def test_a_url_too_many_is_told():
     assert line == (
         "initial-cluster: --initial-advertise-peer-urls has http://two.example:1 but "
         "missing from --initial-cluster=me=http://one.example:1 "
-        "(http://two.example:1 is at 10.0.0.2)"
+        "(http://two.example:1 resolves to 10.0.0.2)"
     )
 
 
@@ -111,7 +111,7 @@ def test_looking_up_a_name_has_a_time_limit():
         assert comparison.found is None
         comparison.clock.advance(1)
     (line,) = comparison.found
-    assert line.endswith("(http://new.example:1 is at no address)")
+    assert line.endswith("(http://new.example:1 resolves to no address)")
     assert comparison.clock.getDelayedCalls() == []
 
 

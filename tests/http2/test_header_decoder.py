@@ -78,7 +78,7 @@ def test_a_small_block_of_many_bytes_is_not_kept():
     fill = b"\x40\1a\x7f\xa1\x1e" + b"b" * 4000
     assert ours.decode(fill + b"\xbe" * 10) is None
     assert ours.decode(b"\xbe") == [(b"a", b"b" * 4000)]
-    with pytest.raises(HeaderBlockError, match="far too many"):
+    with pytest.raises(HeaderBlockError, match="header list is too large"):
         ours.decode(b"\xbe" * 1000)
 
 

@@ -67,7 +67,11 @@ FAULTS = [
     ("6.4 reset of stream 0", [frames.reset(0, 0)], frames.PROTOCOL_ERROR),
     ("6.4 size", [HEAD, frame(3, 0, 1, b"abc")], frames.FRAME_SIZE_ERROR),
     ("6.5 ack with content", [frame(4, 1, 0, bytes(6))], frames.FRAME_SIZE_ERROR),
-    ("6.5 settings of a stream", [frame(4, 0, 1)], frames.PROTOCOL_ERROR),
+    (
+        "6.5 SETTINGS frame with a nonzero stream ID",
+        [frame(4, 0, 1)],
+        frames.PROTOCOL_ERROR,
+    ),
     ("6.5 size", [frame(4, 0, 0, b"abc")], frames.FRAME_SIZE_ERROR),
     ("6.5.2 push", [setting(frames.ENABLE_PUSH, 2)], frames.PROTOCOL_ERROR),
     ("6.5.2 window", [setting(4, WINDOW_MAX + 1)], frames.FLOW_CONTROL_ERROR),

@@ -193,7 +193,7 @@ def test_a_member_with_data_needs_no_discovery_service(found, service):
         first.stop()
         first.start()
         first.wait_ready()
-        assert f"{first.options['discovery']} is ignored" in log_of(first)
+        assert f"ignoring {first.options['discovery']}" in log_of(first)
         assert b'"value":"yes"' in first.ask("/v2/keys/found?quorum=true")[2]
     finally:
         service.start()
@@ -355,7 +355,7 @@ def test_a_member_that_dials_a_silent_address_can_be_stopped(started):
     with silent_address() as address:
         (member,) = started(1, discovery=f"http://{address}/token")
         until(
-            lambda: "looking for the other founders" in log_of(member),
+            lambda: "discovering the other initial members" in log_of(member),
             member.last_words,
         )
         assert member.stop() == 0

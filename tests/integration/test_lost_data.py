@@ -10,7 +10,7 @@ from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import Make, Server
 
 BOOTSTRAPPED = "has already been bootstrapped"
-WAITS = "waiting for founders"
+WAITS = "waiting for initial members"
 
 
 def start_that_ends(server: Server) -> tuple[int, str]:

@@ -152,7 +152,7 @@ def test_a_member_that_is_forced_does_not_end_the_majority(grow) -> None:
         forced.start()
         forced.wait_ready()
         until(
-            lambda: all("there are two clusters of one id" in log_of(s) for s in rest),
+            lambda: all("Two clusters share one ID" in log_of(s) for s in rest),
             "an operator is told",
         )
         # Nor does it when there is no leader for a moment.

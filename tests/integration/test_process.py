@@ -101,7 +101,7 @@ def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_p
     while begun is None:
         put(server, f"/large/{number}", value)
         number += 1
-        begun = re.search(r"snapshot at index (\d+) begins", text_of(server))
+        begun = re.search("saving a snapshot at index (\\d+)", text_of(server))
     assert server.stop() == 0
     start_all([server])
     assert f": snapshot at index {begun[1]}, " in text_of(server)

@@ -204,7 +204,7 @@ def test_backup_restore_lost_majority_and_moving(operator):
     ghost = operator.start(
         "kvd --config conf/cluster/etcd-2.yml --data-dir old/etcd-2.kvd"
     )
-    first.wait_said(f"cluster {old_cluster} knocked at")
+    first.wait_said(f"cluster {old_cluster} tried to connect to")
     assert put("12379", "/v2/keys/alone", "PUT", "value=1")[0] == 201
     assert operator.end_one(ghost) == 0
 
@@ -241,7 +241,9 @@ def test_backup_restore_lost_majority_and_moving(operator):
     first = page.start("etcd-1.yml")
     # A member that was removed is told so; one voice of three does not end it.
     ghost = operator.start("kvd --config conf/cluster/etcd-2.yml --data-dir ghost.kvd")
-    ghost.wait_said("says that this one was removed from the cluster; 2 of 3 voters")
+    ghost.wait_said(
+        "reports that this member was removed from the cluster; 2 of 3 voting members"
+    )
     assert operator.end_one(ghost) == 0
     assert put("12379", "/v2/keys/alone", "PUT", "value=2")[0] == 200
     add_one(page, first, 2)

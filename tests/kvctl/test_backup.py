@@ -25,7 +25,10 @@ def test_a_member_is_backed_up(member):
     )
     assert ended.status == 0
     assert "6 log entries" in ended.out
-    assert "with-v3: a backup always has the keys of both APIs" in ended.err
+    assert (
+        "with-v3 is not needed: a backup always includes both v2 and v3 data"
+        in ended.err
+    )
     assert sorted(os.listdir(member)) == ["b", "d", "log"]
 
 
@@ -33,14 +36,14 @@ def test_dated_backups_are_kept_up_to_a_number(member):
     for _ in range(2):
         ended = run(f"backup --data-dir {member}/d --backup-dir {member}/b --keep 1")
         if ended.status:  # two of one second have one name
-            assert "expected a folder that is empty" in ended.err
+            assert "use a directory that is empty" in ended.err
     assert len(os.listdir(member / "b")) == 1
 
 
 def test_folders_are_found_out_to_be_wrong_before_anything_is_written(tmp_path):
     ended = run(f"backup --backup-dir {tmp_path}/b --wal-dir {tmp_path}/w")
     assert (ended.status, ended.out) == (1, "")
-    assert "data-dir: expected a folder" in ended.err
+    assert "data-dir: this flag is required" in ended.err
     ended = run(f"backup --data-dir {tmp_path}/d --backup-dir {tmp_path}/b")
     assert ended.status == 1
     assert f"data-dir: {tmp_path}/d" in ended.err

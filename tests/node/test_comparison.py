@@ -69,15 +69,18 @@ def test_a_member_that_differs_from_two_others_stops_after_a_second_comparison(
     world.run(2.0)
     (error,) = odd.fatal
     assert isinstance(error, StateDiffers)
-    assert "2 of 3 voters agree on another one" in str(error)
+    assert "2 of 3 voting members agree on a different checksum" in str(error)
     assert odd.disk.quarantined == str(error)
     told = "\n".join(errors(log_lines))
-    assert "is wrong: 2 of 3 voters agree on another one; asking once more" in told
+    assert (
+        "is corrupt: 2 of 3 voting members agree on a different checksum; repeating the "
+        "corruption check to confirm"
+    ) in told
     others = [one for one in world.all() if one is not odd]
     for one in others:
         assert one.fatal == []
         assert differing(one)[odd.member_id]
-    named = f"the state of member {odd.member_id:x} at log index"
+    named = f"the data of member {odd.member_id:x} at Raft index"
     assert told.count(named) == 4, "twice by each of the others"
     odd.running = False
     world.run(3.0)
@@ -112,7 +115,7 @@ def test_two_members_only_say_that_they_differ(log_lines):
     assert errors(log_lines) == []
     world.run(3 * QUIET_SECONDS)
     assert len(errors(log_lines)) == 2
-    assert all("no majority says which one is right" in each for each in log_lines[-2:])
+    assert all("no majority agrees on one version" in each for each in log_lines[-2:])
     assert [one.fatal for one in world.all()] == [[], []]
     assert differing(world[1]) == {2: True}
     assert differing(world[2]) == {1: True}

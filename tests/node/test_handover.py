@@ -82,7 +82,7 @@ def put(one, path="/k"):
 def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
     world = World(3).start()
     leader, changes = world.leader, changes_of(world)
-    stays = "warn no other member is known to have room and a working disk"
+    stays = "warn cannot transfer leadership, because no other member"
 
     def said():
         return sum(line.startswith(stays) for line in log_lines)
@@ -123,7 +123,7 @@ def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
     assert world.result(answer).may_take_effect
     assert world.leader is leader
     assert changes == []
-    stuck = [line for line in log_lines if "at work on a save for" in line]
+    stuck = [line for line in log_lines if "has been in progress for" in line]
     assert len(stuck) == 3, "each member says it once"
 
 

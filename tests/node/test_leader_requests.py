@@ -90,7 +90,7 @@ def test_a_fault_of_the_leader_is_logged_there(logged_failures):
 
 def test_an_unknown_kind_and_another_member_are_refused():
     world = World(3).start()
-    for one, why in ((world.leader, "know"), (world.followers[0], "lead")):
+    for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
         assert why in str(world.result(one.node.asked(b"what", b"")))
 
 

@@ -48,8 +48,8 @@ def test_one_report_does_not_stop_a_member_of_a_majority():
         lines = told(one, forced, times=3 * REPORTS_BEFORE_LOG)
         assert one.removed == []
         assert len(lines) == 1
-        assert "there are two clusters of one id" in lines[0]
-        assert f"Stop {forced.member_id:x}, set its data folder aside" in lines[0]
+        assert "Two clusters share one ID" in lines[0]
+        assert f"Stop {forced.member_id:x}, move its data directory aside" in lines[0]
     assert isinstance(world.result(put(follower, "/a", "1")), Applied)
 
 
@@ -61,7 +61,7 @@ def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
     lines = told(one, others[0], times=2 * REPORTS_BEFORE_LOG)
     assert one.removed == []
     assert len(lines) == 1
-    assert "2 of 3 voters have not said so" in lines[0]
+    assert "2 of 3 voting members have not confirmed this" in lines[0]
     told(one, others[1])
     assert one.removed == ["it is gone"]
 
@@ -222,10 +222,10 @@ def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
     (line,) = [
         formatEvent(event)
         for event in events
-        if "can do without" in event.get("log_format", "")
+        if "have a quorum without" in event.get("log_format", "")
     ]
     rest = ", ".join(f"{one.member_id:x}" for one in world.all() if one is not victim)
-    assert f"it ends when {rest} say" in line
+    assert f"it will exit once the remaining members ({rest}) confirm" in line
     assert victim.removed == []
     for asked in (put(victim, "/a", "1"), victim.node.read_index()):
         refusal = world.result(asked)
@@ -297,7 +297,7 @@ def missed(world: World, ticks: int) -> list[str]:
     with capturedLogs() as events:
         world.run(ticks * TICK_SECONDS)
     lines = map(formatEvent, events)
-    return [line for line in lines if line.startswith("no majority")]
+    return [line for line in lines if line.startswith("no quorum")]
 
 
 def test_a_lost_majority_is_told_with_the_step_that_loses_least():
@@ -306,10 +306,10 @@ def test_a_lost_majority_is_told_with_the_step_that_loses_least():
     second.stop()
     third.stop()
     (line,) = missed(world, LEADERLESS_TICKS + 50)
-    assert "1 of 3 voters are in touch, 2 are needed" in line
+    assert "1 of 3 voting members are reachable, but 2 are needed" in line
     assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
     assert line.endswith(
-        "start the member that knows most, on its own data folder, with "
+        "restart the most up-to-date member on its own data directory with "
         "--force-new-cluster (docs/recovery.rst, A lost majority)"
     )
     assert len(missed(world, REPEAT_TICKS)) == 1

@@ -622,7 +622,7 @@ def test_a_snapshot_for_which_there_was_no_room_is_tried_again_after_a_minute(
     assert one.disk.writers == 1
     world.run(2.0)
     assert one.disk.writers == 2
-    assert len([line for line in log_lines if "waits for room" in line]) == 1
+    assert len([line for line in log_lines if "postponing a snapshot" in line]) == 1
     one.disk.quota = False
     world.run(61.0)
     assert one.disk.snapshot is not None

@@ -113,7 +113,7 @@ def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log
     assert isinstance(answer, DataLost)
     assert "member 1 has already been bootstrapped" in str(answer)
     assert any(
-        "refused a connection" in line and "already been bootstrapped" in line
+        "rejected a peer connection" in line and "already been bootstrapped" in line
         for line in log_lines
     )
 
@@ -135,7 +135,7 @@ def test_a_removed_member_does_not_begin_again():
     second.removed_ids.add(1)
     answer = said(world, founder(world, 1).ask(2))
     assert isinstance(answer, DataLost)
-    assert "was removed from the cluster; if it was added again since" in str(answer)
+    assert "was removed from the cluster; add the member again" in str(answer)
     assert "initial-cluster-state: existing" in str(answer)
 
 
@@ -144,7 +144,7 @@ def test_an_answer_of_another_cluster_is_ignored():
     second.removed_ids.add(1)
     answer = said(world, founder(world, 1, cluster_id=0xC2).ask(2))
     assert isinstance(answer, PeerError)
-    assert "knocked at cluster c1" in str(answer)
+    assert "tried to connect to cluster c1" in str(answer)
 
 
 def test_silence_has_a_reason_for_each_url():
@@ -155,7 +155,7 @@ def test_silence_has_a_reason_for_each_url():
     assert isinstance(answer, PeerError)
     assert "refused" in str(answer)
     assert "not a URL" in str(answer)
-    assert "no answer within 3 seconds" in str(answer)
+    assert "no response within 3 seconds" in str(answer)
     founder(world, 2)
     two = founder(world, 1, urls=(*urls, url_of(2)))
     assert said(world, two.ask(2), seconds=5) == alone(2)
@@ -168,7 +168,7 @@ def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
     world, _ = begun()
     answer = said(world, founder(world, 1).ask(2))
     assert isinstance(answer, PeerError)
-    assert "founders in 17 bytes" in str(answer)
+    assert "invalid length: 17 bytes" in str(answer)
 
 
 def test_a_stopped_founder_asks_no_more():
@@ -190,7 +190,7 @@ def test_one_without_data_takes_no_messages_and_knows_no_members():
         assert Raw(world, MemberAt(1)).hello(purpose=purpose).answer()["refusal"]
     asking = ask_members(world.network.endpoint, world.clock, [url_of(1)])
     answer = said(world, Deferred.fromCoroutine(asking))
-    assert "does not know the members (yet)" in str(answer)
+    assert "empty member list" in str(answer)
     one.stop()
 
 

@@ -117,19 +117,30 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
 @pytest.mark.parametrize(
     ("sent", "why"),
     [
-        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "they are served at listen-client-urls"),
-        (b"GET /v2/keys HTTP/1.1\r\n\r\n", "they are served at listen-client-urls"),
-        (b"\x16\x03\x01\x02\x00\x01", "it speaks TLS, and listen-peer-urls has http"),
-        (b"\xff\xff", "an AMP key of 65535 bytes"),
+        (
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+            "clients must connect to listen-client-urls",
+        ),
+        (
+            b"GET /v2/keys HTTP/1.1\r\n\r\n",
+            "clients must connect to listen-client-urls",
+        ),
+        (
+            b"\x16\x03\x01\x02\x00\x01",
+            "received a TLS handshake, but this URL in listen-peer-urls uses http",
+        ),
+        (b"\xff\xff", "an AMP key from the peer is too long: 65535 bytes"),
         (box(**{f"key{each}": b"" for each in range(65)}), "too many keys"),
-        (box(a=bytes(60_000), b=bytes(60_000), c=b""), "too many bytes"),
+        (box(a=bytes(60_000), b=bytes(60_000), c=b""), "is too large"),
     ],
 )
 def test_the_log_names_the_protocol_that_belongs_elsewhere(log_lines, sent, why):
     world = World().start()
     assert Raw(world, world.members[0]).write(sent).ended
     assert [
-        line for line in log_lines if "refused a connection" in line and why in line
+        line
+        for line in log_lines
+        if "rejected a peer connection" in line and why in line
     ]
 
 

@@ -133,9 +133,9 @@ def test_cluster_id_and_token_mismatch_refused(log_lines):
     ours.transport.send([Heartbeat(2, 1, 9, 0, 0)])
     world.run(1)
     assert ours.messages == theirs.messages == []
-    accepting = [line for line in log_lines if "refused a connection" in line]
+    accepting = [line for line in log_lines if "rejected a peer connection" in line]
     dialling = [
-        line for line in log_lines if "cannot send" in line and "knocked" in line
+        line for line in log_lines if "cannot connect" in line and "mismatch" in line
     ]
     # Both sides dialled and both accepted: one line each says why, not one a try.
     assert len(accepting) == len(dialling) == 2
@@ -152,7 +152,7 @@ def test_crossed_urls_within_one_cluster_are_refused(log_lines):
         each.transport.start()
     world.run(1)
     assert one.transport.connected() == frozenset()
-    assert any("looked for member 2 and found 3" in line for line in log_lines)
+    assert any("expected member 2 but reached 3" in line for line in log_lines)
     one.transport.set_peers({2: (two.url,), 3: (three.url,)})
     world.run(5)
     assert one.transport.connected() == {2, 3}
@@ -174,7 +174,7 @@ def test_a_joining_member_is_refused_until_it_is_known(log_lines):
     joining.knows(one).transport.start()
     world.run(3)
     assert joining.transport.connected() == frozenset()
-    refusals = [line for line in log_lines if "is not known to member 1" in line]
+    refusals = [line for line in log_lines if "is not yet known to member 1" in line]
     assert len(refusals) == 2  # one on each side
     assert joining.events.removals == []
     one.knows(joining)
@@ -192,7 +192,7 @@ def test_a_removed_member_is_told_so(log_lines):
     assert two.transport.connected() == frozenset()
     who, why = two.events.removals[0]
     assert (who, why) == (1, "member 2 was removed from the cluster")
-    assert any("refused a connection" in line for line in log_lines)
+    assert any("rejected a peer connection" in line for line in log_lines)
 
 
 def test_only_a_member_of_our_own_cluster_can_tell_us_that_we_were_removed():
@@ -262,9 +262,9 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
         world.run(1)
         assert two.messages == []
     said = "\n".join(log_lines)
-    assert "it belongs to cluster c2" in said
-    assert "it is member 3" in said
-    assert "it chose protocol version 99" in said
+    assert "the peer belongs to a different cluster, c2" in said
+    assert "a different member, 3, is listening" in said
+    assert "the peer chose unsupported protocol version 99" in said
 
 
 def test_versions_overlap_or_are_refused_with_both_ranges():
@@ -345,8 +345,10 @@ def test_a_member_that_is_known_a_moment_later_is_no_cause_for_alarm(log_lines):
     assert not any("warn refused" in line or "cannot" in line for line in log_lines)
     one.transport.set_peers({})
     world.run(2 * REFUSAL_SECONDS)
-    assert any("warn refused" in line and "(yet)" in line for line in log_lines)
-    assert any("warn cannot send to member 1" in line for line in log_lines)
+    assert any(
+        "warn rejected" in line and "not yet known" in line for line in log_lines
+    )
+    assert any("warn cannot connect to member 1" in line for line in log_lines)
 
 
 def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lines):
@@ -357,13 +359,13 @@ def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lin
     def connect(*processes):
         for process in processes:
             assert not Raw(world, one).hello(process=process).ended
-        return [line for line in log_lines if "runs twice" in line]
+        return [line for line in log_lines if "is running twice" in line]
 
     assert connect(None, 5, 5, 6, 7, 7) == []
     # The connection of a process that has ended may be seen late.
     assert connect(6, 7) == []
     (line,) = connect(6, 7, 6)
-    assert "member 2 runs twice, at " in line
+    assert "member 2 is running twice, at " in line
     assert len(connect(*(7, 6) * 48)) == 1
     assert len(connect(*(7, 6) * 2)) == 2
 

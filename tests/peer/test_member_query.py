@@ -103,7 +103,10 @@ def test_without_an_answer_each_urls_error_is_given():
     world.members[1].transport.stop()
     world.run(1)
     asked = Asked(world, "http://m1:2380", "http://m2:2380", "http://none:2380")
-    assert "http://m1:2380: it does not know the members (yet)" in asked.problem
+    assert (
+        "http://m1:2380: the peer returned an empty member list; it may still be "
+        "starting"
+    ) in asked.problem
     assert "http://m2:2380: " in asked.problem
     assert "http://none:2380: " in asked.problem
     assert "no peer URL is known" in Asked(world).problem
@@ -199,12 +202,12 @@ def test_versions_that_do_not_meet_are_told_apart():
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"version": 9}, "it speaks protocol version 9"),
-        ({"size": FACTS_BYTES_MAX + 1}, f"of {FACTS_BYTES_MAX + 1} bytes"),
-        ({"piece": b""}, "does not fit together"),
-        ({"size": 3}, "does not fit together"),
-        ({"piece": b"{}", "size": 2}, "cannot be read"),
-        ({"piece": b"[", "size": 1}, "cannot be read"),
+        ({"version": 9}, "the peer uses unsupported protocol version 9"),
+        ({"size": FACTS_BYTES_MAX + 1}, f"too large: {FACTS_BYTES_MAX + 1} bytes"),
+        ({"piece": b""}, "does not match its declared size"),
+        ({"size": 3}, "does not match its declared size"),
+        ({"piece": b"{}", "size": 2}, "cannot decode"),
+        ({"piece": b"[", "size": 1}, "cannot decode"),
     ],
 )
 def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
@@ -225,4 +228,7 @@ def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
         self.transport.write(question())
 
     monkeypatch.setattr(AcceptedConnection, "answer", answer)
-    assert "a member query does not take" in Asked(world, "http://m1:2380").problem
+    assert (
+        "unexpected command during a member list request"
+        in Asked(world, "http://m1:2380").problem
+    )

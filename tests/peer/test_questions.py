@@ -37,7 +37,7 @@ def test_the_longest_question_and_the_longest_answer_pass():
     assert outcome(world, one.transport.ask(2, b"echo", longest)) == longest
     two.events.asked = lambda _, body: succeed(body + b"!")
     refusal = outcome(world, one.transport.ask(2, b"echo", longest))
-    assert "too long" in str(refusal)
+    assert "too large" in str(refusal)
     assert one.transport.connected() == {2}
 
 
@@ -81,7 +81,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
     server = world.streams(one, two)[0][1].protocol
     server.answer = lambda tag, *_, **__: server.transport.write(box(_answer=tag))
     answer = one.transport.ask(2, b"echo", b"")
-    assert "without sense" in str(outcome(world, answer))
+    assert "malformed AMP message" in str(outcome(world, answer))
     assert server.closed
 
 
@@ -161,4 +161,4 @@ def test_a_stopping_member_and_one_that_is_not_known_answer_nothing():
     assert "stopping" in str(outcome(world, one.transport.ask(2, b"", b"")))
     two.transport._running = True
     two.transport._peers.clear()
-    assert "not known" in str(outcome(world, one.transport.ask(2, b"", b"")))
+    assert "not a known member" in str(outcome(world, one.transport.ask(2, b"", b"")))

@@ -278,7 +278,7 @@ def test_the_wrong_url_of_a_new_member_harms_nobody(log_lines):
     assert one.transport.connected() == {2, 3}
     assert set(one.events.unreachable_ids) == {4}
     assert len(world.network.attempts) - attempts < 3 * 20 * len(wrong)
-    said = [line for line in log_lines if "cannot send to member 4" in line]
+    said = [line for line in log_lines if "cannot connect to member 4" in line]
     assert len(said) < 3 * 8 * len(wrong)
 
 

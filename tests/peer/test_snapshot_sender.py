@@ -141,7 +141,7 @@ def test_a_lost_connection_aborts_on_both_sides(log_lines):
     assert two.disk.writers[0].state == "aborted"
     assert one.disk.readers[0].closed
     assert one.transport.connected() == {2}
-    assert any("came to nothing" in line for line in log_lines)
+    assert any("failed" in line for line in log_lines)
 
 
 def test_a_stalled_sender_is_given_up():
@@ -168,7 +168,10 @@ def test_a_stalled_receiver_is_given_up(log_lines):
     assert one.events.snapshots == []
     world.run(2)
     assert one.events.snapshots == [(2, False)]
-    assert any("no progress within 15 seconds" in line for line in log_lines)
+    assert any(
+        "the snapshot transfer made no progress for 15 seconds" in line
+        for line in log_lines
+    )
     world.run(3600 * 2)
     assert two.disk.writers[0].state == "aborted"
 
@@ -195,9 +198,12 @@ def test_a_snapshot_that_does_not_fit_is_declined_and_tried_again_when_asked(log
     assert two.messages == []
     assert [writer.state for writer in two.disk.writers] == ["aborted"] * 3
     assert sum(two.disk.writes) < 3 << 20
-    said = "does not fit on the disk: 7 bytes are free; without it this member cannot"
+    said = "bytes: 7 bytes are free; this member cannot"
     assert len([line for line in log_lines if said in line]) == 1
-    assert "came to nothing: it has no room: 7 bytes are free" in "".join(log_lines)
+    assert (
+        "failed: the receiver does not have enough disk space: 7 bytes are free"
+        in "".join(log_lines)
+    )
     assert two.transport.connected() == {1}
     two.disk.full = False
     one.transport.send([ASKED])
@@ -226,7 +232,10 @@ def test_a_disk_that_fails_ends_the_stream_and_delivers_nothing(log_lines):
     assert one.events.snapshots == [(2, False)]
     assert two.messages == []
     assert two.disk.writers[0].state == "aborted"
-    assert any(line.startswith("error cannot write a snapshot") for line in log_lines)
+    assert any(
+        line.startswith("error cannot write the received snapshot")
+        for line in log_lines
+    )
 
 
 def test_a_disk_that_fails_at_the_sender_ends_the_stream():

@@ -109,7 +109,10 @@ def test_without_an_answer_each_members_error_is_given():
     house = House(()).ask()
     house.upstream.last.fail(NotSent("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
-    assert ("http://m1:2380: it does not know the members (yet)") in house.problem
+    assert (
+        "http://m1:2380: the peer returned an empty member list; it may still be "
+        "starting"
+    ) in house.problem
     assert "http://m1:2380/members: refused" in house.problem
     assert "http://m2:2380/members: unexpected HTTP status 404" in house.problem
     house.ask(())
@@ -121,7 +124,7 @@ def test_without_an_answer_each_members_error_is_given():
     [
         (b"nonsense", "cannot parse"),
         (b"{}", "cannot parse"),
-        (b"[]", "does not know"),
+        (b"[]", "empty member list"),
         (b" " * (BYTES_MAX + 1), "too large"),
     ],
 )

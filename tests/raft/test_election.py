@@ -441,7 +441,7 @@ def test_misdirected_messages_do_nothing():
     member.step(Heartbeat(2, 3, 7, 0, 1))
     member.step(Heartbeat(1, 1, 7, 0, 1))
     assert member.raft.term == 0
-    assert member.has_notice("misdirected")
+    assert member.has_notice("misaddressed_message")
 
 
 def test_answers_of_an_earlier_term_do_not_leave_after_a_term_change():
@@ -539,7 +539,7 @@ def test_a_term_that_jumps_is_not_taken_over(message):
         member.step(message)
     assert member.raft.term == 1
     assert take(member) == []
-    (notice,) = [each for each in member.notices if each.kind == "term_refused"]
+    (notice,) = [each for each in member.notices if each.kind == "term_rejected"]
     assert dict(notice.fields).items() >= {"sender": "2", "term": FAR}.items()
     member.step(message._replace(term=FAR - 1))
     assert member.raft.term in {FAR - 1, FAR}, "as far as that it may well go"

@@ -66,7 +66,7 @@ def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
         )
     )
     assert member.log.last == 3
-    assert member.has_notice("change_refused")
+    assert member.has_notice("change_rejected")
     ack(member, 2, 3)
     assert member.change(ChangeKind.ADD_VOTER, 4) is None
 

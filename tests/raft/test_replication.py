@@ -155,7 +155,7 @@ def test_an_answer_beyond_the_leaders_log_is_ignored():
     lead(member)
     ack(member, 2, index=50)
     assert progress_of(member, 2).match == 0
-    assert member.has_notice("impossible_answer")
+    assert member.has_notice("invalid_append_response")
 
 
 def test_old_append_does_not_truncate_matching_suffix():  # R08, raft paper 5.3
@@ -684,7 +684,7 @@ def test_a_snapshot_without_a_report_is_taken_for_lost():
     for _ in range(16):
         sent += answers_heartbeats(member, 2, 3)
     assert any(isinstance(m, InstallSnapshot) for m in sent)
-    assert member.has_notice("snapshot_ended")
+    assert member.has_notice("snapshot_transfer_finished")
 
 
 def test_a_snapshot_behind_the_commit_index_is_not_installed():

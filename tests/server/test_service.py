@@ -361,8 +361,10 @@ def test_a_new_member_founds_its_cluster_and_serves(house):
     house.line(
         level="info", text="starting member default (ID 8e9e05c52164694d) of cluster"
     )
-    house.line(level="info", text="new cluster of default")
-    assert not any("recovered in" in text for _, text in house.lines)
+    house.line(
+        level="info", text="bootstrapping a new cluster; initial members: default"
+    )
+    assert not any("recovered from disk in" in text for _, text in house.lines)
     house.line(level="info", text="ready to serve")
     assert b"201 Created" in house.ask(PUT)
     house.stop()
@@ -409,7 +411,7 @@ def test_a_second_start_recovers(house):
     house.start(attrs.evolve(THREE, name="other", initial_cluster_token="other"))
     house.run()
     assert not any("new cluster" in text for _, text in house.lines)
-    house.line(level="info", text="recovered in 0.0 s: ")
+    house.line(level="info", text="recovered from disk in 0.0 s: ")
     house.line(
         level="info", text="starting member other (ID 8e9e05c52164694d) of cluster"
     )
@@ -646,7 +648,7 @@ def test_clients_wait_until_there_is_a_leader(house, monkeypatch):
     found(monkeypatch)
     house.start(THREE)
     house.run(5.0)
-    house.line(level="info", text="new cluster of default, second, third")
+    house.line(level="info", text="initial members: default, second, third")
     assert house.ask(GET) == b""
     assert "recovered" not in house.process.said
     assert not house.service.serving.called
@@ -851,7 +853,7 @@ def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
 def test_a_stop_ends_the_question_and_nothing_was_begun(house):
     house.start(THREE)
     house.run(0.1)
-    house.line(level="info", text="asking the other founders")
+    house.line(level="info", text="checking with the other initial members")
     ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # others who ask us are answered
     house.stop()
@@ -869,7 +871,9 @@ def test_a_founding_that_was_cut_short_is_done_again(house):
     house.lines.clear()
     house.start()
     house.run()
-    house.line(level="info", text="new cluster of default")
+    house.line(
+        level="info", text="bootstrapping a new cluster; initial members: default"
+    )
     house.line(level="info", text="ready to serve")
     house.stop()
 
@@ -882,7 +886,7 @@ def test_a_founding_that_was_cut_short_is_not_another_ones(house):
     house.disk.process_end()
     house.start(attrs.evolve(CONFIG, initial_cluster_token="another"))
     house.run()
-    house.line(level="critical", text="initial-cluster: was another one")
+    house.line(level="critical", text="initial-cluster: the value has changed")
     assert house.process.said == ["prepare", 1]
     house.stop()
 
@@ -915,7 +919,9 @@ def test_the_event_history_survives_restarts_from_a_snapshot(house):
         house.lines.clear()
         house.start(attrs.evolve(larger, event_history=size))
         house.run()
-        house.line(level="info", text="recovered in 0.0 s: snapshot at index 4")
+        house.line(
+            level="info", text="recovered from disk in 0.0 s: snapshot at index 4"
+        )
         assert first_event(oldest) == oldest
         if size <= 5000:
             with pytest.raises(RequestError, match="cleared"):
@@ -949,7 +955,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(succeed(FACTS)))
     house.start(EXISTING)
     house.run(0.5)
-    house.line(level="info", text="joining cluster c1 of 3 members")
+    house.line(level="info", text="joining cluster c1, which has 3 members")
     house.line(level="info", text="starting member default (ID 1) of cluster c1")
     parts = house.service._parts
     assert parts.cluster.members() == ()

@@ -20,7 +20,9 @@ def test_a_flipped_bit_stops_its_member_for_good(which):
     node[-1] ^= 1
     root.put("k7", bytes(node))
     assert world.value(odd, "/k7") == "6"
-    with pytest.raises(StateDiffers, match="2 of 3 voters agree on another one"):
+    with pytest.raises(
+        StateDiffers, match="2 of 3 voting members agree on a different checksum"
+    ):
         world.run(10.0)
     world.cluster.problems.clear()
     machine = odd.machine

@@ -157,7 +157,8 @@ def test_a_bit_that_flips_in_memory_is_found_by_the_members_themselves():
             return super().apply(**given)
 
     expect(
-        r"state at log index \d+ is wrong: \d of 3 voters agree on another one",
+        "data at Raft index \\d+ is corrupt: \\d of 3 voting members agree on a "
+        "different checksum",
         parts=Parts(v2=Flipping),
         faults=("partition", "drop", "pause"),
     )

@@ -77,7 +77,7 @@ def test_what_cannot_be_reached_fails(world):
     leader = world.lead()
     transport = follower.transport
     answers = world.ask(follower, lambda _: transport.ask(leader.member_id, b"?", b""))
-    assert "does not know" in str(world.until(lambda: answers)[0])
+    assert "does not support" in str(world.until(lambda: answers)[0])
     answers = world.ask(
         follower, lambda _: transport.ask(leader.member_id, b"double", b"")
     )
