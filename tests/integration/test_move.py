@@ -86,6 +86,7 @@ def check_revisions(source, target):
         for field in (0, 1):
             ordered = sorted((before[key][field], after[key][field]) for key in before)
             assert all(a[0] == b[0] or a[1] < b[1] for a, b in pairwise(ordered))
+            assert all(old <= new for old, new in ordered)
         if api == 2:
             body = target.ask(f"/v2/keys/live?wait=true&waitIndex={seen + 1}")[2]
             assert json.loads(body)["errorCode"] == 401

@@ -163,7 +163,8 @@ class Mover:
     async def choose_method(self) -> None:
         """Find out whether the target can import keys. It must have been claimed."""
         if not self.is_in_place:
-            self.imports = await self._import_mark(await self._position() + 1)
+            mark, position = await self.source.cluster_id(), await self._position()
+            self.imports = await self.target.import_mark(mark, position + 1)
 
     async def overtake(self, margin: int) -> None:
         """
@@ -175,28 +176,23 @@ class Mover:
         """
         # Such a watcher starts one revision later, which must be below the compaction.
         goal = await self._position() + margin + 2
-        if self.imports:
-            self.is_ahead = await self._import_mark(goal)
-        elif self.is_in_place:
-            # Padding is preferred, because an import cancels all watchers.
-            self.is_ahead = await self._pad(goal) or await self._import_mark(goal)
-        else:
-            self.is_ahead = await self._pad(goal)
+        await self._raise_revision(goal)
+        if not self.imports and not self.is_in_place:
             await self.target.compact()
 
-    async def _import_mark(self, position: int) -> bool:
-        return await self.target.import_mark(await self.source.cluster_id(), position)
-
-    async def _pad(self, position: int) -> bool:
-        """Write to the target until its history can start after a position."""
-        goal, mark = (
-            position + self.target.history_length,
-            await self.source.cluster_id(),
-        )
+    async def _raise_revision(self, goal: int) -> None:
+        """Raise the target's revision until its history can start at ``goal``."""
+        mark = await self.source.cluster_id()
+        if self.imports:
+            self.is_ahead = await self.target.import_mark(mark, goal)
+            return
         progress = partial(self._set_task, "raising the revision")
-        is_reached = await pad(self.target, goal, mark, progress)
+        padded = goal + self.target.history_length
+        self.is_ahead = await pad(self.target, padded, mark, progress)
         self._task = None
-        return is_reached
+        if self.is_in_place and not self.is_ahead:
+            # This is the last resort, because an import cancels all watchers.
+            self.is_ahead = await self.target.import_mark(mark, goal)
 
     def _set_task(self, name: str, done: int, total: int) -> None:
         self._task = name, done, total
@@ -301,12 +297,11 @@ class Mover:
                 timeline.add(source, target, is_equal=change is None)
         await self._write(batch)
         if not self.imports:
-            await self._replay(*timeline.plan())
+            # A waiting lock's key is its fencing token, so no key's revision may fall.
+            await self._raise_revision(position)
+            await self._replay(*timeline.plan(is_ahead=self.is_ahead))
             if only is not None and self.comparison.different.count:
                 self._written = None  # only a full comparison checks the whole order
-            if not self.is_switching:
-                # Most of the padding is done while the clients are still running.
-                self.is_ahead = await self._pad(position) or self.is_in_place
         self._preparations += self.is_preparing
         if only is None:
             is_few = self.complete.count <= self.few_keys

@@ -65,18 +65,21 @@ class Timeline:
             there = target.revisions.modified if target and is_equal else _MISSING
             self._steps.append(Step(modified, key, created, False, there))
 
-    def plan(self) -> tuple[list[bytes], list[Step]]:
+    def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[Step]]:
         """
         Return the keys to delete from the target, and then the steps to replay.
 
         The steps start at the first source revision that the target lacks or has out of
         order. Both lists are empty if the target has all keys in the right order.
+
+        :param is_ahead: True if the target's revision has reached the source's. Then a
+            step is also replayed if it has a lower revision there than on the source.
         """
         self._steps.sort()
         in_order = latest = 0
-        for _, group in groupby(self._steps, lambda step: step.revision):
+        for revision, group in groupby(self._steps, lambda step: step.revision):
             revisions = [step.target_revision for step in group]
-            if min(revisions) <= latest:
+            if min(revisions) <= latest or (is_ahead and min(revisions) < revision):
                 break
             latest = max(revisions)
             in_order += len(revisions)

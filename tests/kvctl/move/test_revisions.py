@@ -96,7 +96,7 @@ def jump(cluster, api, revision):
     cluster.do(store.mark(""))
 
 
-def assert_preserved(clusters, api, imports):
+def assert_preserved(clusters, api, imports, is_ahead=True):
     source, target = revisions(clusters.source, api), revisions(clusters.target, api)
     assert source.keys() == target.keys()
     if imports:
@@ -104,6 +104,7 @@ def assert_preserved(clusters, api, imports):
     keys = source.keys() & KEYS
     for field in (0, 1):
         for one in keys:
+            assert source[one][field] <= target[one][field] or not is_ahead, one
             for other in keys:
                 if source[one][field] < source[other][field]:
                     assert target[one][field] < target[other][field], (one, other)
@@ -223,7 +224,7 @@ def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
     jump(clusters.source, api, RESTORED)
     write_randomly(clusters.source, api, Random(0), 20)
     move = clusters.moved(move_of(clusters, api, imports))
-    assert_preserved(clusters, api, imports)
+    assert_preserved(clusters, api, imports, is_ahead=imports)
     assert (position(clusters.target, api) > RESTORED) == imports
     assert any("LOWER" in line for line in move.warnings) != imports
     assert any("LOWER" in line for line in clusters.told[:-1]) != imports
@@ -242,6 +243,17 @@ def test_a_source_that_is_restored_during_the_move_stops_it(clusters, api):
         clusters.source.do(clusters.source.side.call("kvd/import", kvs=[kv]))
     with pytest.raises(Failed, match="lost writes"):
         clusters.finish(ends)
+
+
+@apis
+def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
+    clusters, api
+):
+    jump(clusters.source, api, 50)
+    for cluster in (clusters.source, clusters.target):
+        write_randomly(cluster, api, Random(0), 20)
+    assert clusters.moved(move_of(clusters, api, False), delete_others=True).is_equal
+    assert_preserved(clusters, api, False)
 
 
 class IgnoresRevisions(V3Store):
@@ -295,6 +307,7 @@ def test_v2_to_v3_keeps_the_order_and_ends_above_the_index(clusters, index):
     found = revisions(cluster, 3)
     assert move.is_equal
     assert sorted(found, key=found.get) == keys, "readers never see a key deleted"
+    assert min(found.values())[0] > index
     assert position(cluster, 3) > position(cluster, 2)
     assert not any(key.startswith(MARKER) for key in cluster.values_by_key())
     if index < RESTORED:  # the history of the live v3 store is intact
