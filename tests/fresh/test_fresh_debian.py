@@ -343,7 +343,7 @@ def follow_moves(reader: Newcomer, number: int) -> None:
                 if source is old:
                     fill(old, number)
                 said = moved(reader, line.command, source)
-                (seconds,) = re.findall(r"all is equal, (\S+) s after", said)
+                (seconds,) = re.findall(r"the switchover took (\S+) s", said)
                 assert float(seconds) < 5, said
                 keys = held(source)
                 assert len(keys) > number
@@ -357,7 +357,7 @@ def moved(reader: Newcomer, command: str, source: Server) -> str:
     before = len(reader.terminal.log.read_bytes())
 
     def stop() -> None:
-        until(lambda: b"stop the writers" in reader.terminal.log.read_bytes()[before:])
+        until(lambda: b"stop all clients" in reader.terminal.log.read_bytes()[before:])
         for each in writers:
             each.stop()
 

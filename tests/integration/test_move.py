@@ -35,10 +35,10 @@ def switch(process, log, writer):
     """Press Enter, stop the writer when the move says so, and wait for its good end."""
     process.stdin.write(b"\n")
     process.stdin.flush()
-    until(lambda: "stop the writers now" in log() or process.poll() is not None, log)
+    until(lambda: "stop all clients" in log() or process.poll() is not None, log)
     writer.stop()
     assert process.wait(PATIENCE_SECONDS) == 0, log()
-    assert "all is equal" in log()
+    assert "the switchover took" in log()
 
 
 @contextmanager
@@ -120,9 +120,10 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
                 kill_and_start_the_leader(old, writer)
                 kill_and_start_the_leader(new, writer)
                 switch(process, log, writer)
-            again = re.search(r"v3: (\d+) keys written since then", log())
+            again = re.search(r"v3: (\d+) keys changed after that", log())
             assert count < FEW_KEYS or (again and int(again[1]) < count // 5), log()
-            print(release, source[0].make.value, re.search("all is equal.*", log())[0])
+            print(release, source[0].make.value, re.search("keys.* match.*", log())[0])
+            assert ("and revisions match" in log()) == (target is new), log()
             keys = held(source[0])
             assert {api for api, _ in keys} == {2, 3}
             assert len(keys) > count
@@ -188,8 +189,8 @@ def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_side
             with moving(tmp_path, *ends, *flags) as (process, log):
                 assert process.wait(PATIENCE_SECONDS) == 0, log()
             assert "v3 /many/  301 keys" in log()
-            assert "v2 (not in a subtree)  1 keys" in log()
-            assert re.findall(r"user (\w+) of", log()) == ["bob"] * (source is old)
+            assert "v2 (top-level keys)  1 keys" in log()
+            assert re.findall(r"user (\w+) needs", log()) == ["bob"] * (source is old)
         etcdctl(new, "--user=ann:hers", "user", "get", "ann")
     finally:
         kill_all([old, new])

@@ -49,5 +49,5 @@ async def copy_v3_accounts(source: Side, target: Side) -> None:
 
 def _password(target: Side, user: str, api: str) -> str:
     """Make a password that is never shown; say so first, since the move may be interrupted."""
-    target.tell(f"user {user} of the {api} API needs a new password")
+    target.tell(f"{api} user {user} needs a new password on the target")
     return secrets.token_urlsafe(_PASSWORD_BYTES)

@@ -59,9 +59,9 @@ def run(context: Context) -> int:
     from twisted.internet import reactor as installed  # noqa: PLC0415 -- runs here
 
     reactor = cast(Any, installed)  # all of its interfaces
-    context.arguments(0, "move: expected flags only")
+    context.arguments(0, "move: this command takes options only, no arguments")
     if context.text("only") not in {"", "2", "3"}:
-        raise Failed("move: --only is 2 or 3, the API of the keys")
+        raise Failed("move: --only must be 2 or 3 (the API version to migrate)")
     source, target = _sides(context, reactor)
     Thread(target=reactor.run, args=(False,), daemon=True).start()
     try:
@@ -82,7 +82,7 @@ def run(context: Context) -> int:
     except ClientError as problem:
         raise failed(problem) from None
     except KeyboardInterrupt:
-        context.warn("kvctl: interrupted; the same command goes on where it was")
+        context.warn("kvctl: interrupted; run the same command again to resume")
         raise
     return _report(context, cast(Move, ended), target)
 
@@ -99,8 +99,8 @@ def _sides(context: Context, reactor: Reactor) -> tuple[Side, Side]:
 
     if context.text("v2-to-v3"):
         if context.text("from") or context.text("to"):
-            problem = "move: --v2-to-v3 is for the cluster of --endpoints"
-            raise Failed(f"{problem}; leave out --from and --to")
+            problem = "move: --v2-to-v3 works within the cluster given by --endpoints"
+            raise Failed(f"{problem}; remove --from and --to")
         asked = settings(context)
         urls = [each.url for each in given_endpoints(context)]
         side = make_side(reactor, tell, "cluster", urls, asked.files, asked.auth)
@@ -108,7 +108,7 @@ def _sides(context: Context, reactor: Reactor) -> tuple[Side, Side]:
     sides = []
     for flag, name in (("from", "source"), ("to", "target")):
         if not context.text(flag):
-            raise Failed(f"move: --{flag} URLS names the {name}")
+            raise Failed(f"move: --{flag} is required: give the {name}'s client URLs")
         files = Files(
             *(context.text(f"{flag}-{each}") for each in ("cacert", "cert", "key"))
         )
@@ -141,7 +141,7 @@ def make_side(
         )
         v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
     except (OSError, ValueError) as problem:
-        raise Failed(f"move: the {name}: {problem}") from None
+        raise Failed(f"move: invalid {name} options: {problem}") from None
     return Side(name, v2, v3, tell)
 
 
@@ -171,7 +171,7 @@ async def _move(
         if source is not target and context.text("only") in {"", api}:
             await copy(source, target)
     if not context.on("when-equal"):
-        context.warn("kvctl: press Enter to switch")
+        context.warn("kvctl: press Enter to start the switchover")
         _when_pressed(context, reactor, move.switch)
     await move.run()
     return move
@@ -208,7 +208,7 @@ async def _stores(
     if top := context.text("v2-to-v3"):
         top = prefix_of(top)
         if not (await source.ask(source.v2.get, top)).node.dir:
-            raise Failed(f"move: --v2-to-v3: {top} is no directory")
+            raise Failed(f"move: --v2-to-v3: {top} is not a directory")
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
         return [(MigratedStore(source, top), keys)]
     tops = ("/", *map(prefix_of, context.texts("hidden")))
@@ -223,7 +223,8 @@ async def _stores(
         for side, store in zip((source, target), pairs[0], strict=True):
             if not await _has_api(store):
                 problem = f"move: the {side.name} does not serve the v{api} API"
-                raise Failed(f"{problem}; --only leaves its keys out")
+                other = "2" if api == "3" else "3"
+                raise Failed(f"{problem}; use --only {other} to skip it")
         stores += pairs
     return stores
 
@@ -253,10 +254,10 @@ def _report(context: Context, move: Move, target: Side) -> int:
     for mover in move.movers:
         found, complete, title = mover.comparison, mover.complete, mover.source.title
         for name, digest in sorted(complete.subtrees.items()):
-            context.say(f"{title} {name}  {digest} in both")
+            context.say(f"{title} {name}  {digest} on both sides")
         if found is not complete:
             context.say(
-                f"{title}: {found.count} keys written since then, compared again"
+                f"{title}: {found.count} keys changed after that and were checked again"
             )
         for names in mover.problems:
             for line in names.lines:
@@ -264,12 +265,18 @@ def _report(context: Context, move: Move, target: Side) -> int:
             if names.count > len(names.lines):
                 context.warn(f"kvctl: ... and {names.count - len(names.lines)} more")
     if not move.is_equal:
-        context.warn("kvctl: not all is equal: leave the clients where they are")
+        context.warn(
+            "kvctl: the source and the target differ; keep the clients on the source"
+        )
         return DIFFERENT
     for line in move.warnings:
         context.warn(f"kvctl: warning: {line}")
-    is_exact = all(mover.imports for mover in move.movers)
-    equal = "all is equal" if is_exact else "all is equal but the revisions"
-    context.say(f"{equal}, {move.read_only_seconds:.1f} s after the writers' stop")
-    context.say(f"the clients' new endpoints: {','.join(sorted(target.v3.endpoints))}")
+    if any(mover.source.title == "v2" for mover in move.movers):
+        context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
+    if all(mover.imports for mover in move.movers):
+        result = "keys, values and revisions match"
+    else:
+        result = "keys and values match, but revisions are not preserved"
+    context.say(f"{result}; the switchover took {move.read_only_seconds:.1f} s")
+    context.say(f"point the clients to: {','.join(sorted(target.v3.endpoints))}")
     return 0

@@ -127,7 +127,7 @@ class Comparison:
         self.count += 1
         self.expiring += source is not None and source.ttl is not None
         if source is not None and source.lossy:
-            self.lossy.add(key, "its name or value may have bytes that are no UTF-8")
+            self.lossy.add(key, "its name or value may not be valid UTF-8")
         if source is None or target is None:
             one = source or target
             if one is None or one.is_ending:
@@ -140,7 +140,7 @@ class Comparison:
                 )
             return source or Record(key, None)
         if not source.matches(target):
-            self.different.add(key, "another value, lease or time to live")
+            self.different.add(key, "value, lease or TTL differs")
         elif self._exact and source.revisions != target.revisions:
             self.different.add(key, "revisions or version differ")
         else:
@@ -152,7 +152,7 @@ class Comparison:
         first, slash, _ = key[1:].partition(b"/")
         name = (key[:1] + first + slash).decode(errors="backslashreplace")
         if not slash:
-            name = "(not in a subtree)"
+            name = "(top-level keys)"
         if name not in self.subtrees and len(self.subtrees) >= SUBTREES_MAX:
-            name = "(other subtrees)"
+            name = "(other prefixes)"
         return self.subtrees.setdefault(name, Digest())

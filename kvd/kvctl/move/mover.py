@@ -261,14 +261,15 @@ class Mover:
         position, mark = await self.source.marked()
         if mark:
             raise Failed(
-                "move: the URLs of --from lead to the target now; they have to lead to the "
-                "old cluster until all is equal",
+                "move: the --from URLs now point to the target; they must point to the "
+                "source until the move has finished",
                 SERVER_ERROR,
             )
         if position < before or 0 < before < position - _RESTORE_JUMP:
             raise Failed(
-                f"move: the source has lost writes: it is at {position}, and was at {before}. "
-                "The same command begins anew, and makes the target like it",
+                "move: the source was restored or has lost writes: its revision went "
+                f"from {before} to {position}. The target may have the only copy of "
+                "those writes, and running the command again will overwrite them",
                 SERVER_ERROR,
             )
         self._newest = max(self._newest, position)

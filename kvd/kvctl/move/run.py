@@ -56,8 +56,8 @@ class Move:
         for mover in self.movers:
             if (await mover.source.marked())[1]:
                 raise Failed(
-                    "move: --from is itself the target of a move that has not ended; are "
-                    "--from and --to in the right order?"
+                    "move: the source is itself the target of an unfinished move; "
+                    "check that --from and --to are not swapped"
                 )
             _, mark = await mover.target.marked()
             is_copy = mark == await mover.source.cluster_id()
@@ -65,8 +65,8 @@ class Move:
             may_go_on = delete_others or (is_copy and await _has_keys(mover.source))
             if not may_go_on and await _has_keys(mover.target):
                 raise Failed(
-                    f"move: the target has other keys ({mover.target.title}), and nothing "
-                    "was written. If it may lose them, add --delete-others"
+                    f"move: the target already has keys ({mover.target.title}), so "
+                    "nothing was written; use --delete-others to replace them"
                 )
         for mover in self.movers:
             await mover.target.mark(await mover.source.cluster_id())
@@ -90,7 +90,7 @@ class Move:
         # The end renews what is due once more, and fails if that is refused.
         timers = Timers(
             self._clock,
-            lambda failure: self._tell(f"leases are not renewed: {failure.value}"),
+            lambda failure: self._tell(f"failed to renew leases: {failure.value}"),
         )
         timers.every(_TICK_SECONDS, self._tick, now=True)
         timers.every(_TICK_SECONDS, lambda: Deferred.fromCoroutine(renew()), now=True)
@@ -177,7 +177,7 @@ class Move:
             self._switched_seconds = self._clock.seconds()
             for line in self.warnings:
                 self._tell(f"warning: {line}")
-            self._tell("stop the writers now")
+            self._tell("stop all clients that write to the source now")
             for each in self.movers:
                 each.is_switching = True
         if self._advance is not None:

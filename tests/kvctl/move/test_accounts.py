@@ -14,7 +14,7 @@ def test_users_and_roles_are_created_and_those_without_a_password_are_told(clust
     target.do(target.v2.auth.create_user("bob", "his own"))
     for _ in range(2):
         clusters.finish(clusters.begin(copy_v2_accounts(source.side, target.side)))
-        assert clusters.told == ["user ann of the v2 API needs a new password"]
+        assert clusters.told == ["v2 user ann needs a new password on the target"]
     assert target.do(target.v2.auth.users()) == source.do(auth.users())
     assert target.do(target.v2.auth.role("reader")) == source.do(auth.role("reader"))
 
@@ -37,7 +37,7 @@ def test_users_and_roles_of_the_v3_api_are_created(clusters):
     call(source, "user/grant", user="ann", role="writer")
     for _ in range(2):
         clusters.finish(clusters.begin(copy_v3_accounts(source.side, target.side)))
-        assert clusters.told == ["user ann of the v3 API needs a new password"]
+        assert clusters.told == ["v3 user ann needs a new password on the target"]
     for method, message in {
         "role/get": {"role": "writer"},
         "user/get": {"name": "ann"},

@@ -14,16 +14,19 @@ from tests.kvctl.conftest import typed
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("move", "move: --from URLS names the source"),
-        ("move --from http://m1", "move: --to URLS names the target"),
-        ("move --from m1:x --to m2", "move: the source: 'm1:x' has a host or a port"),
-        ("move away", "move: expected flags only"),
-        ("move --from m1 --to m2 --only 4", "move: --only is 2 or 3"),
+        ("move", "move: --from is required: give the source's"),
+        ("move --from http://m1", "move: --to is required: give the target's"),
+        (
+            "move --from m1:x --to m2",
+            "move: invalid source options: 'm1:x' has a host or a port",
+        ),
+        ("move away", "move: this command takes options only"),
+        ("move --from m1 --to m2 --only 4", "move: --only must be 2 or 3"),
         (
             "move --from m1 --v2-to-v3 /a",
-            "move: --v2-to-v3 is for the cluster of --end",
+            "move: --v2-to-v3 works within the cluster",
         ),
-        ("move --to m1 --v2-to-v3 /a", "move: --v2-to-v3 is for the cluster of --end"),
+        ("move --to m1 --v2-to-v3 /a", "move: --v2-to-v3 works within the cluster"),
         ("move --from m1 --from-cert c", "KeyFile and CertFile must both be present"),
     ],
 )

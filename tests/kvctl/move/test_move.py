@@ -85,7 +85,7 @@ def test_changes_follow_while_programs_write(clusters):
     assert not ends
     move.switch()
     clusters.finish(ends)
-    assert "stop the writers now" in clusters.told
+    assert "stop all clients that write to the source now" in clusters.told
     assert target.values_by_key() == source.values_by_key()
     assert target.tree() == source.tree() == {"/new": "2"}
 
@@ -224,7 +224,7 @@ def test_a_name_that_is_given_to_the_target_too_early_ends_the_move(clusters, ap
     _, ends = begun(clusters, api)
     there, here = clusters.source.side, clusters.target.side
     there.v2, there.v3 = here.v2, here.v3
-    with pytest.raises(Failed, match="lead to the target"):
+    with pytest.raises(Failed, match="point to the target"):
         clusters.finish(ends)
 
 
@@ -263,7 +263,7 @@ def test_a_target_with_other_keys_is_left_alone(clusters, api):
 def test_a_move_from_its_own_target_is_refused(clusters):
     put_all(clusters.source, {"/a": "1"})
     begun(clusters, 3)
-    with pytest.raises(Failed, match="in the right order"):
+    with pytest.raises(Failed, match="are not swapped"):
         clusters.moved(clusters.move(3, back=True), delete_others=True)
 
 
