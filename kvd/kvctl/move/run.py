@@ -163,6 +163,11 @@ class Move:
                     "tokens will decrease, and resumed watches will miss events. "
                     "Restart all clients and reset all stored fencing tokens"
                 )
+            if not mover.is_ahead and api == "v2":
+                lines.append(
+                    "v2: new in-order keys will sort before the migrated ones; drain "
+                    "all queues before the switchover"
+                )
         return list(dict.fromkeys(lines))
 
     def switch(self) -> None:
