@@ -102,7 +102,7 @@ class Audit:
             if is_ours(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
                 self.log.write(lease + self.changes_at(revision), "", "", "ok")
-                self.log.remember(revision, f"the end of lease {lease_id:x}", "")
+                self.log.remember(revision, f"the expiry of lease {lease_id:x}", "")
 
         self._machine.lease_expired = expired
 

@@ -123,24 +123,25 @@ class Auth:
         accounts = self._context.store.accounts
         user = caller.principal.user if caller.principal else "a client"
         if was_enabled and not accounts.enabled:
-            _log.info("{user} turned authentication of the v3 API off", user=user)
+            _log.info("{user} disabled v3 authentication", user=user)
         if accounts.enabled and not was_enabled:
-            _log.info("{user} turned authentication of the v3 API on", user=user)
+            _log.info("{user} enabled v3 authentication", user=user)
             roots = (
                 name for name, each in accounts.users.items() if ROOT in each.roles
             )
             shown = ", ".join(islice(roots, _ROOTS_SHOWN))
-            _log.info("{roots} may do everything in the v3 API", roots=shown)
+            _log.info("users with full access to the v3 API: {roots}", roots=shown)
             if self._v2 is not None and not self._v2.enabled:
                 _log.info(
-                    "they alone write by the v2 API, until that has users, too: kvctl "
-                    "--username root auth enable; or switch it off: enable-v2: false"
+                    "only v3 root users can write through the v2 API until you enable "
+                    "v2 authentication too (kvctl --username root auth enable); to "
+                    "disable the v2 API, set enable-v2: false"
                 )
             root = accounts.users.get(ROOT)
             if root is not None and not root.password_hash:
                 _log.warn(
-                    "the user root of the v3 API has no password: only a client with a "
-                    "certificate for this name can turn authentication off again"
+                    "the v3 root user has no password, so only a client with a "
+                    "certificate for root can disable authentication again"
                 )
 
     async def _hash_password(

@@ -89,4 +89,6 @@ class AutoCompaction:
     def _done(self, _: Applied, revision: int) -> None:
         """Remember what is compacted, by us or by others."""
         self._compacted = revision
-        self._log.info("compacted up to revision {revision}", revision=revision)
+        self._log.info(
+            "compacted the v3 history up to revision {revision}", revision=revision
+        )

@@ -53,8 +53,9 @@ class Cluster:
         )
         if stays_learner:
             _log.info(
-                "member {member_id:x} gets the data and no vote until it is promoted: "
-                "etcdctl member promote {member_id:x}",
+                "added member {member_id:x} as a learner, which replicates data but "
+                "does not vote; to promote it, run: etcdctl member promote "
+                "{member_id:x}",
                 member_id=added.member_id,
             )
         return self._respond(pb.MemberAddResponse, member=_shown(added))

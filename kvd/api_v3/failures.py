@@ -74,7 +74,7 @@ def refusal_for(failure: Failure, doing: str) -> Refusal:
     """
     refusal = refusal_of(failure.value)
     if refusal is None:
-        _log.failure("while {doing}", failure, doing=doing)
+        _log.failure("internal error while {doing}", failure, doing=doing)
     return refusal or refusals.INTERNAL_ERROR
 
 

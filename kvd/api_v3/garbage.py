@@ -35,7 +35,7 @@ class GarbageCollection:
     def __attrs_post_init__(self) -> None:
         self._is_going = False
         self._looks = 0
-        failed = partial(_log.failure, "while freeing what was compacted")
+        failed = partial(_log.failure, "internal error while freeing compacted history")
         self._timers = Timers(self._context.clock, failed)
 
     def start(self) -> None:

@@ -55,7 +55,8 @@ one turn: a transaction with long ranges in it. So many small records take 20 ms
 
 _TOO_LONG: Final = Refusal(
     Status.RESOURCE_EXHAUSTED,
-    "the response is too long for JSON; ask for less at a time",
+    "the response is too large for the JSON gateway; request fewer keys at a time, or "
+    "use gRPC",
 )
 _HEADERS: Final = common_responses.JSON + (
     b"Grpc-Metadata-Content-Type: application/grpc\r\n"
@@ -252,7 +253,7 @@ def _check_body(request: Request) -> None:
     """:raises Refused: it did not arrive."""
     problem = request.form_problem
     if problem == TOO_LARGE:
-        text = "the request's body is larger than this member reads"
+        text = "the request body is too large"
         raise Refused(Refusal(Status.RESOURCE_EXHAUSTED, text))
     if problem:
         raise Refused(Refusal(Status.INVALID_ARGUMENT, problem))

@@ -21,7 +21,7 @@ DEADLINE_EXCEEDED: Final = Refusal(
     Status.DEADLINE_EXCEEDED, "context deadline exceeded"
 )
 _INTERNAL: Final = Refusal(
-    Status.INTERNAL, "internal error; the member's log says more"
+    Status.INTERNAL, "internal error; see the server log for details"
 )
 _HTTP: Final = {
     Status.OK: 200,
@@ -72,6 +72,8 @@ def refusal_for(failure: Failure, path: str) -> Refusal:
         return DEADLINE_EXCEEDED
     refusal = refusal_of(error)
     if refusal is None:
-        _log.failure("while answering {path}", failure, path=path)
+        _log.failure(
+            "internal error while handling a request for {path}", failure, path=path
+        )
         return _INTERNAL
     return refusal

@@ -124,7 +124,7 @@ class JsonBody:
         try:
             document, self._at = self._decoder.raw_decode(text, at)
         except RecursionError:
-            raise BadBodyError("exceeded max depth") from None
+            raise BadBodyError("the JSON document is nested too deeply") from None
         except ValueError as error:
             raise BadBodyError(f"invalid JSON: {error}") from None
         message = kind()
@@ -163,13 +163,13 @@ def long_body(data: bytes) -> Generator[None, None, JsonBody]:
             left = 8 * SLICE_BYTES
             yield
     else:
-        raise BadBodyError("too many values")
+        raise BadBodyError("the JSON document has too many values")
     if rest + len(data) - kept > _REST_BYTES_MAX:
-        raise BadBodyError("too many values")
+        raise BadBodyError("the JSON document has too many values")
     parts.append(data[kept:])
     text = b"".join(parts)
     if sum(map(text.count, (b",", b"[", b"{"))) > _VALUES_MAX:
-        raise BadBodyError("too many values")
+        raise BadBodyError("the JSON document has too many values")
     return JsonBody(text, long_texts)
 
 
@@ -186,7 +186,7 @@ def _string_end(data: bytes, start: int) -> int:
             break
         if not backslashes % 2:
             return end
-    raise BadBodyError("a string is no base64")
+    raise BadBodyError("a string is not valid base64")
 
 
 def _from_base64(data: str | bytes) -> bytes:
@@ -271,7 +271,7 @@ class _Reading:
         """Set the fields of a message; unknown names and ``null`` are left out."""
         self._messages += 1
         if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
-            raise BadBodyError("too many values")
+            raise BadBodyError("the JSON document has too many values")
         if not isinstance(document, dict):
             raise _expected("an object")
         fields = _fields(message.DESCRIPTOR)
@@ -305,7 +305,7 @@ class _Reading:
     ) -> None:
         if field.read is not None:
             if len(given) > MESSAGES_MAX:
-                raise BadBodyError("too many values")
+                raise BadBodyError("the JSON document has too many values")
             values.extend([field.read(each) for each in given])
             return
         for each in given:

@@ -76,7 +76,7 @@ TXN_BYTES_MAX: Final = 512 << 20
 
 _TOO_LONG: Final = Refusal(
     Status.RESOURCE_EXHAUSTED,
-    f"the response to the transaction has more than {TXN_BYTES_MAX} bytes",
+    f"the transaction's response is larger than {TXN_BYTES_MAX} bytes",
 )
 # Clients match on etcd's text for a compacted revision, and would retry the write.
 _TOO_SLOW: Final = Refusal(

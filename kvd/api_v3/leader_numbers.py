@@ -38,7 +38,10 @@ def decode_numbers(data: bytes) -> list[int]:
     """
     count, rest = divmod(len(data), _NUMBER_BYTES)
     if rest or count > IDS_MAX:
-        raise PeerError(f"numbers in {len(data)} bytes")
+        raise PeerError(
+            "a list of lease IDs or TTLs from a peer has an invalid length: "
+            f"{len(data)} bytes"
+        )
     return list(struct.unpack(f">{count}q", data))
 
 
@@ -121,5 +124,7 @@ class LeaderNumbers:
 def _numbers_for(body: bytes, count: int) -> list[int]:
     numbers = decode_numbers(body)
     if len(numbers) != count:
-        raise PeerError(f"{len(numbers)} numbers for {count} leases")
+        raise PeerError(
+            f"the leader returned {len(numbers)} results for {count} leases"
+        )
     return numbers

@@ -124,7 +124,7 @@ class LeaseClock:
 
     def _failed(self, failure: Failure) -> None:
         """Log a fault of ours, and go on: leases must end all the same."""
-        _log.failure("the clock of leases", failure)
+        _log.failure("internal error in the lease timer", failure)
         self._run()
 
     def stop(self) -> None:
@@ -324,7 +324,11 @@ class LeaseClock:
         if not self._is_checking and (self._due(1) or self._may_checkpoint()):
             self._is_checking = True
             checking = Deferred.fromCoroutine(self._check())
-            checking.addErrback(partial(_log.failure, "a check of leases"))
+            checking.addErrback(
+                partial(
+                    _log.failure, "internal error while checking for expired leases"
+                )
+            )
 
     def _take_changes(self) -> None:
         """Take note of leases that were granted, or have ended, since the last time."""

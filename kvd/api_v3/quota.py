@@ -83,9 +83,9 @@ class Quota:
             return
         self._is_raising = True
         _log.error(
-            "the v3 store has reached quota-backend-bytes: {size} of {quota} bytes; no "
-            "member takes puts until its history is compacted (`etcdctl compact`, after "
-            "deleting keys if need be), and then `etcdctl alarm disarm` is called",
+            "the v3 store has reached quota-backend-bytes ({size} of {quota} bytes), "
+            "so all members reject puts. To recover, delete keys if necessary, "
+            "compact the history (etcdctl compact), then run etcdctl alarm disarm",
             size=self._store.size,
             quota=self.bytes_max,
         )

@@ -19,7 +19,8 @@ _UNCHECKED: Final = {
     for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")
 }
 _VERIFY_ONLY: Final = Refusal(
-    Status.UNKNOWN, "auth: this member has no key to sign tokens with"
+    Status.UNKNOWN,
+    "auth: this member has no private key to sign tokens; set priv-key in auth-token",
 )
 
 
@@ -59,7 +60,9 @@ class SignedTokens:
                 settings.private_key, f"private key for {settings.method}"
             ) from None
         if self.find(token) is None:
-            raise _no_key(settings.public_key, f"public key of {settings.private_key}")
+            raise _no_key(
+                settings.public_key, f"public key that matches {settings.private_key}"
+            )
 
     async def issue(self, principal: Principal) -> str:
         """See ``Tokens``."""
@@ -117,4 +120,4 @@ def _read_key(method: str, path: str) -> Any:  # noqa: ANN401 -- what the algori
 
 
 def _no_key(path: str, wanted: str) -> ConfigError:
-    return ConfigError([f"auth-token: {path} has no {wanted}; it takes PEM"])
+    return ConfigError([f"auth-token: {path} contains no PEM {wanted}"])

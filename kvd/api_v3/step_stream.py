@@ -90,4 +90,4 @@ class StepStream:
 
     def _failed(self, failure: Failure) -> None:
         if not self._is_over:
-            self.end(refusal_for(failure, "answering a call in steps"))
+            self.end(refusal_for(failure, "streaming a response"))

@@ -38,8 +38,8 @@ from kvd.v3.refusals import Refusal, Refused, Status
 _READS: Final = frozenset(("reads",))
 REFUSAL: Final = Refusal(
     Status.PERMISSION_DENIED,
-    "etcdserver: permission denied: the v2 API has authentication on, and only its root may do "
-    "this",
+    "etcdserver: permission denied: v2 authentication is enabled, so only a v2 root "
+    "user may do this",
 )
 
 Prove: TypeAlias = Callable[

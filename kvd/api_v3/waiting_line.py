@@ -149,4 +149,8 @@ def end_of(name: bytes) -> bytes:
 def _not_left(failure: Failure) -> None:
     """Forget it if nobody could delete the key: its lease will."""
     if not isinstance(failure.value, Refused):
-        _log.failure("while leaving a waiting line", failure)
+        _log.failure(
+            "internal error while deleting the key of a canceled lock or campaign "
+            "request",
+            failure,
+        )

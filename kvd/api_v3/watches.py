@@ -134,7 +134,9 @@ class Watches:
             is_telling = self.store.tell_late()
         except WatchersFailed:
             _log.failure(
-                "while telling watchers, which have ended", level=LogLevel.error
+                "internal error while sending events to watchers; their watches were "
+                "canceled",
+                level=LogLevel.error,
             )
             is_telling = True  # the other watchers may still be behind
         if is_telling:
@@ -396,7 +398,7 @@ class WatchCall:
             self.stop()
             self.outlet.end(refusals.INTERNAL_ERROR)
         except Exception:  # noqa: BLE001 -- whatever it is
-            _log.failure("while ending a watch")
+            _log.failure("internal error while closing a watch")
 
     def send(self, response: WatchResponse, revision: int = -1) -> None:
         """
@@ -547,7 +549,7 @@ class _OpenWatcher:
                 return False
             self._send(changes, revision)
         except Exception:  # noqa: BLE001 -- whatever it is
-            _log.failure("while telling a watcher")
+            _log.failure("internal error while sending events to a watcher")
             self._call.fail()
         return True
 
@@ -604,7 +606,7 @@ class _OpenWatcher:
 
     def _not_encoded(self, failure: Failure) -> None:
         if self._watcher is not None:
-            _log.failure("while encoding events", failure)
+            _log.failure("internal error while encoding watch events", failure)
             self._call.fail()
 
 

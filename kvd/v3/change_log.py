@@ -176,7 +176,10 @@ class ChangeLog:
 
     def at(self, revision: int) -> Changes:
         """The changes of a revision."""
-        invariant(self.first <= revision < self.end, "a revision that is not kept")
+        invariant(
+            self.first <= revision < self.end,
+            "the requested revision is not in the retained history",
+        )
         return self._changes[revision - self.first + self._forgotten]
 
     def of(self, revision: int, key: bytes) -> bytes:

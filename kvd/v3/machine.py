@@ -68,7 +68,7 @@ Maximum number of alarms: a client may raise them for members that do not exist.
 agree on it: a change needs another feature level.
 """
 
-_UNREADABLE: Final = Refusal(Status.INTERNAL, "a request that cannot be read")
+_UNREADABLE: Final = Refusal(Status.INTERNAL, "cannot decode the request")
 
 # All comparisons and deletions of a transaction may look at _WEIGHT_FREE keys and, beyond
 # that, _WALKS_MAX times at each key of the store: nothing else is applied meanwhile. Members
@@ -475,7 +475,9 @@ class V3:
         if version == 0:
             return partial(self._replace, State(Store(), {}, {}, Accounts()))
         if version != snapshot.VERSION:
-            raise StorageError(f"v3 snapshot of unknown version {version}")
+            raise StorageError(
+                f"the snapshot's v3 section has unknown version {version}"
+            )
         state = yield from snapshot.restoring(chunks)
         return partial(self._replace, state)
 

@@ -246,16 +246,18 @@ def restoring(chunks: Iterable[bytes]) -> Generator[None, None, State]:
         UnicodeDecodeError,
         DecodeError,
     ) as error:
-        raise StorageError(f"v3 snapshot cannot be read: {error}") from error
+        raise StorageError(f"corrupt v3 snapshot: {error}") from error
 
 
 def _read(source: _Reader) -> Generator[None, None, State]:
     kind, content = source.item()
     if kind != _HEAD_KIND:
-        raise StorageError("v3 snapshot does not begin with its head")
+        raise StorageError("corrupt v3 snapshot: the header is missing")
     revision, compacted, first = _HEAD.unpack(content)
     if not 2 <= first <= revision + 1 or compacted > revision:
-        raise StorageError("v3 snapshot has impossible revisions")
+        raise StorageError(
+            "corrupt v3 snapshot: the revisions in the header are inconsistent"
+        )
     store = Store(first - 1, compacted)
     store.log = ChangeLog(first)
     state = State(store, {}, {}, Accounts())
@@ -297,13 +299,15 @@ def _read(source: _Reader) -> Generator[None, None, State]:
         elif kind == _END_KIND:
             break
         else:
-            raise StorageError("v3 snapshot has an unknown item")
+            raise StorageError("corrupt v3 snapshot: an item has an unknown type")
         left -= len(content) + (_STEP_BYTES // _STEP_ITEMS)
         if left < 0:
             left = _STEP_BYTES
             yield
     if changes or store.revision != revision or source.rest():
-        raise StorageError("v3 snapshot does not end where it should")
+        raise StorageError(
+            "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
+        )
     if state.leases:
         yield from _attach(state)
     return state
@@ -322,7 +326,9 @@ def _restore_lease(state: State, kind: int, content: bytes) -> None:
 
 def _restore_record(store: Store, record: bytes, place: int) -> None:
     if mod_revision_of(record) >= store.log.first:
-        raise StorageError("v3 snapshot has a record out of place")
+        raise StorageError(
+            "corrupt v3 snapshot: a key has a revision outside the expected range"
+        )
     key = key_of(record)
     store.put(key, record, None)
     if place:
@@ -337,7 +343,7 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
     else:
         _, modified, version = stamps(change)
     if modified != revision:
-        raise StorageError("v3 snapshot has a change out of place")
+        raise StorageError("corrupt v3 snapshot: a change has the wrong revision")
     if version:
         store.put(key, change, None if version == 1 else store.live.get(key))
         return version == 1
@@ -349,7 +355,9 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         # The deleted record was compacted, and may have been forgotten.
         store.size += len(change) + KEY_BYTES
     else:
-        raise StorageError("v3 snapshot deletes what is not there")
+        raise StorageError(
+            "corrupt v3 snapshot: the history deletes a key that does not exist"
+        )
     return True
 
 

@@ -187,7 +187,7 @@ def test_a_lease_is_written_with_the_keys_that_go_with_it(audited):
         line("lease expired", id="c1", deleted=["of c1"], revision=7),
         line("lease expired", id="d1"),
     ]
-    assert audited.lines.log.client_of(7) == "the end of lease c1"
+    assert audited.lines.log.client_of(7) == "the expiry of lease c1"
 
 
 def test_the_log_remembers_whose_request_made_a_revision(audited):

@@ -120,7 +120,7 @@ def test_what_is_wrong_is_told(text, problem):
         ('{"compare":{"key":"YQ=="}}', "expected a list"),
         ('{"compare":[null]}', "expected an object"),  # etcd closes the connection
         ('{"success":[%s{}]}' % ("{}," * 10_000), "too many values"),
-        ("[" * 100_000, "exceeded max depth"),
+        ("[" * 100_000, "nested too deeply"),
         (
             '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40,
             "too many values",
@@ -190,8 +190,8 @@ FILLER = b"A" * LONG_BYTES
         (b'{"value":"%b\\x"}' % FILLER, "invalid character"),
         (b'{"value":"%b' % FILLER, "invalid JSON"),
         (b'{"lease":"%b"}' % FILLER, "expected a whole number"),
-        (b'"%b"' % (b'\\"' * LONG_BYTES), "a string is no base64"),
-        (b'"%b"' % (b"\\" * LONG_BYTES), "a string is no base64"),
+        (b'"%b"' % (b'\\"' * LONG_BYTES), "a string is not valid base64"),
+        (b'"%b"' % (b"\\" * LONG_BYTES), "a string is not valid base64"),
         (b"[%b]" % (b'"",' * 100_000), "too many values"),
         (b'{"x":[%b[]]}' % (b"[]," * 100_000), "too many values"),
         (b'{"x":[%b1e1]}' % (b"1e1," * 100_000), "too many values"),

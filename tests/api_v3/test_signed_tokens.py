@@ -147,7 +147,9 @@ def test_a_key_that_cannot_be_read_is_named(tmp_path):
         made("RS256", str(tmp_path / "none"))
     other = tmp_path / "other"
     other.write_text("no key")
-    with pytest.raises(ConfigError, match=r"auth-token: .*other has no key for RS256"):
+    with pytest.raises(
+        ConfigError, match=r"auth-token: .*other contains no PEM key for RS256"
+    ):
         made("RS256", str(other))
 
 
@@ -156,8 +158,8 @@ def test_keys_that_do_not_fit_together_are_found_at_the_start(keys, tmp_path):
     elliptic, _ = keys["ES256"]
     _, foreign = write_keys(tmp_path, ec.generate_private_key(ec.SECP256R1()))
     for method, signing, checking, problem in (
-        ("RS256", public, "", "public.pem has no private key for RS256"),
-        ("RS256", elliptic, "", "private.pem has no key for RS256"),
+        ("RS256", public, "", "public.pem contains no PEM private key for RS256"),
+        ("RS256", elliptic, "", "private.pem contains no PEM key for RS256"),
         ("ES256", elliptic, foreign, "has no public key of"),
     ):
         with pytest.raises(ConfigError, match=problem):

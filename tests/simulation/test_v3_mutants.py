@@ -103,7 +103,8 @@ def test_a_compaction_that_forgets_a_deletion(monkeypatch):
 
     monkeypatch.setattr(Store, "_forget_change", keep)
     expect(
-        r"never was true: Answer\(what='Range|KeyError|a revision that is not kept|differ",
+        "never was true: Answer\\(what='Range|KeyError|the requested revision is not "
+        "in the retained history|differ",
         faults=("kill",),
         v3=True,
     )
