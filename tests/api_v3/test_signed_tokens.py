@@ -160,7 +160,7 @@ def test_keys_that_do_not_fit_together_are_found_at_the_start(keys, tmp_path):
     for method, signing, checking, problem in (
         ("RS256", public, "", "public.pem contains no PEM private key for RS256"),
         ("RS256", elliptic, "", "private.pem contains no PEM key for RS256"),
-        ("ES256", elliptic, foreign, "has no public key of"),
+        ("ES256", elliptic, foreign, "no PEM public key that matches"),
     ):
         with pytest.raises(ConfigError, match=problem):
             made(method, signing, checking)
