@@ -161,5 +161,5 @@ async def _exists(found: Deferred[User]) -> bool:
 
 def _place(kind: str, name: str) -> str:
     if name in {"", ".", ".."}:
-        raise ValueError(f"{name!r} cannot be the name of a user or a role")
+        raise ValueError(f"{name!r} is not a valid user or role name")
     return f"/v2/auth/{kind}/{quote(name, safe='')}"

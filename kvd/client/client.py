@@ -343,7 +343,9 @@ class Client(ClusterClient):
         :raises RequestRejected: ``leader``, of one that does not lead.
         """
         if what not in {"self", "store", "leader"}:
-            raise ValueError(f"there are no statistics {what!r}")
+            raise ValueError(
+                f"unknown statistics {what!r}; expected self, store or leader"
+            )
         request = Request("GET", f"/v2/stats/{what}")
         return self._failover.read(request, document_of, _only(endpoint))
 
@@ -367,9 +369,11 @@ def _only(endpoint: str | None) -> tuple[str, ...]:
 def _compared(prev_value: Text | None, prev_index: int | None) -> dict[str, Any]:
     """The form's fields that name the comparison; Any: values of any type, by name."""
     if prev_value is None and not prev_index:
-        raise ValueError("nothing to compare with")
+        raise ValueError("prev_value or prev_index is required for the comparison")
     if prev_value is not None and not prev_value:
-        raise ValueError("a server cannot compare with an empty value")
+        raise ValueError(
+            "prev_value must not be empty; compare with prev_index instead"
+        )
     return {"prevValue": prev_value, "prevIndex": prev_index}
 
 

@@ -68,7 +68,9 @@ def _read(answer: Answer, take: Callable[[_Document], T]) -> T:
     try:
         return take(json.loads(answer.body))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise BadResponse(answer.endpoint, "an answer of no v2 server") from None
+        raise BadResponse(
+            answer.endpoint, "the response is not a valid v2 API response"
+        ) from None
 
 
 def _refusal(answer: Answer) -> KeysError | RequestRejected:
@@ -164,7 +166,7 @@ def _all(take: Callable[[Any], T], found: Sequence[object] | None) -> tuple[T, .
 
 def _text(found: object) -> str:
     if not isinstance(found, str):
-        raise TypeError("not a text")
+        raise TypeError("expected a JSON string")
     return found
 
 

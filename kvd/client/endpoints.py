@@ -27,7 +27,7 @@ def endpoint_of(url: str) -> str:
         port = parts.port or (443 if parts.scheme == "https" else 80)
         host = parts.hostname.encode("idna").decode("ascii")
     except ValueError:
-        raise ValueError(f"{url!r} has a host or a port that cannot be") from None
+        raise ValueError(f"endpoint {url!r} has an invalid host or port") from None
     place = f"[{host}]" if ":" in host else host
     return f"{parts.scheme}://{place}:{port}"
 
@@ -54,13 +54,15 @@ class Endpoints:
 
     def __init__(self, given: Sequence[str], limits: Limits) -> None:
         if isinstance(given, str):
-            raise TypeError(f"endpoints are a list of URLs, such as [{given!r}]")
+            raise TypeError(f"endpoints must be a list of URLs, such as [{given!r}]")
         self._given = tuple(dict.fromkeys(map(endpoint_of, given)))
         self._max = limits.endpoints_max
         if not self._given:
-            raise ValueError("a client needs an endpoint")
+            raise ValueError("at least one endpoint is required")
         if len(self._given) > self._max:
-            raise ValueError(f"more than {self._max} endpoints")
+            raise ValueError(
+                f"more than {self._max} endpoints; raise Limits.endpoints_max"
+            )
         self._order = list(self._given)
         self._secure = all(each.startswith("https:") for each in self._given)
 

@@ -61,7 +61,9 @@ class Failover:
         :raises Closed:
         """
         if self._pending >= self._limits.pending_max:
-            raise LimitExceeded(f"{self._pending} requests are under way already")
+            raise LimitExceeded(
+                f"{self._pending} requests are already in flight (Limits.pending_max)"
+            )
         self._pending += 1
         try:
             return await self._try_endpoints(request, only)
@@ -82,7 +84,9 @@ class Failover:
         :raises LimitExceeded: too many wait already.
         """
         if len(self._long_polls) >= self._limits.watches_max:
-            raise LimitExceeded(f"{len(self._long_polls)} watches wait already")
+            raise LimitExceeded(
+                f"{len(self._long_polls)} watches are already open (Limits.watches_max)"
+            )
         answer = Deferred.fromCoroutine(self._try_endpoints(request, (endpoint,)))
         self._long_polls.add(answer)
         return closing(lambda: self._long_polls.discard(answer), answer)

@@ -115,7 +115,7 @@ class Tenure:
         Cancelling it does not stop the release.
         """
         self._backing.check()
-        self.end("it was released")
+        self.end("released by this client")
         return run_to_end(self._backing.withdraw())
 
     def end(self, why: str) -> None:

@@ -23,7 +23,7 @@ def target_of(key: Text) -> str:
     path = key.encode() if isinstance(key, str) else key
     parts = [each for each in path.split(b"/") if each]
     if b"." in parts or b".." in parts:
-        raise ValueError("no part of a key can be . or ..")
+        raise ValueError("a key must not contain . or .. as a path component")
     return "/v2/keys/" + "/".join(quote_from_bytes(each, safe="") for each in parts)
 
 

@@ -63,7 +63,7 @@ class QuorumProbe:
             return problem.attempts
         if answer.status == 503:
             self._failover.endpoints.failed(endpoint)  # it answers, but cannot serve
-            return (Attempt(endpoint, "it has no quorum"),)
+            return (Attempt(endpoint, "the member has no quorum"),)
         if answer.status == 200:
             self._last_success = endpoint, begun_seconds
         return ()

@@ -26,7 +26,7 @@ from kvd.client.errors import (
 )
 from kvd.client.retries import AGAIN_SECONDS, Retries
 
-_NOT_RENEWED = "it could not be kept alive"
+_NOT_RENEWED = "the TTL could not be renewed in time"
 
 
 @attrs.frozen
@@ -50,7 +50,9 @@ class Times:
         """
         margin = ttl / 10 if margin_seconds is None else margin_seconds
         if ttl < 1 or not 0 <= margin <= ttl / 2:
-            raise ValueError("there must be a ttl, and a margin of at most half of it")
+            raise ValueError(
+                "ttl must be at least 1, and margin_seconds between 0 and half of ttl"
+            )
         return cls(ttl, margin)
 
 
@@ -127,7 +129,7 @@ class Renewal:
                 if not await self._renew():
                     return self._gone
             except Closed:
-                return "its client was closed"
+                return "the client was closed"
             except ClientError:
                 due_seconds = self._retries.clock.seconds() + AGAIN_SECONDS
                 continue

@@ -100,7 +100,9 @@ class Retries:
         is_due = logged is None or now - logged >= _LOG_SECONDS
         if problem is not None and is_unanswered(problem) and is_due:
             self._logged_seconds = now
-            self._log.warn("waiting for an answer of {problem}", problem=problem)
+            self._log.warn(
+                "the cluster is not responding, retrying: {problem}", problem=problem
+            )
         return deferLater(self.clock, seconds)
 
     def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
@@ -144,7 +146,7 @@ class Retries:
         self._is_unreachable = False
         if self._logged_seconds is not None:
             self._logged_seconds = None
-            self._log.info("there is an answer again")
+            self._log.info("the cluster is responding again")
 
 
 class Backoff:

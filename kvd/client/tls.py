@@ -67,13 +67,15 @@ class Policy:
 
     def __init__(self, tls: TLS) -> None:
         if bool(tls.certificate) != bool(tls.key):
-            raise ValueError("a client's certificate and its key go together")
+            raise ValueError(
+                "a client certificate and its private key must be given together"
+            )
         try:
             self._trust = _trust(tls.ca_certificates)
             self._own = _own(tls) if tls.key else None
         except (ValueError, TypeError, UnsupportedAlgorithm, Error) as problem:
             raise ValueError(
-                f"not a certificate and its key in PEM: {problem}"
+                f"invalid PEM certificate or private key: {problem}"
             ) from None
 
     def creatorForNetloc(
@@ -93,7 +95,7 @@ def _own(tls: TLS) -> dict[str, Any]:
     first, *others = load_pem_x509_certificates(tls.certificate)
     key = load_pem_private_key(tls.key, None)
     if key.public_key() != first.public_key():
-        raise ValueError("the key is another certificate's")
+        raise ValueError("the private key does not match the certificate")
     return {"certificate": first, "privateKey": key, "extraCertChain": others}
 
 
@@ -102,7 +104,7 @@ def _trust(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private type of 
         return platformTrust()
     found = load_pem_x509_certificates(ca_certificates)
     if len(found) < ca_certificates.count(b"-----BEGIN CERTIFICATE"):
-        raise ValueError("a certificate in it is cut off")
+        raise ValueError("one of the CA certificates is truncated")
     return trustRootFromCertificates(
         [Certificate(X509.from_cryptography(each)) for each in found]
     )

@@ -137,7 +137,9 @@ class Watch(Stream[Change]):
         :raises LimitExceeded: more watches wait than the client's limit.
         """
         if self._waiting is not None and not self._waiting.called:
-            raise RuntimeError("another call waits for the next change already")
+            raise RuntimeError(
+                "another call is already waiting for this watch's next change"
+            )
         self._waiting = self._until_closed(self._next())
         return self._waiting
 
@@ -273,7 +275,7 @@ class Watch(Stream[Change]):
                 self._is_known_to(endpoint)
                 probes += 1
                 if probes == _PROBES_MAX:
-                    gone.append(Attempt(endpoint, "it was silent for long"))
+                    gone.append(Attempt(endpoint, "the watch was idle for too long"))
             asked.cancel()
 
         looking = Deferred.fromCoroutine(look())

@@ -27,8 +27,8 @@ from kvd.http_client import Lost, NotSent
 from kvd.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
-_NOT_YET = "the member does not serve yet"
-_ELSEWHERE = "only the member in this process can be reached"
+_NOT_YET = "the embedded member is not serving requests yet"
+_ELSEWHERE = "an in-process client can only reach the embedded member"
 
 
 @attrs.define(eq=False, repr=False)

@@ -204,7 +204,7 @@ class SimulatedProcess:
         # Never early, as in a real reactor: a LoopingCall that is woken a rounding
         # error too soon would run twice, or for ever.
         if delay < 0:
-            raise ValueError(f"{delay} s is in the past")
+            raise ValueError(f"the delay must not be negative, got {delay} s")
         seconds = delay / self.machine.rate + self.late_seconds if delay else 0.0
         timer = self.after(seconds, callable, *args, **kwargs)
         timer.asked_seconds = delay

@@ -88,7 +88,7 @@ class SimulatedDisk:
     def truncate(self, path: str, size: int) -> None:
         inode = self._inode(path, changes=True)
         if size > inode.size:
-            raise ValueError("truncate never makes a file longer")
+            raise ValueError("truncate cannot extend a file")
         self._cut(inode, size)
 
     def drop_cache(self, path: str) -> None:
@@ -317,7 +317,7 @@ class SimulatedDisk:
     def _folder(self, folder: str, path: str) -> Folder:
         found = self._folders.get(folder)
         if found is None:
-            raise FileNotFoundError(errno.ENOENT, "no such file or folder", path)
+            raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
         return found
 
     def _enter(self, path: str, *, changes: bool = False) -> tuple[Folder, str]:
@@ -331,5 +331,5 @@ class SimulatedDisk:
         folder, name = self._enter(path, changes=changes)
         inode = folder.names.get(name)
         if inode is None:
-            raise FileNotFoundError(errno.ENOENT, "no such file or folder", path)
+            raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
         return inode

@@ -147,7 +147,7 @@ class Pipe:
     # Any: as above.
     def registerProducer(self, producer: Any, streaming: bool) -> None:  # noqa: ANN401
         if self._producer is not None:
-            raise RuntimeError("there is a producer already")
+            raise RuntimeError("a producer is already registered on this transport")
         if self.disconnected:
             producer.stopProducing()
             return

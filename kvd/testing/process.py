@@ -205,7 +205,9 @@ class MemberProcess:
         ):  # a lease that has just run out; or no gateway
             return {}
         if status != HTTPStatus.OK:
-            raise ServerFailed(f"{method} is refused: {status} {body!r}")
+            raise ServerFailed(
+                f"the member rejected the {method} request: {status} {body!r}"
+            )
         return cast(dict[str, Any], json.loads(body))
 
     def _remove(self, key: str) -> None:

@@ -56,7 +56,7 @@ def free_ports(count: int) -> list[int]:
             found.append(port)
         if len(found) == count:
             return found
-    raise ServerFailed(f"there are no {count} free ports")
+    raise ServerFailed(f"could not find {count} free TCP ports")
 
 
 @attrs.frozen

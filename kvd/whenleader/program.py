@@ -42,7 +42,7 @@ def program_of(
     :raises usage.UsageError: there is no such thing, or it refuses its options.
     """
     if not words:
-        raise usage.UsageError("say what is to be run, after --")
+        raise usage.UsageError("specify the twistd plugin or .tac file to run after --")
     name, *arguments = words
     if name.endswith(_FILES):
         return _file(name, arguments)
@@ -50,7 +50,9 @@ def program_of(
     maker = by_name.get(name)
     if maker is None:
         known = ", ".join(sorted(by_name))
-        raise usage.UsageError(f"twistd has no {name}; it has {known}")
+        raise usage.UsageError(
+            f"unknown twistd plugin {name}; available plugins: {known}"
+        )
     options: Any = maker.options()  # each plugin has its own
     options.parent = parent
     try:

@@ -137,7 +137,7 @@ class WhenLeader(MultiService):
         settings = self._settings
         while not self._stopping:
             self._log.info(
-                "waiting to lead {election} as {name}",
+                "campaigning in election {election} as {name}",
                 election=settings.election,
                 name=self._name,
             )
@@ -146,7 +146,7 @@ class WhenLeader(MultiService):
                 if held is not None:
                     await self._lead(held)
             except Exception:  # noqa: BLE001 -- our bug: campaign again all the same
-                self._log.failure("while taking part")
+                self._log.failure("unexpected error in the election; campaigning again")
                 await self._later()
 
     async def _campaign(self) -> Held | None:
@@ -157,8 +157,8 @@ class WhenLeader(MultiService):
                 leader = await self._wait(self._election.leader())
                 self._problem = ""
                 self._log.info(
-                    "{leader} leads",
-                    leader="no process" if leader is None else leader.name,
+                    "current leader: {leader}",
+                    leader="none" if leader is None else leader.name,
                 )
                 held: Held = await self._wait(self._election.campaign(self._name))
             except CancelledError:
@@ -187,13 +187,13 @@ class WhenLeader(MultiService):
         if began:
             with suppress(CancelledError):
                 why = await self._wait(lost)
-                self._log.warn("the leadership is lost: {why}", why=why)
+                self._log.warn("lost leadership: {why}", why=why)
         for service in list(self.services):
             await self._stopped(service)
         looking.stop()
         self._guard.disarm()
         await held.release()
-        self._log.info("the leadership is given up")
+        self._log.info("resigned leadership")
         if not began:
             await self._later()
 
@@ -216,7 +216,9 @@ class WhenLeader(MultiService):
         """
         name = self._program.name
         self._log.info(
-            "leading, with token {token}: start {name}", token=token, name=name
+            "elected leader with fencing token {token}; starting {name}",
+            token=token,
+            name=name,
         )
         os.environ[TOKEN_VARIABLE] = str(token)
         try:
@@ -234,11 +236,11 @@ class WhenLeader(MultiService):
 
     async def _stopped(self, service: IService) -> None:
         name = self._program.name
-        self._log.info("stop {name}", name=name)
+        self._log.info("stopping {name}", name=name)
         try:
             await maybeDeferred(service.disownServiceParent)
         except (Exception, SystemExit):  # noqa: BLE001 -- the same
-            self._log.failure("while {name} stopped", name=name)
+            self._log.failure("error while stopping {name}", name=name)
         self._log.info("{name} has stopped", name=name)
 
     # -- waiting ------------------------------------------------------------------------
@@ -265,4 +267,6 @@ class WhenLeader(MultiService):
         """Log a problem, once as long as it is the same."""
         if problem != self._problem:
             self._problem = problem
-            self._log.error("cannot campaign: {problem}", problem=problem)
+            self._log.error(
+                "cannot campaign for leadership: {problem}", problem=problem
+            )

@@ -35,34 +35,40 @@ class Options(usage.Options):
     :ivar program: the program that the winner runs, once they are there.
     """
 
-    synopsis = "--election PATH [options] -- PLUGIN [its options] | FILE.tac"
+    synopsis = "--election PATH [options] -- PLUGIN [plugin options] | FILE.tac"
     longdesc = (
-        "Runs a service in one of many processes, the elected leader: a plugin of twistd, "
-        "or the application of a .tac or .py file. It is started when this process has "
-        "won the election, and stopped before another one can win it."
+        "Runs a twistd plugin, or the application in a .tac or .py file, only while "
+        "this process is the elected leader. The service starts when this process "
+        "wins the election and stops before another process can win it."
     )
     optParameters: Sequence[Sequence[object]] = [
         [
             "endpoints",
             "e",
             "http://127.0.0.1:2379",
-            "the cluster's client URLs, by commas",
+            "comma-separated client URLs",
         ],
         [
             "election",
             None,
             None,
-            "a directory of the election's own, such as /elections/x",
+            "key prefix reserved for this election, such as /elections/x",
         ],
-        ["api", None, "2", "API whose keys it has; 3 shares it with etcdctl elect"],
-        ["name", None, None, "what the others are told [host and process id]"],
-        ["ttl", None, "30", "seconds until a leader that is gone is replaced"],
-        ["margin", None, None, "of these, seconds for a lost leader to stop [a fifth]"],
-        ["ca-file", None, "", "certificates to trust, for https"],
-        ["cert-file", None, "", "the certificate to show"],
-        ["key-file", None, "", "and its key"],
-        ["username", "u", None, "a user's name, while authentication is on"],
-        ["password-file", None, None, "the first line is the user's password"],
+        ["api", None, "2", "API version, 2 or 3; 3 is compatible with etcdctl elect"],
+        ["name", None, None, "name of this candidate [default: host and PID]"],
+        ["ttl", None, "30", "seconds until a failed leader is replaced"],
+        [
+            "margin",
+            None,
+            None,
+            "seconds of the TTL reserved for stopping the service after leadership "
+            "is lost [default: TTL / 5]",
+        ],
+        ["ca-file", None, "", "CA certificates for verifying https endpoints"],
+        ["cert-file", None, "", "client certificate"],
+        ["key-file", None, "", "private key of the client certificate"],
+        ["username", "u", None, "user name, if authentication is enabled"],
+        ["password-file", None, None, "file whose first line is the user's password"],
     ]
 
     def __init__(self) -> None:
@@ -97,16 +103,18 @@ class Options(usage.Options):
         """:raises usage.UsageError: or OSError, or ValueError."""
         election: str | None = self["election"]
         if not election or not election.strip("/"):
-            raise usage.UsageError("--election: say where, such as /elections/x")
+            raise usage.UsageError(
+                "--election is required, for example --election /elections/x"
+            )
         for name in ("election", "name", "username"):
             try:
                 (self[name] or "").encode()
             except UnicodeEncodeError:
-                raise usage.UsageError(f"--{name}: it is no UTF-8") from None
+                raise usage.UsageError(f"--{name} must be valid UTF-8") from None
         ttl = self._number("ttl")
         margin_seconds = ttl / 5 if self["margin"] is None else self._number("margin")
         if self["api"] not in _CLIENTS:
-            raise usage.UsageError(f"--api is 2 or 3, not {self['api']!r}")
+            raise usage.UsageError(f"--api must be 2 or 3, not {self['api']!r}")
         settings = Settings(
             endpoints=tuple(each for each in self["endpoints"].split(",") if each),
             election=election,
@@ -125,8 +133,8 @@ class Options(usage.Options):
         Policy(settings.tls)
         if ttl != settings.ttl or not 0 < margin_seconds <= ttl / 2:
             raise usage.UsageError(
-                "--ttl is whole seconds, at least 1, and --margin more than nothing and "
-                "at most half of that"
+                "--ttl must be a whole number of seconds, at least 1, and --margin "
+                "must be greater than 0 and at most half of --ttl"
             )
         return settings
 
@@ -136,7 +144,7 @@ class Options(usage.Options):
         except ValueError:
             number = math.nan
         if not math.isfinite(number):
-            raise usage.UsageError(f"--{name}: {self[name]!r} is no number")
+            raise usage.UsageError(f"--{name} must be a number, not {self[name]!r}")
         return number
 
     def _auth(self) -> tuple[str, str] | None:
@@ -144,13 +152,17 @@ class Options(usage.Options):
         if user is None and path is None:
             return None
         if not user or not path:
-            raise usage.UsageError("--username and --password-file go together")
+            raise usage.UsageError(
+                "--username and --password-file must be given together"
+            )
         try:
             with open(path, "rb") as file:
                 first = file.readline(_PASSWORD_BYTES_MAX)
             return user, first.decode("utf-8").rstrip("\r\n")
         except UnicodeDecodeError:
-            raise usage.UsageError(f"{path}: it is no UTF-8") from None
+            raise usage.UsageError(
+                f"the password file {path} is not valid UTF-8"
+            ) from None
 
 
 def makeService(options: Options) -> IService:
@@ -161,7 +173,7 @@ def makeService(options: Options) -> IService:
 
     settings, program = options.settings, options.program
     if settings is None or program is None:
-        raise usage.UsageError("no options were parsed")
+        raise usage.UsageError("parseOptions() must be called before makeService()")
     # The length of a leadership must not depend on the time of day being set.
     use_monotonic_clock(reactor)
     client = _CLIENTS[settings.api](

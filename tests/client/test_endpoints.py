@@ -42,7 +42,7 @@ def test_what_leads_nowhere_is_not_taken(url):
 
 
 def test_there_is_at_least_one_and_no_more_than_the_limit():
-    with pytest.raises(ValueError, match="needs"):
+    with pytest.raises(ValueError, match="at least one endpoint"):
         Endpoints([], Limits())
     with pytest.raises(ValueError, match="more than 2"):
         Endpoints([A, B, C], Limits(endpoints_max=2))

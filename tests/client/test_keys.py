@@ -106,16 +106,16 @@ def test_every_byte_of_a_key_arrives(cluster, key, path):
 
 def test_a_key_has_no_dots_for_components(cluster):
     for key in ("/a/../b", "/.", b"/a/./b"):
-        with pytest.raises(ValueError, match="part of a key"):
+        with pytest.raises(ValueError, match="path component"):
             cluster.client().get(key)
 
 
 def test_there_must_be_something_to_compare_with(cluster):
     client = cluster.client()
     for compared in ({}, {"prev_index": 0}, {"prev_value": ""}):
-        with pytest.raises(ValueError, match="compare"):
+        with pytest.raises(ValueError, match="prev_value"):
             client.compare_and_swap("/k", "v", **compared)
-        with pytest.raises(ValueError, match="compare"):
+        with pytest.raises(ValueError, match="prev_value"):
             client.compare_and_delete("/k", **compared)
     assert not cluster.asked
 

@@ -34,7 +34,7 @@ def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(said):
     assert all(map(waiting, waits))
     assert len(said) == 3
     (line,) = set(lines(said))
-    assert line.startswith(f"waiting for an answer of {A}: ")
+    assert line.startswith(f"the cluster is not responding, retrying: {A}: ")
     for each in waits:
         each.addErrback(lambda _: None).cancel()
 
@@ -50,8 +50,8 @@ def test_it_is_logged_when_there_is_an_answer_again(said):
     cluster.last.refuse()
     cluster.clock.advance(0.05)
     config.close()
-    assert [each.partition(" ")[0] for each in lines(said)] == [
-        "waiting",
-        "there",
-        "waiting",
+    assert [each.partition(",")[0] for each in lines(said)] == [
+        "the cluster is not responding",
+        "the cluster is responding again",
+        "the cluster is not responding",
     ]

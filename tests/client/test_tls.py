@@ -40,15 +40,15 @@ def test_files_are_read_as_they_are(folder):
 
 def test_half_a_pair_and_what_is_no_certificate_are_told(folder):
     certificate = (folder / "client-ann.pem").read_bytes()
-    with pytest.raises(ValueError, match="go together"):
+    with pytest.raises(ValueError, match="given together"):
         client(TLS(certificate=certificate))
     with pytest.raises(ValueError, match="PEM"):
         client(TLS(ca_certificates=b"nonsense"))
-    with pytest.raises(ValueError, match="cut off"):
+    with pytest.raises(ValueError, match="truncated"):
         client(TLS(ca_certificates=certificate + certificate[:-30]))
     with pytest.raises(ValueError, match="PEM"):
         client(TLS(certificate=certificate, key=b"nonsense"))
-    with pytest.raises(ValueError, match="another certificate's"):
+    with pytest.raises(ValueError, match="does not match the certificate"):
         client(TLS(certificate=certificate, key=(folder / "server.key").read_bytes()))
     with pytest.raises(OSError, match="nothing"):
         TLS.from_files(ca_file=str(folder / "nothing"))

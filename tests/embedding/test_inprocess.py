@@ -176,7 +176,7 @@ def test_a_request_that_waited_too_long_has_changed_nothing():
     inside = Inside(is_open=False)
     late = inside.client(limits=Limits(request_seconds=3)).set("/a", "1")
     inside.clock.advance(3)
-    with pytest.raises(NoResponse, match="does not serve yet"):
+    with pytest.raises(NoResponse, match="is not serving requests yet"):
         result(late)
     assert not inside.site.calls
     inside.site.start_answering()
@@ -355,7 +355,7 @@ def test_only_this_member_is_asked(inside):
         inside.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=inside.http()
     )
     assert inside.settle(client.get("/")).node.dir
-    with pytest.raises(NoResponse, match="only the member in this process"):
+    with pytest.raises(NoResponse, match="only reach the embedded member"):
         inside.settle(client.version("http://10.0.0.2:2379"))
 
 

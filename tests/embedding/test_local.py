@@ -100,7 +100,7 @@ def test_a_member_without_a_leader_answers_no_request(house):
     service = house.start(THREE)
     late = local_client(service, limits=Limits(request_seconds=3)).set("/a", "1")
     house.run(4)
-    with pytest.raises(NoResponse, match="does not serve yet"):
+    with pytest.raises(NoResponse, match="is not serving requests yet"):
         result(late)
     house.stop()
 

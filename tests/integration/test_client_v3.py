@@ -249,7 +249,7 @@ def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
         await lease.release()
         assert await client.get("/alive") is None
         await fails(LeaseNotFound, client.put("/alive", "no", lease=lease))
-        assert await lost == "it was released"
+        assert await lost == "released by this client"
         await client.close()
 
     react(work)

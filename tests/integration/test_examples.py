@@ -250,7 +250,7 @@ def test_a_service_runs_on_the_leader_and_moves_when_that_ends_or_dies(
     reporters("a", "--", tac)
     assert led_by(programs, 1) == "a"
     reporters("b", "--", tac)
-    until(lambda: "a leads" in programs.said("b"), programs.all_said)
+    until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
     # Ended: the next one begins once this one has stopped.
     assert programs.end("a") in {0, -signal.SIGTERM}
     assert led_by(programs, 2) == "b"
@@ -258,7 +258,7 @@ def test_a_service_runs_on_the_leader_and_moves_when_that_ends_or_dies(
     assert lines == ["begins", "ends", "begins"]
     # Killed: the next one begins once the leadership has run out.
     reporters("c", "--", tac)
-    until(lambda: "b leads" in programs.said("c"), programs.all_said)
+    until(lambda: "current leader: b" in programs.said("c"), programs.all_said)
     programs.kill("b")
     assert led_by(programs, 3) == "c"
     tokens = [int(line[0]) for line in report(programs)]
@@ -321,7 +321,10 @@ def test_a_plugin_of_twistds_runs_on_the_leader(programs, reporters):
     until(lambda: _listens(port), programs.all_said)
     assert ask(port)[0] == 200
     reporters("b", *web)
-    until(lambda: "a leads" in programs.said("b"), programs.all_said)
+    until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
     programs.end("a")
-    until(lambda: "leading, with token" in programs.said("b"), programs.all_said)
+    until(
+        lambda: "elected leader with fencing token" in programs.said("b"),
+        programs.all_said,
+    )
     until(lambda: _listens(port), programs.all_said)

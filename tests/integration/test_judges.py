@@ -32,7 +32,15 @@ class Told:
         self.notes.append(Note(who, at, what, facts))
 
     def hold(
-        self, who, token, begun, over, *, of="lock", why="it was released", **facts
+        self,
+        who,
+        token,
+        begun,
+        over,
+        *,
+        of="lock",
+        why="released by this client",
+        **facts,
     ):
         self.note(who, begun, "held", of=of, token=token, **facts)
         if over is not None:
@@ -61,7 +69,7 @@ def turns(told):
 
 def test_holders_one_after_the_other_are_accepted(told):
     told.hold("a", 5, 1.0, 2.0)
-    told.hold("b", 7, 2.0, 3.0, why="it could not be kept alive")
+    told.hold("b", 7, 2.0, 3.0, why="the TTL could not be renewed in time")
     told.hold("c", 9, 3.5, None)
     told.kill("c", 4.0)
     told.hold("a", 11, 4.0, 5.0)
@@ -95,7 +103,7 @@ def test_a_token_that_comes_twice_is_noticed(told):
 
 
 def test_a_suspended_process_still_believes_to_hold_it(told):
-    told.hold("a", 5, 1.0, 9.0, why="it could not be kept alive")
+    told.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
     told.stall("a", 2.0, 9.0)
     told.hold("b", 7, 6.0, 8.0)
     told.hold("c", 8, 8.5, 9.5)
@@ -111,7 +119,7 @@ def test_a_process_killed_as_it_resumes_believed_to_hold_it(told):
 
 
 def test_a_resumed_process_that_goes_on_as_holder_is_noticed(told):
-    told.hold("a", 5, 1.0, 9.5, why="it could not be kept alive")
+    told.hold("a", 5, 1.0, 9.5, why="the TTL could not be renewed in time")
     told.stall("a", 2.0, 9.0)
     told.hold("b", 7, 6.0, 8.0)
     assert "held it while" in turns(told)[0]
@@ -321,7 +329,9 @@ def test_a_queue_that_breaks_its_promise_is_noticed(breach, said):
     assert any(said in problem for problem in told.judged())
 
 
-def meet(told, who, came, begun, over, left=None, *, number=9, why="it was released"):
+def meet(
+    told, who, came, begun, over, left=None, *, number=9, why="released by this client"
+):
     token = 100 * number + ord(who)
     told.note(who, came, "entering")
     told.hold(who, token, begun, over, of="meeting", why=why, round=number)
@@ -344,7 +354,15 @@ def test_processes_enter_and_leave_a_double_barrier_together(told):
     meet(told, "c", 6.0, 8.0, None, number=10)
     told.kill("c", 9.5)
     meet(told, "d", 13.0, 14.0, 15.0, 19.0, number=11)
-    meet(told, "e", 13.0, 14.0, 20.0, number=11, why="it could not be kept alive")
+    meet(
+        told,
+        "e",
+        13.0,
+        14.0,
+        20.0,
+        number=11,
+        why="the TTL could not be renewed in time",
+    )
     told.stall("e", 14.5, 20.0)
     assert meetings(told) == []
 

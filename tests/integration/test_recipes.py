@@ -76,7 +76,7 @@ def test_a_lock_passes_from_one_to_the_next(server):
         assert held.is_held
         assert not waiting.called
         await held.release()
-        assert await lost == "it was released"
+        assert await lost == "released by this client"
         next_held = await waiting
         assert next_held.token > held.token
         # One that is gone without a word is passed over.
@@ -90,7 +90,7 @@ def test_a_lock_passes_from_one_to_the_next(server):
         (node,) = await first.ls("/locks/a")
         gone = last.when_lost()
         await first.delete(node.key)
-        assert await gone == "its key is gone"
+        assert await gone == "the key expired or was deleted"
         await gatherResults([each.close() for each in (first, third)])
 
     react(work)
@@ -233,7 +233,7 @@ def test_a_lock_of_the_v3_api_is_that_of_etcdctl(server, begin):
         # One whose key somebody removes is told, though its lease lives on.
         lost = last.when_lost()
         await client.delete(prefix(f"{path}/"))
-        assert await lost == "its key is gone"
+        assert await lost == "the key expired or was deleted"
         await client.close()
 
     react(work)

@@ -266,7 +266,7 @@ def test_space_is_counted_over_renames_truncation_and_restarts(disk):
     disk.sync_folder("/d")
     disk.power_cut()
     assert disk.used == 1
-    with pytest.raises(ValueError, match="longer"):
+    with pytest.raises(ValueError, match="cannot extend"):
         disk.truncate("/d/b", 9)
 
 

@@ -152,15 +152,15 @@ def test_only_the_first_one_runs(world):
     world.run(60)
     assert len(first.running) == 1
     assert second.running == []
-    assert world.said("a leads")
-    assert world.said("leading, with token")
+    assert world.said("current leader: a")
+    assert world.said("elected leader with fencing token")
 
 
 def test_a_candidate_without_a_name_is_known_by_host_and_process(world):
     Candidate(world, "").start()
     Candidate(world, "b").start()
-    (*_, line) = world.said(" leads")
-    assert line == f"{socket.gethostname()}:{os.getpid()} leads"
+    (*_, line) = world.said("current leader: ")
+    assert line == f"current leader: {socket.gethostname()}:{os.getpid()}"
 
 
 def test_a_stopped_leader_stops_its_service_before_the_next_one_begins(world):
@@ -200,7 +200,7 @@ def test_a_leader_that_cannot_keep_its_key_stops_before_it_runs_out(world):
         world.run(0.1)
     assert world.inside.clock.seconds() - begun <= 16.5
     assert first.until is None
-    assert world.said("the leadership is lost: it could not be kept alive")
+    assert world.said("lost leadership: the TTL could not be renewed in time")
     world.cut = False
     world.run(30)
     assert len(first.running) == 1, "it stands again"
@@ -237,7 +237,7 @@ def test_one_that_stood_still_is_not_given_more_time_for_that(world):
     assert first.service.running
     assert first.until <= clock.seconds() + 3
     clock.advance(2.9)  # at once: what was due meanwhile comes now
-    assert world.said("the leadership is lost: ")
+    assert world.said("lost leadership: ")
     assert first.until <= created + 19, (
         "a quarter of the margin before the key runs out"
     )
@@ -250,7 +250,7 @@ def test_one_whose_key_was_removed_stops_and_stands_again(world):
     deleted = world.inside.client().delete(key)
     world.run(8)
     assert deleted.called
-    assert world.said("the leadership is lost: its key is gone")
+    assert world.said("lost leadership: the key expired or was deleted")
     (again,) = first.running
     assert again is not work
     assert again.token > work.token
@@ -352,8 +352,8 @@ def test_what_waiting_does_not_help_against_is_said_once(world):
     first.service._election._client = asks_as
     first.start()
     world.run(4 * AGAIN_SECONDS)
-    assert len(world.said("cannot campaign: ")) == 1
-    assert "nsufficient" in world.said("cannot campaign: ")[0]
+    assert len(world.said("cannot campaign for leadership: ")) == 1
+    assert "nsufficient" in world.said("cannot campaign for leadership: ")[0]
     stopped = first.service.stopService()
     world.run(0.5)
     assert stopped.called
@@ -363,7 +363,7 @@ def test_a_cluster_that_does_not_answer_is_told_of_once(world):
     world.cut = True
     first = Candidate(world, "a").start()
     world.run(30)
-    (line,) = world.said("cannot campaign: ")
+    (line,) = world.said("cannot campaign for leadership: ")
     assert "http://localhost:80: no response within" in line
     world.cut = False
     world.run(AGAIN_SECONDS + 1)

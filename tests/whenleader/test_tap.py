@@ -64,7 +64,8 @@ def test_help_begins_with_one_line_of_usage(capsys):
     assert caught.value.code == 0
     first, *others = capsys.readouterr().out.splitlines()
     assert first.endswith(
-        "kvd-when-leader --election PATH [options] -- PLUGIN [its options] | FILE.tac"
+        "kvd-when-leader --election PATH [options] -- PLUGIN [plugin options] | "
+        "FILE.tac"
     )
     assert not any("Usage" in line for line in others)
 
@@ -117,26 +118,32 @@ def test_everything_may_be_said(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [
-        ([], "--election: say where, such as /elections/x"),
-        (["--election", "/"], "--election: say where, such as /elections/x"),
-        (["--election", "/x"], "say what is to be run, after --"),
+        ([], "--election is required, for example --election /elections/x"),
+        (
+            ["--election", "/"],
+            "--election is required, for example --election /elections/x",
+        ),
+        (
+            ["--election", "/x"],
+            "specify the twistd plugin or .tac file to run after --",
+        ),
         (["--bogus"], "option --bogus not recognized"),
-        (["--election=/x", "--api=v3", "x.tac"], "--api is 2 or 3, not 'v3'"),
-        (["--election=/x", "--ttl=a", "x.tac"], "--ttl: 'a' is no number"),
-        (["--election=/x", "--ttl=1.5", "x.tac"], "--ttl is whole seconds, "),
-        (["--election=/x", "--ttl=nan", "x.tac"], "--ttl: 'nan' is no number"),
-        (["--election=/x", "--ttl=inf", "x.tac"], "--ttl: 'inf' is no number"),
-        (["--election=/\udcff", "x.tac"], "--election: it is no UTF-8"),
-        (["--election=/x", "--name=\udcff", "x.tac"], "--name: it is no UTF-8"),
-        (["--election=/x", "--ttl=0", "x.tac"], "--ttl is whole seconds, "),
-        (["--election=/x", "--margin=0", "x.tac"], "--ttl is whole seconds, "),
-        (["--election=/x", "--margin=16", "x.tac"], "--ttl is whole seconds, "),
+        (["--election=/x", "--api=v3", "x.tac"], "--api must be 2 or 3, not 'v3'"),
+        (["--election=/x", "--ttl=a", "x.tac"], "--ttl must be a number, not 'a'"),
+        (["--election=/x", "--ttl=1.5", "x.tac"], "--ttl must be a whole number"),
+        (["--election=/x", "--ttl=nan", "x.tac"], "--ttl must be a number, not 'nan'"),
+        (["--election=/x", "--ttl=inf", "x.tac"], "--ttl must be a number, not 'inf'"),
+        (["--election=/\udcff", "x.tac"], "--election must be valid UTF-8"),
+        (["--election=/x", "--name=\udcff", "x.tac"], "--name must be valid UTF-8"),
+        (["--election=/x", "--ttl=0", "x.tac"], "--ttl must be a whole number"),
+        (["--election=/x", "--margin=0", "x.tac"], "--ttl must be a whole number"),
+        (["--election=/x", "--margin=16", "x.tac"], "--ttl must be a whole number"),
         (["--election=/x", "-e", "http://a/b", "x.tac"], "'http://a/b' is not of "),
-        (["--election=/x", "-e", ",", "x.tac"], "a client needs an endpoint"),
+        (["--election=/x", "-e", ",", "x.tac"], "at least one endpoint is required"),
         (["--election=/x", "--ca-file=no", "x.tac"], "no: No such file or directory"),
         (
             ["--election=/x", "--ca-file=x.tac", "x.tac"],
-            "not a certificate and its key",
+            "invalid PEM certificate",
         ),
         (["--election=/x", "--username=a", "x.tac"], "--username and --password-file"),
         (
@@ -145,12 +152,15 @@ def test_everything_may_be_said(tmp_path):
         ),
         (
             ["--election=/x", "--username=a", "--password-file=latin", "x.tac"],
-            "latin: it is no UTF-8",
+            "the password file latin is not valid UTF-8",
         ),
         (["--election=/x", "no.tac"], "no.tac: No such file or directory"),
         (["--election=/x", "bad.py"], "bad.py: "),
         (["--election=/x", "x.tac", "--more"], "x.tac takes no options"),
-        (["--election=/x", "nothing"], "twistd has no nothing; it has "),
+        (
+            ["--election=/x", "nothing"],
+            "unknown twistd plugin nothing; available plugins: ",
+        ),
         (
             ["--election=/x", "--", "portforward", "--no"],
             "portforward: option --no not recognized",

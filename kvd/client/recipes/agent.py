@@ -117,7 +117,9 @@ class ServiceAgent:
             return self._agent.request(method, uri, headers, bodyProducer)
         if self._pending >= self._pending_max:
             return fail(
-                LimitExceeded(f"{self._pending} requests are under way already")
+                LimitExceeded(
+                    f"{self._pending} requests are already in flight (pending_max)"
+                )
             )
         self._pending += 1
         asked = self._in_turn(method, uri, headers, bodyProducer)
@@ -197,7 +199,8 @@ class ServiceAgent:
         if service is None:
             if len(self._services) >= self._services_max:
                 raise LimitExceeded(
-                    f"{len(self._services)} services are followed already"
+                    f"{len(self._services)} services are already being watched "
+                    "(services_max)"
                 )
             clock, outliers = self._registry.clock, self._outliers or Outliers()
             instances = self._registry.instances(name)
@@ -238,7 +241,9 @@ class _Service:
             return succeed(None)
 
         def late(_: object, __: float) -> Failure:
-            return Failure(NoInstance("the instances are not known yet"))
+            return Failure(
+                NoInstance("timed out loading the service's list of instances")
+            )
 
         return self._waiting.add().addTimeout(seconds, self._clock, late)
 
@@ -254,7 +259,7 @@ def _base(instance: Instance) -> bytes:
 
 
 def _too_late(_: object, seconds: float) -> Failure:
-    return Failure(DeferredTimeout(f"no answer within {seconds:g} s"))
+    return Failure(DeferredTimeout(f"no response within {seconds:g} s"))
 
 
 # Proxies are classes that are made when this is loaded: no type checker knows them.

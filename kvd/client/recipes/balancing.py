@@ -41,7 +41,10 @@ class Outliers:
             self.failures_max < 1
             or not 0 < self.ejection_seconds <= self.ejection_seconds_max
         ):
-            raise ValueError("outliers need a failure, and a time to be left alone")
+            raise ValueError(
+                "failures_max must be at least 1, and ejection_seconds must be "
+                "positive and at most ejection_seconds_max"
+            )
 
     def seconds(self, failures: int) -> float:
         """

@@ -170,7 +170,7 @@ class DoubleBarrier(TicketedDirectory):
     @_size.validator
     def _check_size(self, _: object, size: int) -> None:
         if size < 1:
-            raise ValueError("at least one has to enter")
+            raise ValueError("the barrier size must be at least 1")
 
     def enter(self) -> Deferred[Entered]:
         """
@@ -207,7 +207,7 @@ class DoubleBarrier(TicketedDirectory):
                 return node
             present = self._present(followed.nodes)
             if ticket.name not in present:
-                raise Gone("its key is gone")
+                raise Gone("this client's barrier key expired or was deleted")
             oldest = present[: self._size]
             if (
                 len(oldest) == self._size

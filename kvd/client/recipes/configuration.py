@@ -200,7 +200,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
             call_listener(self._on_rejected, name, self._rejected[name])
         else:
             self._log.warn(
-                "the value of {name} below {path} cannot be used",
+                "ignoring the invalid value of setting {name} under {path}",
                 name=name,
                 path=self._path,
             )

@@ -62,7 +62,7 @@ class Counter:
 
     def __attrs_post_init__(self) -> None:
         if self._history_max < 1:
-            raise ValueError("at least one addition has to be remembered")
+            raise ValueError("history_max must be at least 1")
         self._register = Register(self._client, self._key)
 
     def value(self) -> Deferred[int]:
@@ -90,7 +90,9 @@ class Counter:
         if operation is not None and (
             not operation or operation.split() != [operation]
         ):
-            raise ValueError("the name of an operation has no spaces, and is not empty")
+            raise ValueError(
+                "the operation name must not be empty or contain whitespace"
+            )
         return Deferred.fromCoroutine(self._add(amount, operation or self._unique()))
 
     async def _value(self) -> int:
@@ -145,7 +147,7 @@ class _Count:
             serial = int(rest[0]) if rest else 0
             return cls(int(number), serial, tuple(rest[1:]))
         except ValueError:
-            raise NotANumber("the key's value is no number") from None
+            raise NotANumber("the value of the counter's key is not a number") from None
 
     @property
     def text(self) -> str:

@@ -86,7 +86,7 @@ class DirectoryView:
 
         async def listed() -> Response:
             if self._closed:
-                raise Closed("it is not followed any more")
+                raise Closed("the directory watch is closed")
             self._listed_seconds = self._client.clock.seconds()
             return await self._client.get(folder, recursive=self._deep, quorum=True)
 
@@ -109,7 +109,7 @@ class DirectoryView:
         :raises LimitExceeded: keys; it is of no use any more.
         """
         if self._watch is None:
-            raise RuntimeError("it has not begun")
+            raise RuntimeError("the directory watch has not been started")
         return self._watch.next().addCallback(self._take)
 
     async def first(self, find: Callable[[dict[str, Node]], T | None]) -> T:
@@ -172,7 +172,9 @@ class DirectoryView:
 
     def _check(self) -> None:
         if len(self.nodes) > self._nodes_max:
-            raise LimitExceeded(f"there are more than {self._nodes_max} keys")
+            raise LimitExceeded(
+                f"the watched directory has more than {self._nodes_max} keys"
+            )
 
     def _is_seen(self, node: Node) -> bool:
         return self._deep or node.key.rpartition("/")[0] == self._path
@@ -183,7 +185,7 @@ def call_listener(listener: Callable[..., object], *arguments: object) -> None:
     try:
         listener(*arguments)
     except Exception:  # noqa: BLE001 -- it is the listener's, whatever it is
-        _log.failure("a listener of a directory failed")
+        _log.failure("a directory change callback raised an exception")
 
 
 @attrs.define(eq=False, repr=False)
@@ -239,7 +241,7 @@ class LiveDirectory:
             started again.
         """
         if self._running is not None:
-            raise RuntimeError("it was started already")
+            raise RuntimeError("the directory watch has already been started")
         ready: Deferred[None] = Deferred(lambda _: self._stop())
         self._ready = ready
         self._running = running = Deferred.fromCoroutine(self._run())
@@ -249,7 +251,7 @@ class LiveDirectory:
     def close(self) -> None:
         """Stop following; the last state stays known. A waiting :meth:`start` fails."""
         self._stop()
-        self._settle(Closed("it is not followed any more"))
+        self._settle(Closed("the directory watch is closed"))
 
     def _take(self, followed: DirectoryView, change: Change | None) -> None:
         """
@@ -297,7 +299,7 @@ class LiveDirectory:
                     return
                 if self.problem is None:
                     _log.warn(
-                        "{path} is not followed: {problem}",
+                        "cannot watch {path}, will retry: {problem}",
                         path=self._path,
                         problem=problem,
                     )

@@ -72,7 +72,7 @@ class Ticket(RenewedKey):
         except Unacknowledged:
             node = await self._own()
         if node is None:
-            raise Gone("it is unknown whether it was created")
+            raise Gone("the request to create the lock key was not acknowledged")
         self.token = node.created_index
         self.created(node.key, node.modified_index, begun_seconds)
 
@@ -86,10 +86,10 @@ class Ticket(RenewedKey):
             try:
                 listed = await read(self.tree, f"{self._folder}/")
             except KeyNotFound:
-                raise Gone("its directory is gone") from None
+                raise Gone("the lock's directory was deleted") from None
             nodes = [each for each in listed.node.nodes if not each.dir]
             if not any(map(self._is_own, nodes)):
-                raise Gone("its key is gone")
+                raise Gone("this client's lock key expired or was deleted")
             before = [each for each in nodes if each.created_index < self.token]
             if not before:
                 return
@@ -266,7 +266,10 @@ class Lock(FairLock):
         held = await self.acquire()
         if self._entered is not None:
             await held.release()
-            raise RuntimeError("this lock is entered already; it needs another one")
+            raise RuntimeError(
+                "this Lock is already in use by an 'async with' block; create a "
+                "separate Lock for each block"
+            )
         self._entered = held
         return held
 

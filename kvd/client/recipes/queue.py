@@ -133,10 +133,10 @@ class Claim(Held):
         try:
             await self._remove(lambda: self.is_held)
         except ClaimLost:
-            self.end("another client claimed it")
+            self.end("another client claimed the queue item")
             raise
         else:
-            self.end("it was done")
+            self.end("the queue item was completed")
         finally:
             if not self.is_held:
                 await self._backing.withdraw()
@@ -215,7 +215,7 @@ class Claiming:
             before = Entry.read(seen.value)
             # A token that is no older than the item's last change is from another cluster.
             if token < before.token < seen.index:
-                raise Gone("another client claimed it")
+                raise Gone("another client claimed the queue item")
             is_attempt = (
                 self._attempts_max is None or before.attempts < self._attempts_max
             )
@@ -246,7 +246,9 @@ class Claiming:
             await register.change(ABSENT, entry.value)
             await self._removed(index, lambda: not self._renewed_key.why)
         except (ClaimLost, NoResponse, Unacknowledged, AmbiguousWrite):
-            raise Gone("it was lost while it was set aside") from None
+            raise Gone(
+                "lost the claim while moving the item to the list of failed items"
+            ) from None
         await self._renewed_key.withdraw()
 
     async def _removed(self, index: int, goes_on: Callable[[], bool]) -> None:
@@ -261,12 +263,14 @@ class Claiming:
         except KeyNotFound:
             return
         except CompareFailed:
-            raise ClaimLost("another client has claimed it since") from None
+            raise ClaimLost(
+                "the claim was lost and another client has claimed the item"
+            ) from None
 
 
 def _is_limit(_: object, __: object, limit: int | None) -> None:
     if limit is not None and limit < 1:
-        raise ValueError("a limit has to be at least one")
+        raise ValueError("size_max and attempts_max must be at least 1, or None")
 
 
 @renamed(patience_seconds="retry_seconds")
@@ -360,7 +364,7 @@ class Queue(RenewedDirectory):
 
     async def _put(self, text: str) -> str:
         if self._size_max is not None and await self._size() >= self._size_max:
-            raise Full(f"there are {self._size_max} items already")
+            raise Full(f"the queue is full: it already holds {self._size_max} items")
         entry = Entry(0, 0, self._unique(), text)
         try:
             made = await self._client.create_in_order(self._in("items"), entry.value)

@@ -34,7 +34,7 @@ from kvd.deprecation import renamed
 def _texts(found: Mapping[str, str]) -> dict[str, str]:
     made = dict(found)
     if not all(isinstance(each, str) for pair in made.items() for each in pair):
-        raise ValueError("metadata is names and texts")
+        raise ValueError("metadata keys and values must be strings")
     return made
 
 
@@ -46,7 +46,8 @@ def name_of(text: str) -> str:
     """
     if not text or "/" in text or text.startswith("_") or text in {".", ".."}:
         raise ValueError(
-            f"{text!r} cannot be a name: empty, hidden or no part of a key"
+            f"invalid name {text!r}: a name must not be empty, contain a slash, start "
+            "with an underscore, or be . or .."
         )
     return text
 
@@ -54,7 +55,9 @@ def name_of(text: str) -> str:
 def _is_address(_: object, __: object, value: str) -> None:
     is_text = isinstance(value, str) and value and value.isprintable()
     if not is_text or " " in value:
-        raise ValueError(f"{value!r} cannot be an address")
+        raise ValueError(
+            f"invalid address {value!r}: expected a printable string without spaces"
+        )
 
 
 @attrs.frozen
@@ -175,7 +178,7 @@ class Registration:
     _value: str
     _times: Times
     _renewed_key: RenewedKey = attrs.field(init=False)
-    _why: str = attrs.field(default="it was not registered yet", init=False)
+    _why: str = attrs.field(default="the instance is not registered yet", init=False)
     is_registered: bool = attrs.field(default=False, init=False)
     """True if the instance is in the list for others, as far as can be known here."""
     _over: ClientError | None = attrs.field(default=None, init=False)
@@ -218,7 +221,7 @@ class Registration:
         it does not stop the removal.
         """
         returning, self._returning = self._returning, None
-        self._end(Closed("it was stopped"))
+        self._end(Closed("the registration was stopped"))
         if returning is not None:
             returning.cancel()
         return run_to_end(self._renewed_key.withdraw())
@@ -233,7 +236,7 @@ class Registration:
             while not await self._tried(replaces=True):
                 await self._client.retries.wait()
         except CancelledError:
-            self._end(Closed("it was given up"))
+            self._end(Closed("the registration was canceled"))
             Deferred.fromCoroutine(self._renewed_key.withdraw())
             raise
         self._entered()

@@ -61,7 +61,7 @@ class RenewedKey(Renewal):
     :ivar key: the key's path, known or suspected; empty: its creation was not asked for.
     """
 
-    _gone = "its key is gone"
+    _gone = "the key expired or was deleted"
 
     tree: Tree = attrs.field(converter=tree_of)
     _value: str

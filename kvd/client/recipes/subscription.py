@@ -87,7 +87,10 @@ class Retention:
     def __attrs_post_init__(self) -> None:
         given = [each for each in (self.seconds, self.count) if each is not None]
         if not given or min(given) < 1:
-            raise ValueError("a topic keeps messages for a time, or a number of them")
+            raise ValueError(
+                "a topic needs retain_seconds or retain_max, and each must be at "
+                "least 1"
+            )
 
     def may_have_taken(
         self, directory: Node | None, *, position: int, unseen_seconds: float | None
@@ -239,7 +242,7 @@ class Subscription(Stream[Delivery]):
         """Run one call at a time, be it for an item or for where it begins."""
         if self._running:
             asked.close()
-            raise RuntimeError("another call waits for the subscription already")
+            raise RuntimeError("another call is already waiting on this subscription")
         return self._until_closed(asked)
 
     async def _next(self) -> Delivery:
@@ -361,7 +364,10 @@ class DurableSubscription(Subscription):
             else:
                 position = _number(found.node.value)
                 if position > found.etcd_index:
-                    raise PositionLost(f"{position} is not of this cluster")
+                    raise PositionLost(
+                        f"the saved position {position} is ahead of the cluster's "
+                        "index; it may come from another cluster"
+                    )
             self.saved = position
             return position
 
@@ -400,10 +406,13 @@ class DurableSubscription(Subscription):
         if found == str(position):
             self.saved = position
         elif found != str(self.saved):
-            raise PositionLost(f"{self._key} is {found}, and not {self.saved}")
+            raise PositionLost(
+                f"the position saved in {self._key} is {found}, expected "
+                f"{self.saved}; another subscriber may be using the same name"
+            )
 
 
 def _number(value: str | None) -> int:
     if value is None or not value.isdecimal():
-        raise PositionLost(f"{value!r} is no position")
+        raise PositionLost(f"the saved subscription position {value!r} is not a number")
     return int(value)

@@ -85,8 +85,8 @@ class Topic:
     def __attrs_post_init__(self) -> None:
         if self._client.tree.lease_name:
             raise TypeError(
-                "a Topic needs a client of the v2 API; the v3 API has its own history: "
-                "client.watch(prefix(...), after=revision)"
+                "Topic requires a v2 client; with the v3 API, use "
+                "client.watch(prefix(...), after=revision) instead"
             )
         self._path = folder_of(self._client, self._path)
         self._retention = Retention(self._retain_seconds, self._retain_max)
@@ -114,7 +114,7 @@ class Topic:
         :raises ValueError: there is nothing before the beginning.
         """
         if after is not None and after < 0:
-            raise ValueError("an offset is a positive number, or 0")
+            raise ValueError("the offset passed as 'after' must not be negative")
         return Subscription(self._client, self._path, self._retention, after)
 
     def durable(self, name: str, *, oldest: bool = False) -> DurableSubscription:

@@ -64,8 +64,8 @@ _TOKEN_REFUSALS: Final = (
 )
 _HINTS: Final = {
     "CommonName": "use a certificate without a common name",
-    "404 page not found": "the server's option enable-grpc-gateway may be off",
-    "Not Found": "the server's option enable-grpc-gateway may be off",
+    "404 page not found": "check that enable-grpc-gateway is set on the server",
+    "Not Found": "check that enable-grpc-gateway is set on the server",
 }
 """Advice for answers that are plain text: no JSON gateway has seen the request."""
 

@@ -190,4 +190,6 @@ def _read(answer: Answer, read: Callable[[Message], T]) -> T:
         found = json.loads(answer.body)
         return read(found.get("result", found))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise BadResponse(answer.endpoint, "an answer of no v3 server") from None
+        raise BadResponse(
+            answer.endpoint, "the response is not a valid v3 API response"
+        ) from None

@@ -23,7 +23,7 @@ members leave time to ask a third.
 
 @attrs.define(eq=False, repr=False)
 class _LeaseRenewal(Renewal):
-    _gone = "the cluster has ended it"
+    _gone = "the lease expired or was revoked"
 
     _gateway: Gateway
     _lease_id: int
@@ -86,7 +86,9 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     :raises ValueError: a ttl that no lease can have.
     """
     if not isinstance(ttl, int) or ttl < 1:
-        raise ValueError(f"a ttl is in whole seconds, at least 1, not {ttl!r}")
+        raise ValueError(
+            f"ttl must be a whole number of seconds, at least 1, not {ttl!r}"
+        )
     try:
         return await gateway.call(
             "lease/grant",

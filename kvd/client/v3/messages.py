@@ -18,7 +18,9 @@ def _bytes(text: Text) -> bytes:
     if isinstance(text, str):
         return text.encode(errors="surrogateescape")
     if not isinstance(text, bytes):
-        raise TypeError(f"a key or a value is str or bytes, not {type(text).__name__}")
+        raise TypeError(
+            f"keys and values must be str or bytes, not {type(text).__name__}"
+        )
     return text
 
 
@@ -46,7 +48,9 @@ Keys: TypeAlias = Text | Interval
 def only_key(key: Text) -> bytes:
     """A key for a request that reads one; an interval is refused."""
     if isinstance(key, Interval):
-        raise TypeError("this reads one key; range() reads an interval or a prefix")
+        raise TypeError(
+            "expected a single key; use range() to read an interval or a prefix"
+        )
     return _bytes(key)
 
 

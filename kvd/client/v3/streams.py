@@ -61,7 +61,9 @@ class Responses(Protocol):
         for line in lines:
             self._take(line)
         if len(self._rest) > self._bytes_max:
-            problem = f"a response of more than {self._bytes_max} bytes"
+            problem = (
+                f"the response exceeds {self._bytes_max} bytes (Limits.body_bytes_max)"
+            )
             self.end(BadResponse(self.endpoint, problem))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -90,12 +92,16 @@ class Responses(Protocol):
         try:
             found = json.loads(line)
             if "result" not in found:
-                raise Lost(f"the member has ended the stream: {found['error']}")
+                raise Lost(f"the member closed the stream: {found['error']}")
             self._received(found["result"], self)
         except KvdError as problem:
             self.end(problem)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-            self.end(BadResponse(self.endpoint, "a response of no v3 server"))
+            self.end(
+                BadResponse(
+                    self.endpoint, "the response is not a valid v3 API response"
+                )
+            )
 
     def _drop(self) -> None:
         if self.transport is not None:
@@ -171,6 +177,6 @@ class Streams:
             if problems:
                 responses.end(Lost(problems[0].problem))
             elif responses.silent_probes >= _SILENT_MAX:
-                responses.end(Lost("it was silent for long"))
+                responses.end(Lost("the stream was idle for too long"))
             elif known_seconds is not None and not responses.over.called:
                 confirmed(known_seconds)

@@ -166,7 +166,9 @@ class Tree:
         try:
             return await self._change(condition, put, refusal)
         except LeaseNotFound:
-            late = Attempt(self._client.endpoints[0], "it came after the lease's end")
+            late = Attempt(
+                self._client.endpoints[0], "the lease expired before the write arrived"
+            )
             raise NoResponse([late]) from None
         except KeysError:
             await self._end_lease()  # it has no key

@@ -269,7 +269,9 @@ class Watch(Stream[Change]):
         self._responses = responses
         if found.get("canceled"):
             if found.get("compact_revision"):
-                raise Compacted(200, "the watch fell behind a compaction")
+                raise Compacted(
+                    200, "the revision that the watch needs has been compacted"
+                )
             raise refusal(200, found.get("cancel_reason") or "the watch was canceled")
         if found.get("created"):
             self._check_member(found["header"])

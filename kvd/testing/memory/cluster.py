@@ -60,7 +60,7 @@ class InMemory:
         for host in world.hosts:
             host.start()
         world.wait(
-            "the members to serve",
+            "the members to start serving",
             lambda: all(each.is_serving for each in self.members),
             SERVING_SECONDS,
         )
@@ -130,7 +130,9 @@ class InMemory:
         """
         self._check_open()
         if seconds < 0:
-            raise ValueError(f"{seconds} s is in the past")
+            raise ValueError(
+                f"cannot advance the clock by a negative time ({seconds} s)"
+            )
         self._world.pass_time(seconds)
 
     def settle(self, seconds: float = 10.0) -> None:
@@ -146,7 +148,7 @@ class InMemory:
         self._check_open()
         world = self._world
         world.wait(
-            "everything to come to rest",
+            "the cluster to become idle",
             lambda: not world.timeline.is_moving(),
             seconds,
         )
@@ -168,7 +170,7 @@ class InMemory:
         if not self._world.turn_while(lambda: not got, seconds):
             place = ""
             if not isinstance(awaited, Deferred):
-                place = f", which waits at {place_of(awaited)}"
+                place = f", which is waiting at {place_of(awaited)}"
             raise WaitTimeout(
                 f"waited {seconds:g} s of virtual time for the result of "
                 f"{getattr(awaited, '__qualname__', 'a Deferred')}{place}; "
@@ -212,11 +214,11 @@ class InMemory:
             for host in world.hosts:
                 host.end()
         unmet = [str(each) for each in world.plan.planned if not each.met]
-        _warn("faults that no request has met", unmet)
+        _warn("injected faults that matched no request", unmet)
         _warn("watches that were not closed", watches)
-        _warn("connections of clients that were not closed", connections)
+        _warn("client connections that were not closed", connections)
         _warn("ports that were not closed", ports)
-        _warn("timers that were not cancelled", timers)
+        _warn("timers that were not canceled", timers)
 
     def __enter__(self) -> Self:
         return self
@@ -229,7 +231,9 @@ class InMemory:
     ) -> AnyClient:
         self._check_open()
         if len(self._clients) >= CLIENTS_MAX:
-            raise RuntimeError(f"{CLIENTS_MAX} clients were made already")
+            raise RuntimeError(
+                f"an in-memory cluster supports at most {CLIENTS_MAX} clients"
+            )
         endpoints = [each.url for each in members or self.members]
         client = kind(self._world.reactor, endpoints, **options)
         self._clients.append(client)
@@ -237,7 +241,7 @@ class InMemory:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise RuntimeError("it is closed")
+            raise RuntimeError("the in-memory cluster is closed")
 
 
 @renamed(turns_max="iterations_max")

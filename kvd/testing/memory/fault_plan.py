@@ -16,7 +16,7 @@ class FaultKind(Enum):
 
     FAIL = "fail"
     LOSE_REQUEST = "lose the request"
-    LOSE_ANSWER = "lose the answer"
+    LOSE_ANSWER = "lose the response"
     DELAY = "delay"
 
 
@@ -62,11 +62,11 @@ class FaultPlan:
     def add(self, planned: PlannedFault) -> None:
         """:raises ValueError: there is no such count, or there are too many already."""
         if planned.count < 1:
-            raise ValueError(f"{planned.count} requests are none")
+            raise ValueError(f"count must be at least 1, got {planned.count}")
         if planned.seconds < 0:
-            raise ValueError(f"{planned.seconds} s is in the past")
+            raise ValueError(f"the delay must not be negative, got {planned.seconds} s")
         if len(self.planned) >= PLANNED_MAX:
-            raise ValueError(f"{PLANNED_MAX} faults are planned already")
+            raise ValueError(f"at most {PLANNED_MAX} injected faults can be pending")
         self.planned.append(planned)
 
     def take(self, member: str, method: str, path: str) -> PlannedFault | None:
@@ -105,7 +105,9 @@ class Faults:
         Answer the next requests with this status, from 500 to 599, and do nothing.
         """
         if not 500 <= status <= 599:
-            raise ValueError(f"{status} is not the status of a server that fails")
+            raise ValueError(
+                f"status must be a server error (500 to 599), got {status}"
+            )
         self._next(FaultKind.FAIL, count, method, key, status=status)
 
     def lose_next_request(

@@ -78,7 +78,7 @@ class Member(Faults):
     def _running(self, part: T | None) -> T:
         """:raises RuntimeError: it is down, and has no such part."""
         if part is None:
-            raise RuntimeError(f"{self.name} is down")
+            raise RuntimeError(f"member {self.name} is not running")
         return part
 
     # -- its process ----------------------------------------------------------------
@@ -134,7 +134,9 @@ class Member(Faults):
 
         :raises WaitTimeout: it has not within so many virtual seconds.
         """
-        self._world.wait(f"{self.name} to serve", lambda: self.is_serving, seconds)
+        self._world.wait(
+            f"{self.name} to start serving", lambda: self.is_serving, seconds
+        )
 
     def pause(self) -> None:
         """Pause its process, as SIGSTOP does; its connections stay."""
@@ -181,7 +183,7 @@ class Member(Faults):
     def slow_disk(self, fsync_seconds: float) -> None:
         """Slow its disk down: each sync takes about so long, from now on."""
         if fsync_seconds < 0:
-            raise ValueError(f"{fsync_seconds} s is in the past")
+            raise ValueError(f"fsync_seconds must not be negative, got {fsync_seconds}")
         self._host.disk.sync_seconds = fsync_seconds
 
     def clear_history(self) -> None:

@@ -173,7 +173,9 @@ class Listening:
     def startListening(self) -> None:
         """:raises CannotListenError: the port is taken."""
         if self._place in self._net.ports:
-            raise error.CannotListenError(*self._place, OSError("it is in use"))
+            raise error.CannotListenError(
+                *self._place, OSError("address already in use")
+            )
         self._net.ports[self._place] = self
         self.process.ports.add(self)
         self.factory.doStart()

@@ -94,7 +94,7 @@ class MemorySite(ClientPort):
         match planned.kind:
             case FaultKind.FAIL:
                 refusal = RequestError(
-                    ErrorCode.RAFT_INTERNAL_ERROR, "planned by the test"
+                    ErrorCode.RAFT_INTERNAL_ERROR, "fault injected by the test"
                 )
                 cluster_id = f"{self.member.node.cluster_id:x}"
                 response = error_response(refusal, cluster_id)

@@ -82,7 +82,8 @@ class TimelineRunner:
         timeline = self._timeline
         if self.is_running:
             raise RuntimeError(
-                "virtual time is passing already: what it calls cannot turn it"
+                "cannot advance virtual time from a callback that runs while it is "
+                "already advancing"
             )
         self.is_running = True
         try:
@@ -104,8 +105,9 @@ class TimelineRunner:
         if self._turns > self._iterations_max:
             self._turns = 0
             raise TooManyIterations(
-                f"{self._iterations_max} turns within a second of virtual time, at "
-                f"{now:.3f} s; the next {_LOOKED_AT} were {self._look()}"
+                f"probable infinite loop: {self._iterations_max} event-loop "
+                f"iterations within one second of virtual time, at {now:.3f} s; the "
+                f"next {_LOOKED_AT} calls were {self._look()}"
             )
 
     def _look(self) -> str:

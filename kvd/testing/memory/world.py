@@ -29,9 +29,11 @@ class World:
 
     def __init__(self, members: int, *, seed: int, iterations_max: int) -> None:
         if not 1 <= members <= MEMBERS_MAX:
-            raise ValueError(f"a cluster in memory has from 1 to {MEMBERS_MAX} members")
+            raise ValueError(
+                f"an in-memory cluster must have 1 to {MEMBERS_MAX} members"
+            )
         if iterations_max < 1:
-            raise ValueError("there must be a turn")
+            raise ValueError("iterations_max must be at least 1")
         self.timeline = Timeline()
         self.plan = FaultPlan()
         self.net = Net(self.timeline)
@@ -130,24 +132,24 @@ class World:
         now = self.timeline.now
         lines = [
             _listed(
-                "under way",
+                "requests in flight",
                 [
                     f"{each}, for {now - each.began:.3g} s"
                     for each in self.pending_requests()
                 ],
             ),
-            _listed("not arrived", self._held()),
-            _listed("put off", waiting_calls(self.reactor)),
-            _listed("planned", [str(each) for each in self.plan.planned]),
+            _listed("undelivered", self._held()),
+            _listed("pending timers", waiting_calls(self.reactor)),
+            _listed("injected faults", [str(each) for each in self.plan.planned]),
         ]
         leader = self.leader()
-        leads = leader.name if leader is not None else "no member"
+        leads = leader.name if leader is not None else "none"
         states = [
             f"{host.name} {state}"
             for host in self.hosts
             if (state := self._state(host))
         ]
-        lines.append(", ".join([f"{leads} leads", *states]))
+        lines.append(", ".join([f"leader: {leads}", *states]))
         return "; ".join(each for each in lines if each)
 
     def _held(self) -> list[str]:
@@ -165,11 +167,11 @@ class World:
             words.append("is paused")
         cut = [other.name for other, line in self.peer_lines(host).items() if line.cut]
         if cut:
-            words.append(f"is cut off from {' and '.join(cut)}")
+            words.append(f"is partitioned from {' and '.join(cut)}")
         if self.clients_line(host).cut:
-            words.append("is out of its clients' reach")
+            words.append("is unreachable for clients")
         if not host.is_serving:
-            words.append("does not serve yet")
+            words.append("is not serving yet")
         return " and ".join(words)
 
 

@@ -342,7 +342,7 @@ def test_a_request_does_not_wait_for_ever_for_a_list(cluster, registry, network)
     agent = ServiceAgent(registry, network, ready_seconds=2)
     asked = asking(agent)
     cluster.clock.advance(2)
-    with pytest.raises(NoInstance, match="not known yet"):
+    with pytest.raises(NoInstance, match="timed out loading"):
         result(asked)
     asked = asking(agent)
     listed(cluster, node("w1", 7))

@@ -164,7 +164,7 @@ def test_what_is_known_of_one_that_is_gone_is_forgotten(clock):
     [{"failures_max": 0}, {"ejection_seconds": 0}, {"ejection_seconds_max": 0.5}],
 )
 def test_outliers_that_make_no_sense_are_refused(wrong):
-    with pytest.raises(ValueError, match="outliers"):
+    with pytest.raises(ValueError, match="failures_max must be"):
         Outliers(**wrong)
 
 

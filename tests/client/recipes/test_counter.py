@@ -285,5 +285,5 @@ def test_an_answer_that_no_server_gives_is_not_tried_again(cluster, counter):
 
 
 def test_one_has_to_be_remembered(cluster):
-    with pytest.raises(ValueError, match="remembered"):
+    with pytest.raises(ValueError, match="history_max"):
         Counter(cluster.client(A), "/hits", history_max=0)

@@ -85,7 +85,7 @@ def test_only_what_is_directly_in_it_unless_it_is_deep(cluster):
 
 
 def test_it_cannot_change_before_it_has_begun(cluster):
-    with pytest.raises(RuntimeError, match="begun"):
+    with pytest.raises(RuntimeError, match="not been started"):
         DirectoryView(cluster.client(A), "/d").change()
 
 

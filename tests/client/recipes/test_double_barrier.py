@@ -129,7 +129,7 @@ def test_all_have_left_when_no_key_of_the_round_is_there(cluster, barrier):
     over = inside.when_lost()
     leaving = inside.leave()
     assert not inside.is_held
-    assert result(over) == "it was released"
+    assert result(over) == "released by this client"
     assert (cluster.last.method, cluster.last.target) == (
         "DELETE",
         "/v2/keys/meet/present/07?prevValue=u1",
@@ -156,7 +156,7 @@ def test_a_place_is_kept_alive_and_its_loss_told(cluster, barrier):
     cluster.clock.advance(10)
     assert b"refresh=true" in cluster.last.body
     cluster.last.answer(404, refusal(100))
-    assert result(over) == "its key is gone"
+    assert result(over) == "the key expired or was deleted"
 
 
 @pytest.mark.parametrize("seen", ["by itself", "by looking"])
@@ -218,5 +218,5 @@ def test_what_waiting_does_not_help_against_is_told(
 
 @pytest.mark.parametrize("options", [{"size": 0}, {"size": 2, "ttl": 0}])
 def test_what_leaves_nothing_is_refused(cluster, options):
-    with pytest.raises(ValueError, match=r"one|ttl"):
+    with pytest.raises(ValueError, match=r"size|ttl"):
         DoubleBarrier(cluster.client(A), "/meet", **options)

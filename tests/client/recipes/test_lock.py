@@ -181,8 +181,8 @@ def test_the_holder_is_told_before_the_key_can_be_gone(cluster, lock):
     assert held.is_held
     cluster.clock.advance(0.1)
     assert not held.is_held
-    assert result(lost) == "it could not be kept alive"
-    assert result(held.when_lost()) == "it could not be kept alive"
+    assert result(lost) == "the TTL could not be renewed in time"
+    assert result(held.when_lost()) == "the TTL could not be renewed in time"
     assert not [each for each in cluster.clock.getDelayedCalls() if each.active()]
 
 
@@ -193,8 +193,8 @@ def test_one_that_slept_knows_before_its_timers_are_run(cluster, lock, look):
     cluster.clock.rightNow += 27
     assert not look(held)
     held.release()
-    assert result(lost) == "it could not be kept alive"
-    assert result(held.when_lost()) == "it could not be kept alive"
+    assert result(lost) == "the TTL could not be renewed in time"
+    assert result(held.when_lost()) == "the TTL could not be renewed in time"
 
 
 def test_one_that_slept_while_its_timer_was_set_is_not_late(cluster, lock, monkeypatch):
@@ -234,7 +234,7 @@ def test_the_holder_is_told_when_its_key_is_gone(cluster, lock, code):
     lost = held.when_lost()
     cluster.clock.advance(10)
     cluster.last.answer(404, refusal(code))
-    assert result(lost) == "its key is gone"
+    assert result(lost) == "the key expired or was deleted"
     assert not cluster.clock.getDelayedCalls()
 
 
@@ -245,7 +245,7 @@ def test_the_holder_is_told_when_its_key_has_another_owner(cluster, lock):
     cluster.last.answer(412, refusal(101))
     assert waiting(lost)
     looked(cluster, key(7, "other", modifiedIndex=20))
-    assert result(lost) == "its key is gone"
+    assert result(lost) == "the key expired or was deleted"
     assert not cluster.clock.getDelayedCalls()
 
 
@@ -315,7 +315,7 @@ def test_a_release_is_repeated_until_its_outcome_is_known(cluster, lock):
     lost = held.when_lost()
     released = held.release()
     assert not held.is_held
-    assert result(lost) == "it was released"
+    assert result(lost) == "released by this client"
     cluster.last.break_off()
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"

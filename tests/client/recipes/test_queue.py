@@ -203,7 +203,7 @@ def test_a_queue_that_is_not_there_is_not_full(cluster, make):
 
 @pytest.mark.parametrize("options", [{"size_max": 0}, {"attempts_max": 0}, {"ttl": 0}])
 def test_limits_that_leave_nothing_are_refused(make, options):
-    with pytest.raises(ValueError, match=r"limit|ttl"):
+    with pytest.raises(ValueError, match=r"size_max|ttl"):
         make(**options)
 
 
@@ -441,7 +441,7 @@ def test_what_is_done_is_removed_and_then_its_claim(cluster, queue):
     )
     assert claim.is_held
     cluster.last.answer(200, event("compareAndDelete"))
-    assert result(over) == "it was done"
+    assert result(over) == "the queue item was completed"
     withdrawn(cluster)
     assert result(finishing) is None
     assert not cluster.clock.getDelayedCalls()
@@ -464,7 +464,7 @@ def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
     over = claim.when_lost()
     finishing = claim.done()
     cluster.last.answer(412, refusal(101))
-    assert result(over) == "another client claimed it"
+    assert result(over) == "another client claimed the queue item"
     withdrawn(cluster)
     with pytest.raises(ClaimLost):
         result(finishing)
@@ -515,7 +515,7 @@ def test_a_claim_is_kept_alive_and_its_loss_told(cluster, queue):
     cluster.clock.advance(10)
     assert claim.is_held
     cluster.last.answer(404, refusal(100))
-    assert result(over) == "its key is gone"
+    assert result(over) == "the key expired or was deleted"
 
 
 def test_what_is_released_may_be_taken_again(cluster, queue):

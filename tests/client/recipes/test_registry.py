@@ -200,8 +200,8 @@ def test_an_instance_that_loses_its_key_is_told_and_registered_again(cluster, re
     lost = registration.when_lost()
     cluster.clock.advance(10)
     refreshed(cluster, status=404, document=refusal(100))
-    assert result(lost) == "its key is gone"
-    assert result(registration.when_lost()) == "its key is gone"
+    assert result(lost) == "the key expired or was deleted"
+    assert result(registration.when_lost()) == "the key expired or was deleted"
     again = registration.when_registered()
     assert not registration.is_registered
     read(cluster)
@@ -222,7 +222,7 @@ def test_an_instance_that_reaches_no_member_is_told_before_others_miss_it(
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     assert 26 < cluster.clock.seconds() <= 27.2
-    assert result(lost) == "it could not be kept alive"
+    assert result(lost) == "the TTL could not be renewed in time"
     again = registration.when_registered()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -268,7 +268,7 @@ def test_a_stopped_instance_removes_its_own_key(cluster, registry):
     registration = registered(cluster, registry)
     lost = registration.when_lost()
     stopped = registration.stop()
-    assert result(lost) == "it was stopped"
+    assert result(lost) == "the registration was stopped"
     assert cluster.last.method == "DELETE"
     assert "prevValue" in cluster.last.target
     cluster.last.answer(200, event("compareAndDelete"))
@@ -328,9 +328,9 @@ def test_a_registration_ends_with_its_client(cluster):
     ],
 )
 def test_names_that_cannot_be_listed_are_refused(registry, wrong):
-    with pytest.raises(ValueError, match="cannot be"):
+    with pytest.raises(ValueError, match=r"invalid (name|address)"):
         registry.register(*wrong)
-    with pytest.raises(ValueError, match="texts"):
+    with pytest.raises(ValueError, match="must be strings"):
         registry.register("web", "w1", "a:1", {"weight": 3})
 
 

@@ -195,7 +195,7 @@ def test_two_do_not_remove_at_once_and_what_failed_is_tried_again(cluster, clien
 )
 def test_a_topic_without_an_end_is_refused(client, kept):
     seconds, count = kept
-    with pytest.raises(ValueError, match="topic keeps"):
+    with pytest.raises(ValueError, match="topic needs retain_seconds"):
         Topic(client, "/topic", retain_seconds=seconds, retain_max=count)
 
 
@@ -594,5 +594,5 @@ def test_a_name_can_be_forgotten(cluster, topic):
         assert (cluster.last.method, cluster.last.target) == ("DELETE", POSITION)
         cluster.last.answer(status, document)
         assert result(forgotten) is None
-    with pytest.raises(ValueError, match="cannot be a name"):
+    with pytest.raises(ValueError, match="invalid name"):
         topic.durable("a/b")

@@ -169,13 +169,13 @@ def test_a_number_is_refused_here_as_a_value(gateway):
 
 
 def test_get_reads_no_prefix_and_names_what_does(gateway):
-    with pytest.raises(TypeError, match=r"range\(\) reads"):
+    with pytest.raises(TypeError, match=r"range\(\) to read"):
         gateway.client().get(prefix("/a"))
 
 
 @pytest.mark.parametrize("ttl", [0, 2.5])
 def test_a_lease_that_cannot_be_is_not_asked_for(gateway, ttl):
-    with pytest.raises(ValueError, match=f"whole seconds, at least 1, not {ttl}"):
+    with pytest.raises(ValueError, match=f"number of seconds, at least 1, not {ttl}"):
         result(gateway.client().lease(ttl=ttl))
 
 
@@ -287,7 +287,7 @@ def test_a_server_without_a_gateway_for_this_client(gateway, status, text, hint)
 def test_an_answer_of_something_else(gateway, body):
     asked = gateway.client().get("/k")
     gateway.last.answer(200, body)
-    with pytest.raises(BadResponse, match="no v3 server"):
+    with pytest.raises(BadResponse, match="not a valid v3 API response"):
         result(asked)
 
 

@@ -82,11 +82,13 @@ def test_a_lease_that_cannot_be_renewed_is_lost_before_it_ends(gateway):
         for _ in range(3):
             gateway.last.refuse()
         gateway.clock.advance(0.2)
-    assert [result(each) for each in lost] == ["it could not be kept alive"] * 2
+    assert [result(each) for each in lost] == [
+        "the TTL could not be renewed in time"
+    ] * 2
     assert gateway.clock.seconds() == pytest.approx(27, abs=0.21)
     assert not lease.is_held
     assert not gateway.clock.getDelayedCalls()
-    assert result(lease.when_lost()) == "it could not be kept alive"
+    assert result(lease.when_lost()) == "the TTL could not be renewed in time"
 
 
 def test_the_time_of_a_lease_begins_when_it_was_asked_for(gateway):
@@ -103,7 +105,7 @@ def test_the_time_of_a_lease_begins_when_it_was_asked_for(gateway):
         assert waiting(lost)
         gateway.clock.advance(0.1)
     gateway.clock.advance(0.1)
-    assert result(lost) == "it could not be kept alive"
+    assert result(lost) == "the TTL could not be renewed in time"
 
 
 def test_a_lease_is_lost_at_the_first_look_after_a_pause_of_the_program(gateway):
@@ -111,7 +113,7 @@ def test_a_lease_is_lost_at_the_first_look_after_a_pause_of_the_program(gateway)
     lost = lease.when_lost()
     gateway.clock.rightNow += 27  # no timer has run yet
     assert not lease.is_held
-    assert result(lost) == "it could not be kept alive"
+    assert result(lost) == "the TTL could not be renewed in time"
     assert not gateway.clock.getDelayedCalls()
 
 
@@ -120,7 +122,7 @@ def test_a_lease_that_the_cluster_has_ended_is_lost_at_once(gateway):
     lost = lease.when_lost()
     gateway.clock.advance(10)
     gateway.last.answer(200, {"result": {"ID": "1"}})
-    assert result(lost) == "the cluster has ended it"
+    assert result(lost) == "the lease expired or was revoked"
     assert not lease.is_held
     assert not gateway.clock.getDelayedCalls()
 
@@ -128,7 +130,7 @@ def test_a_lease_that_the_cluster_has_ended_is_lost_at_once(gateway):
 def test_a_release_ends_the_lease_and_is_sent_until_it_is_answered(gateway):
     lease = granted(gateway)
     lost, released = lease.when_lost(), lease.release()
-    assert (result(lost), lease.is_held) == ("it was released", False)
+    assert (result(lost), lease.is_held) == ("released by this client", False)
     assert (gateway.methods[-1], gateway.message) == ("lease/revoke", {"ID": lease.id})
     for _ in range(3):
         gateway.last.break_off()
@@ -153,7 +155,7 @@ def test_a_lease_of_a_closed_client_is_lost_with_its_next_renewal(gateway):
     lost = granted(gateway, client).when_lost()
     client.close()
     gateway.clock.advance(10)
-    assert result(lost) == "its client was closed"
+    assert result(lost) == "the client was closed"
     assert not gateway.clock.getDelayedCalls()
 
 

@@ -98,7 +98,7 @@ def test_a_holder_is_told_when_its_key_is_gone_and_its_lease_is_not(gateway, oth
     gateway.clock.advance(10)
     gateway.last.answer(200, {"result": {"ID": own["lease"], "TTL": str(TTL)}})
     gateway.respond(kvs=other)
-    assert result(lost) == "its key is gone"
+    assert result(lost) == "the key expired or was deleted"
 
 
 def test_settings_are_never_half_a_transaction(gateway):

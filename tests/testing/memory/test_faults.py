@@ -182,7 +182,7 @@ def test_a_dead_member_is_said_to_be_down(member):
 
     down = (lambda: member.etcd_index, lambda: member.member_id)
     for action in (member.pause, member.resume, *down):
-        with pytest.raises(RuntimeError, match="m1 is down"):
+        with pytest.raises(RuntimeError, match="m1 is not running"):
             action()
     assert not member.is_leader
     assert not member.is_serving
@@ -223,7 +223,7 @@ def test_a_slow_disk_makes_writes_slow_and_reads_not(member):
 
     assert after - before > 1
     assert member.seconds - after < 0.1
-    with pytest.raises(ValueError, match="past"):
+    with pytest.raises(ValueError, match="negative"):
         member.slow_disk(-1)
 
 
@@ -258,7 +258,9 @@ def test_a_failed_request_has_done_nothing_but_its_client_cannot_know(member):
     client = member.client()
     member.fail_next()
 
-    with pytest.raises(OutcomeUnknown, match=r"status 500: .*planned by the test"):
+    with pytest.raises(
+        OutcomeUnknown, match=r"status 500: .*fault injected by the test"
+    ):
         member.result_of(client.set("/a", "1"))
     with pytest.raises(KeyNotFound):
         member.result_of(client.get("/a"))
@@ -365,11 +367,11 @@ def test_a_delayed_request_whose_sender_has_gone_is_not_carried_out(member):
 
 
 def test_faults_that_cannot_be_are_refused(member):
-    with pytest.raises(ValueError, match="not the status"):
+    with pytest.raises(ValueError, match="must be a server error"):
         member.fail_next(status=404)
-    with pytest.raises(ValueError, match="are none"):
+    with pytest.raises(ValueError, match="count must be at least 1"):
         member.fail_next(0)
-    with pytest.raises(ValueError, match="past"):
+    with pytest.raises(ValueError, match="negative"):
         member.delay_next(-1.0)
 
 
@@ -378,7 +380,7 @@ def test_faults_are_limited(member, monkeypatch):
     for _ in range(3):
         member.fail_next()
 
-    with pytest.raises(ValueError, match="3 faults"):
+    with pytest.raises(ValueError, match="3 injected faults"):
         member.fail_next()
     for _ in range(3):
         with pytest.raises(NoResponse):

@@ -59,7 +59,7 @@ def test_a_client_of_the_programs_own_is_left_over():
     member.result_of(client.set("/a", "1"))
 
     told = leftovers(member)
-    assert told[0] == ("connections of clients that were not closed: to 10.0.0.1:2379")
+    assert told[0] == ("client connections that were not closed: to 10.0.0.1:2379")
 
 
 def test_a_timer_is_left_over_and_is_named():
@@ -68,7 +68,7 @@ def test_a_timer_is_left_over_and_is_named():
         member.reactor.callLater(5, leftovers, member)
 
     (told,) = leftovers(member)
-    assert told.startswith("timers that were not cancelled: ")
+    assert told.startswith("timers that were not canceled: ")
     assert f"{__name__}.leftovers in 5 s" in told
     assert told.endswith("and 2 more")
 
@@ -84,9 +84,10 @@ def test_a_fault_that_no_request_has_met_is_left_over():
     member = InMemoryMember()
     member.lose_next_response(method="PUT", key="/a")
     member.fail_next(2, method="GET")
-    with pytest.raises(Exception, match="planned"):
+    with pytest.raises(Exception, match="injected"):
         member.result_of(member.client().get("/"))
 
     assert leftovers(member) == [
-        "faults that no request has met: lose the answer 1 x PUT /v2/keys/a to m1"
+        "injected faults that matched no request: lose the response 1 x PUT "
+        "/v2/keys/a to m1"
     ]

@@ -67,7 +67,7 @@ def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster, connect):
     cluster.advance(2)
 
     assert not held.is_held
-    assert "kept alive" in cluster.result_of(lost, seconds=0)
+    assert "could not be renewed" in cluster.result_of(lost, seconds=0)
     following = cluster.result_of(waiting)
     assert following.token > held.token
     cluster.result_of(following.release())

@@ -81,7 +81,7 @@ def test_settling_says_what_does_not_come_to_rest(member):
     client, ended = member.client(), []
     again()
 
-    with pytest.raises(WaitTimeout, match=r"everything to come to rest.*m1 leads"):
+    with pytest.raises(WaitTimeout, match=r"the cluster to become idle.*leader: m1"):
         member.settle(seconds=0.1)
     ended.append(True)
 
@@ -182,11 +182,13 @@ def test_a_result_that_does_not_come_is_reported_with_what_is_broken(cluster):
 
     text = str(told.value)
     assert "the result of a Deferred" in text
-    assert "no member leads" in text
+    assert "leader: none" in text
     assert f"{leader.name} is down" in text
     assert f"{others[0].name} is paused" in text
     away = [each.name for each in cluster.members if each is not others[1]]
-    cut = f"{others[1].name} is cut off from {' and '.join(away)} and is out of its"
+    cut = (
+        f"{others[1].name} is partitioned from {' and '.join(away)} and is unreachable"
+    )
     assert cut in text
     assert f"1 packets between the clients and {others[1].name}" in text
     assert "fail 2 x GET /v2/keys/k" in text
@@ -200,7 +202,9 @@ def test_a_result_that_does_not_come_is_reported_with_delayed_calls(member):
     kept = Deferred.fromCoroutine(keep_alive())
     kept.addErrback(lambda _: None)
 
-    with pytest.raises(WaitTimeout, match=r"put off: \S*keep_alive \(line \d+\) in 50"):
+    with pytest.raises(
+        WaitTimeout, match=r"pending timers: \S*keep_alive \(line \d+\) in 50"
+    ):
         member.result_of(Deferred(), seconds=10)
     kept.cancel()
 
@@ -213,7 +217,9 @@ def spin(reactor, seconds):
 def test_an_endless_loop_is_an_error_that_names_it(seconds):
     with InMemoryMember(iterations_max=1000) as member:
         spin(member.reactor, seconds)
-        with pytest.raises(TooManyIterations, match=r"1000 turns .* x .*\.spin"):
+        with pytest.raises(
+            TooManyIterations, match=r"1000 event-loop iterations .* x .*\.spin"
+        ):
             member.advance(3600)
         for timer in member.reactor.getDelayedCalls():
             timer.cancel()
@@ -227,7 +233,7 @@ def test_the_limit_of_turns_is_of_one_second():
 def test_time_cannot_be_turned_by_what_it_calls(member):
     member.reactor.callLater(1, member.advance, 1)
 
-    with pytest.raises(RuntimeError, match="passing already"):
+    with pytest.raises(RuntimeError, match="already advancing"):
         member.advance(1)
 
 
@@ -250,16 +256,16 @@ def test_the_same_seed_has_the_same_course():
 
 @pytest.mark.parametrize("members", [0, 10])
 def test_there_is_no_cluster_of_that_size(members):
-    with pytest.raises(ValueError, match="from 1 to 9"):
+    with pytest.raises(ValueError, match="1 to 9"):
         InMemoryCluster(members)
 
 
 def test_nothing_goes_back_in_time(member):
-    with pytest.raises(ValueError, match="past"):
+    with pytest.raises(ValueError, match="negative"):
         member.advance(-1)
-    with pytest.raises(ValueError, match="past"):
+    with pytest.raises(ValueError, match="negative"):
         member.reactor.callLater(-1, print)
-    with pytest.raises(ValueError, match="a turn"):
+    with pytest.raises(ValueError, match="iterations_max"):
         InMemoryMember(iterations_max=0)
 
 
@@ -269,5 +275,5 @@ def test_what_is_closed_does_nothing_any_more():
     member.close()
 
     for action in (member.settle, member.client, lambda: member.advance(1)):
-        with pytest.raises(RuntimeError, match="it is closed"):
+        with pytest.raises(RuntimeError, match="cluster is closed"):
             action()

@@ -79,6 +79,6 @@ def test_a_lease_is_lost_before_its_keys_when_its_client_is_cut_off(cluster):
         assert not change.called
         cluster.advance(0.5)
 
-    assert "kept alive" in cluster.result_of(lost)
+    assert "could not be renewed" in cluster.result_of(lost)
     assert cluster.result_of(change).events[0].removed
     watch.close()
