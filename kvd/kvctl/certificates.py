@@ -17,7 +17,7 @@ def run(context: Context) -> None:
     from kvd.tls.generate import generate  # noqa: PLC0415 -- no other command needs it
 
     if len(context.args) > 1:
-        raise Failed("certificates: expected one folder")
+        raise Failed("certificates: expected at most one directory")
     folder = context.args[0] if context.args else "certificates"
     try:
         written = generate(
@@ -31,4 +31,7 @@ def run(context: Context) -> None:
         )
     except (OSError, ValueError, TypeError, OverflowError) as error:
         raise Failed(f"certificates: {error}") from None
-    context.say(f"{', '.join(written)} in {folder}; ca.key belongs on no member")
+    context.say(
+        f"wrote {', '.join(written)} to {folder}; keep ca.key private and do not copy "
+        "it to any member"
+    )

@@ -105,7 +105,7 @@ def settings(context: Context) -> Settings:
     total = context.seconds("total-timeout")
     bytes_max = context.number("response-bytes-max")
     if bytes_max < 1:
-        raise Failed("--response-bytes-max: expected a number above 0")
+        raise Failed("--response-bytes-max must be greater than 0")
     files = files_of(context)
     files.check()
     return Settings(
@@ -134,7 +134,7 @@ def given_endpoints(context: Context) -> list[Endpoint]:
         return [endpoint_of(text) for text in texts]
     except ValueError as error:
         # As etcdctl takes them for v3, they have no scheme.
-        hint = "endpoints are URLs here: http://127.0.0.1:2379"
+        hint = "v2 endpoints must be URLs, such as http://127.0.0.1:2379"
         raise Failed(str(error), hint=hint) from None
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvd.kvctl.context import Context
 
 _FILE: Final = ":file"
-_FILES: Final = ("file", "folder", "<file>", "[folder]")
+_FILES: Final = ("file", "directory", "<file>", "[directory]")
 """Placeholders of help that stand for the name of a file."""
 SHELLS: Final = {
     # Keys are names that other users chose: no shell may see one before it is quoted.

@@ -78,7 +78,7 @@ class Context:
     def _value(self, flag: str, kind: type[T]) -> T:
         value = self._values[flag]
         if type(value) is not kind:
-            raise TypeError(f"--{flag} is no {kind.__name__}")
+            raise TypeError(f"the value of --{flag} is not of type {kind.__name__}")
         return value
 
     @property

@@ -13,7 +13,7 @@ from kvd.kvctl.wire import Answer
 
 OfPairs = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
 T = TypeVar("T", str, list[Any], dict[str, Any])
-_NAMES: Final[dict[type, str]] = {str: "text", list: "list", dict: "object"}
+_NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}
 
 
 def read(body: bytes, of_pairs: OfPairs | None = None) -> dict[str, Any]:  # JSON
@@ -28,11 +28,11 @@ def read(body: bytes, of_pairs: OfPairs | None = None) -> dict[str, Any]:  # JSO
             body.decode("utf-8", "surrogateescape"), object_pairs_hook=of_pairs
         )
     except (ValueError, RecursionError):
-        raise BadAnswer(f"the answer is no JSON: {body[:100]!r}") from None
+        raise BadAnswer(f"the response is not valid JSON: {body[:100]!r}") from None
     if document is None:
         return {}
     if not isinstance(document, dict):
-        raise BadAnswer(f"the answer is no JSON object: {document!r:.100}")
+        raise BadAnswer(f"the response is not a JSON object: {document!r:.100}")
     return document
 
 
@@ -46,7 +46,9 @@ def field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
     if value is None:
         return kind()
     if not isinstance(value, kind):
-        raise BadAnswer(f"{name} of the answer is no {_NAMES[kind]}: {value!r:.100}")
+        raise BadAnswer(
+            f"response field {name} is not of type {_NAMES[kind]}: {value!r:.100}"
+        )
     return value
 
 
@@ -59,7 +61,7 @@ def listed(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
     values = field(document, name, list)
     if not all(isinstance(value, kind) for value in values):
         kinds = f"list of {_NAMES[kind]}s"
-        raise BadAnswer(f"{name} of the answer is no {kinds}: {values!r:.100}")
+        raise BadAnswer(f"response field {name} is not a {kinds}: {values!r:.100}")
     return values
 
 
@@ -108,5 +110,5 @@ def refused(error: ClusterError, before: str = "", hint: str = "") -> Failed:
     :param hint: hint for a terminal, unless there is a better one.
     """
     if isinstance(error, Refused) and error.status == HTTPStatus.UNAUTHORIZED:
-        hint = "give a user with the role root by --username NAME"
+        hint = "use --username to authenticate as a user with the root role"
     return Failed(f"{before}{error}", hint=hint)

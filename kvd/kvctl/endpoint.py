@@ -67,7 +67,7 @@ def endpoint_of(text: str) -> Endpoint:
         elif _SCHEME.fullmatch(scheme) and scheme.lower() not in _PORTS:
             return Endpoint(text, scheme.lower(), "", 0)
     if found is None and "@" in text:  # behind a password, which is not shown
-        raise ValueError("endpoint with a user in it: use --username")
+        raise ValueError("an endpoint URL must not contain credentials; use --username")
     if found is None:
         raise ValueError(f"endpoint {text}: expected scheme://host:port")
     parts = found.groupdict()

@@ -89,7 +89,9 @@ def flags_of(lines: Iterable[str]) -> tuple[Flag, ...]:
     for line in lines:
         declared = _DECLARED.fullmatch(line)
         if declared is None:
-            raise ValueError(f"expected a flag and its help: {line}")
+            raise ValueError(
+                f"malformed flag declaration, expected a flag and its help text: {line}"
+            )
         names, placeholder, default, explained = declared.groups("")
         without_dashes = tuple(re.findall("-+([^ ,]+)", names))
         flags.append(Flag(without_dashes, explained, placeholder, default))

@@ -19,27 +19,27 @@ _ONLY_ETCDCTL: Final = (
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 # Words of a failure, in small letters, and what they may mean.
 _MEANINGS: Final = """
-connection refused         no process listens there: does a member run, and is that its client port?
-not known                  the name is not known here: is it written right?
-exceeded header timeout    nothing came back: is it busy, stopped, off? --timeout waits longer
-context deadline exceeded  --total-timeout allows more time
-issuer certificate         --ca-file names the authority that its certificate comes from
-self-signed certificate    --ca-file names the authority that its certificate comes from
-certificate required       clients need a certificate: --cert-file and --key-file
-bad certificate            it does not accept the certificate of --cert-file
-alert internal error       was the certificate of --cert-file revoked? The member's log says it
-certificate has expired    kvctl check says whose, and since when
-wrong version number       it speaks no TLS: http:// instead of https://
-no http response           it may speak TLS: https:// instead of http://
-address mismatch           its certificate is for another name: use that one
-hostname mismatch          its certificate is for another name: use that one
-has no leader              the members have no leader, or too few of them run: kvctl check says more
+connection refused         nothing is listening there: check that a member is running and that this is its client port
+not known                  the host name does not resolve: check its spelling
+exceeded header timeout    no response: the member may be overloaded, paused or down; --timeout waits longer
+context deadline exceeded  raise --total-timeout to allow more time
+issuer certificate         pass the CA that issued the server's certificate with --ca-file
+self-signed certificate    pass the CA that issued the server's certificate with --ca-file
+certificate required       the server requires a client certificate: use --cert-file and --key-file
+bad certificate            the server rejected the client certificate in --cert-file
+alert internal error       the certificate in --cert-file may be revoked: see the member's log
+certificate has expired    run kvctl check to see which certificate expired, and when
+wrong version number       the server does not use TLS: use http:// instead of https://
+not an http response       the server may use TLS: use https:// instead of http://
+address mismatch           the server's certificate is for a different host name: connect with that name
+hostname mismatch          the server's certificate is for a different host name: connect with that name
+has no leader              the cluster has no leader or no quorum: run kvctl check for details
 """
 
 
 def of_failures(failures: Sequence[EndpointFailed]) -> str:
     """The endpoints that were tried, each one's failure, and what that may mean."""
-    lines = ["these were tried, one after the other:"]
+    lines = ["kvctl tried these endpoints:"]
     meanings: dict[str, None] = {}  # each once
     for each in failures:
         words = str(each).removeprefix("client: ")
@@ -51,8 +51,8 @@ def of_failures(failures: Sequence[EndpointFailed]) -> str:
     lines += meanings
     if failures and {each.endpoint for each in failures} <= DEFAULTS:
         lines.append(
-            "  nothing else was named: --endpoints or KVCTL_ENDPOINTS says where members "
-            "are"
+            "  these are the default endpoints; set others with --endpoints or "
+            "KVCTL_ENDPOINTS"
         )
     return "\n".join(lines)
 
@@ -72,11 +72,18 @@ def of_other_api(program: Command, words: Sequence[str]) -> str:
     """
     word = words[0]
     if word in _ONLY_ETCDCTL.split():
-        return f"kvctl has no {word} of the v3 API: ETCDCTL_API=3 etcdctl {word}"
+        return (
+            f"kvctl does not implement the v3 command {word}; use: ETCDCTL_API=3 "
+            f"etcdctl {word}"
+        )
     other = "3" if program is program_of("2") else "2"
     if not any(each.named(word) for each in program_of(other).subcommands):
         return ""
-    said = f"{word} is a command of the v{other} API: "
+    said = f"{word} is a v{other} command; "
     if name := _NAMES_IN_V3.get(word):
-        said, words, other = f"{said}in v3 it is {name}: ", [name, *words[1:]], "3"
-    return f"{said}kvctl --api {other} {shlex.join(words)}"
+        said, words, other = (
+            f"{said}its v3 equivalent is {name}; ",
+            [name, *words[1:]],
+            "3",
+        )
+    return f"{said}use: kvctl --api {other} {shlex.join(words)}"

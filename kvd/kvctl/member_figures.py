@@ -102,11 +102,11 @@ def unreachable(
 ) -> Observation:
     """The observation of a member that cannot be reached."""
     if not member.started:
-        trouble = "it has not been started yet"
+        trouble = "the member has not been started yet"
     elif not member.client_urls:
-        trouble = "it has published no client URLs"
+        trouble = "the member has not published any client URLs"
     else:
-        trouble = "; ".join(troubles) or "it does not answer"
+        trouble = "; ".join(troubles) or "no response"
     return Observation(member=member, at_seconds=at_seconds, trouble=trouble)
 
 

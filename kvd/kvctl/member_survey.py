@@ -52,7 +52,7 @@ class NoMemberList(Exception):
 
     def __init__(self, troubles: dict[str, str]) -> None:
         lines = [f"  {url}: {printable(why)}" for url, why in troubles.items()]
-        told = "no endpoint answers with a list of members:"
+        told = "could not get the member list from any endpoint:"
         super().__init__("\n".join([told, *lines]))
         self.troubles = troubles
 
@@ -143,7 +143,7 @@ class MemberSurvey:
             answer = self._cluster.ask_endpoint(url, V3_MEMBERS, b"{}")
         members = members_of(answer)
         if not members:
-            raise BadAnswer("an empty list of members")
+            raise BadAnswer("the endpoint returned an empty member list")
         return members
 
     def _identified(self, url: str) -> str:
@@ -151,7 +151,7 @@ class MemberSurvey:
         raft = self._document(url, "/debug/vars").get("raft.status")
         member_id = raft.get("id") if isinstance(raft, dict) else None
         if not isinstance(member_id, str) or not member_id:
-            raise BadAnswer(f"{url} does not say which member it is")
+            raise BadAnswer(f"{url} did not report its member ID")
         return member_id
 
     def _observed(self, member: Member, url: str) -> Observation:
@@ -229,7 +229,7 @@ class MemberSurvey:
     ) -> Answer:
         answer = self._cluster.ask_endpoint(url, target)
         if answer.status not in expected:
-            raise BadAnswer(f"{url}{target}: status {answer.status}")
+            raise BadAnswer(f"{url}{target} returned HTTP status {answer.status}")
         return answer
 
 

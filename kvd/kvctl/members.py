@@ -34,8 +34,8 @@ _ABOUT_REMOVAL: Final = (
     "master/Documentation/runtime-configuration.md#remove-a-member\n"
 )
 _IF_REFUSED: Final = (
-    "members say this, too, when they refuse a change that would leave too few of them "
-    "running (strict-reconfig-check)"
+    "this error is also returned when a membership change is rejected because too "
+    "few members would be running for a quorum (strict-reconfig-check)"
 )
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
@@ -86,7 +86,7 @@ def _id_of_v3(document: dict[str, Any]) -> str:  # JSON
     try:
         return f"{int(text):x}" if text else ""
     except ValueError:
-        raise BadAnswer("an ID of the answer is no number") from None
+        raise BadAnswer("a member ID in the response is not a number") from None
 
 
 def member_of(document: dict[str, Any]) -> Member:  # JSON
@@ -285,7 +285,7 @@ def says_healthy(body: bytes) -> bool:
     said = documents.read(body).get("health")
     if said is not None and not isinstance(said, str | bool):
         raise BadAnswer(
-            f"health of the answer is neither true nor false: {said!r:.100}"
+            f"response field health is neither true nor false: {said!r:.100}"
         )
     return said in {"true", True}
 

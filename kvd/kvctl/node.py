@@ -136,7 +136,7 @@ def _document(body: bytes) -> dict[str, Any]:  # JSON
         document = json.loads(body.decode("utf-8", "surrogateescape"))
     except RecursionError:
         raise BadAnswer(
-            "client: an answer with more directories in each other than can be read"
+            "client: the directories in the response are nested too deeply to parse"
         ) from None
     except ValueError:
         document = None
@@ -160,7 +160,7 @@ def _refusal(body: bytes) -> KeysRefused:
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise TypeError("not a text")
+        raise TypeError("expected a JSON string")
     return value
 
 

@@ -19,7 +19,9 @@ def hint_of_key(context: Context, cluster: Cluster, key: str) -> str:
     if not context.streams.err.isatty() or not _count(context, cluster, key):
         return ""
     api = _other(context)
-    return f"the v{api} API has this key: kvctl --api {api} get {shlex.quote(key)}"
+    return (
+        f"this key exists in the v{api} API: kvctl --api {api} get {shlex.quote(key)}"
+    )
 
 
 def tell_left_out(context: Context, cluster: Cluster, prefix: str) -> None:
@@ -27,7 +29,8 @@ def tell_left_out(context: Context, cluster: Cluster, prefix: str) -> None:
     if count := _count(context, cluster, prefix.rstrip("/"), below=True):
         api = _other(context)
         context.warn(
-            f"kvctl: {count} keys of the v{api} API are left out: kvctl --api {api} export"
+            f"kvctl: {count} keys of the v{api} API were not exported; use kvctl "
+            f"--api {api} export for those"
         )
 
 

@@ -211,5 +211,5 @@ def _api(flag: Value, environ: Mapping[str, str]) -> str:
     """
     version = flag or environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
     if version not in {"2", "3"}:
-        raise Failed(f"unsupported API version {version}: --api 2 or 3")
+        raise Failed(f"unsupported API version {version}; use --api 2 or --api 3")
     return str(version)

@@ -45,6 +45,8 @@ def client_urls(
             host = each.target.to_text(omit_final_dot=True)
             urls.append(f"{scheme}://{host}.:{each.port}")
     if not urls:
-        why = " and ".join(problems) or f"{domain} has no clients' port"
+        why = " and ".join(problems) or (
+            f"{domain} has no SRV records for client endpoints"
+        )
         raise Failed(f"dns lookup errors: {why}")
     return urls

@@ -25,101 +25,104 @@ if TYPE_CHECKING:
 
 GLOBAL_FLAGS: Final = flags_of(
     """\
---api version               the API of the keys: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
+--api version               API version: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
 --debug                     print each request to standard error, as a curl command line
---no-sync                   use the given endpoints only, not those that members advertise
+--no-sync                   use only the given endpoints; do not discover the members' client URLs
 --output, -o, --write-out, -w format=simple  output format: simple, extended (v2 only) or json
 --discovery-srv, -D domain  find the endpoints in this domain's DNS SRV records
 --insecure-discovery        also use SRV records of endpoints without TLS
---peers, -C urls            an old name of --endpoints
---endpoint urls             an old name of --endpoints
---endpoints urls            client URLs of the members, separated by commas (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
+--peers, -C urls            deprecated alias of --endpoints
+--endpoint urls             deprecated alias of --endpoints
+--endpoints urls            comma-separated client URLs of the members (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
 --cert-file, --cert file            client certificate
 --key-file, --key file             private key of the client certificate
 --ca-file, --cacert file              CA certificates that verify the servers' certificates
 --username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
---timeout duration=2s       time limit for the answer of an endpoint
---total-timeout, --command-timeout duration=5s  time limit for the whole command, except a watch
---response-bytes-max bytes=1073741824  size limit of an answer""".splitlines()
+--timeout duration=2s       timeout for each request to an endpoint
+--total-timeout, --command-timeout duration=5s  timeout for the whole command; does not apply to watches
+--response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()
 )
 HELP_FLAG, VERSION_FLAG = flags_of(
     ("--help, -h  show this help", "--version, -v  show the version")
 )
 HELP: Final = Command(
-    "help", "list all commands, or explain one", arguments="[command]", aliases=("h",)
+    "help",
+    "list the commands, or show help for one",
+    arguments="[command]",
+    aliases=("h",),
 )
 _ABOUT_VALUE: Final = """
-    A value that begins with a dash is taken for a flag. Write two dashes before the key:
+    If the value starts with a dash, put -- before the key so that it is not parsed as a flag:
 
       kvctl {} -- <key> <value>
 
-    Without a value, all of standard input is the value, with its last line end."""
+    If the value is omitted, it is read from standard input, including any trailing newline."""
 _PERMISSION: Final = """\
-    --path path               a key, or a prefix of keys followed by an asterisk
+    --path path               a key, or a key prefix followed by *
     --read                    permission to read
     --write                   permission to write
     --readwrite, --rw         permission to read and write"""
 _COMMANDS: Final = f"""
 backup                        back up the data of a kvd member
-    --data-dir folder         the member's data folder; it may be running
-    --wal-dir folder          the member's log, if it has a wal-dir of its own
-    --backup-dir folder       a folder that does not exist yet or is empty
-    --backup-wal-dir folder   a separate folder for the backup's log
-    --keep number             name the backup by its date, in backup-dir, and keep only this many there, the newest
-    --with-v3                 accepted for compatibility with etcdctl: a backup always has the keys of both APIs
+    --data-dir directory      the member's data directory; the member may be running
+    --wal-dir directory       the member's WAL directory, if it is separate
+    --backup-dir directory    where to write the backup; must be empty or not exist
+    --backup-wal-dir directory  a separate directory for the backup's WAL
+    --keep number             write a timestamped backup in --backup-dir and keep only this many of the newest
+    --with-v3                 ignored, for compatibility with etcdctl; a backup always includes v2 and v3 keys
 cluster-health                check the health of the members and of the cluster
     --forever, -f             check again every 10 seconds, until interrupted
 mk <key> <value>              create a key; fail if it exists
-    --in-order                create a key with a generated name below <key>, in order of creation
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
+    --in-order                create a key with an increasing, generated name in the directory <key>
+    --ttl seconds             TTL in seconds; 0 means no expiration
 {_ABOUT_VALUE.format("mk")}
 mkdir <key>                   create a directory; fail if it exists
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
+    --ttl seconds             TTL in seconds; 0 means no expiration
 rm <key>                      remove a key or a directory
     --dir                     also remove a directory, if it is empty
-    --recursive, -r           remove a directory with everything in it
+    --recursive, -r           remove a directory and its contents
     --with-value value        only if the key has this value
     --with-index index        only if the key has this modified index
 rmdir <key>                   remove a key or an empty directory
 get <key>                     show the value of a key
     --sort                    sort the listed keys by name
-    --quorum, -q              read through the leader and a majority: never stale
+    --quorum, -q              use a linearizable read, which is never stale
 ls [key]                      list a directory
     --sort                    sort the listed keys by name
     --recursive, -r           list subdirectories, too
     -p                        append a slash to directories
-    --quorum, -q              read through the leader and a majority: never stale
-    --tree                    draw everything below the directory as a tree
-    --values                  as --tree, with the beginning of each value
+    --quorum, -q              use a linearizable read, which is never stale
+    --tree                    show the directory recursively as a tree
+    --values                  like --tree, and show the start of each value
 set <key> <value>             set the value of a key
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
+    --ttl seconds             TTL in seconds; 0 means no expiration
     --swap-with-value value   only if the key has this value
     --swap-with-index index   only if the key has this modified index
 {_ABOUT_VALUE.format("set")}
-setdir <key>                  create a directory, or change the ttl of an existing one
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
+setdir <key>                  create a directory, or change the TTL of an existing one
+    --ttl seconds             TTL in seconds; 0 means no expiration
 update <key> <value>          change the value of an existing key
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
+    --ttl seconds             TTL in seconds; 0 means no expiration
 {_ABOUT_VALUE.format("update")}
-updatedir <key>               change the ttl of an existing directory
-    --ttl seconds             time to live in seconds, then it is removed; 0: no limit
-watch <key>                   wait for a change of a key
-    --forever, -f             go on after the first change, until CTRL+C
+updatedir <key>               change the TTL of an existing directory
+    --ttl seconds             TTL in seconds; 0 means no expiration
+watch <key>                   wait for a key to change
+    --forever, -f             keep watching until interrupted
     --after-index index       start with the first change after this index
-    --recursive, -r           include everything below the key
-exec-watch <key> <command> [args...]  run a command for each change of a key, until CTRL+C
+    --recursive, -r           also watch all keys under <key>
+exec-watch <key> <command> [args...]  run a command whenever a key changes
     --after-index index       start with the first change after this index
-    --recursive, -r           include everything below the key
+    --recursive, -r           also watch all keys under <key>
 
-    The command finds the change in its environment: ETCD_WATCH_ACTION, ETCD_WATCH_KEY,
-    ETCD_WATCH_VALUE and ETCD_WATCH_MODIFIED_INDEX. Two dashes before the command keep its own
-    flags from being read:
+    The command receives the change in the environment variables ETCD_WATCH_ACTION,
+    ETCD_WATCH_KEY, ETCD_WATCH_VALUE and ETCD_WATCH_MODIFIED_INDEX. Put -- before the command
+    so that kvctl does not parse its flags:
 
       kvctl exec-watch --recursive /key -- sh -c 'echo "$ETCD_WATCH_KEY"'
 member                        list, add, remove and update members
 member list                   list all members and the leader
-member add <name> <peerURL>   add a new member, before it is started
-member remove <memberID>      remove a member; it stops then
+member add <name> <peerURL>   add a member; run this before starting it
+member remove <memberID>      remove a member, which then shuts down
 member update <memberID> <peerURLs>  change the peer URLs of a member
 user                          manage users
 user add <user>[:password]    create a user, or set the password of an existing one
@@ -127,9 +130,9 @@ user get <user>               show a user's roles
 user list                     list all users
 user remove <user>            remove a user
 user grant <user>             grant roles to a user
-    --roles role...           a role's name; may be given several times
+    --roles role...           role name; may be repeated
 user revoke <user>            revoke roles from a user
-    --roles role...           a role's name; may be given several times
+    --roles role...           role name; may be repeated
 user passwd <user>            change a user's password
 role                          manage roles and their permissions
 role add <role>               create a role, without permissions
@@ -142,39 +145,39 @@ role revoke <role>            revoke a role's permission to read or write a path
 {_PERMISSION}
 auth                          enable or disable authentication
 auth enable                   enable authentication; the user root must exist
-auth disable                  disable authentication; every client may do everything
-top                           show state and load of all members, refreshed continuously
-    --once                    print one table and exit, as without a terminal
-    --interval duration=2s    time between two refreshes
-check                         diagnose the cluster: members, disks, clocks, names, certificates
-    --data-dir folder         also measure the disk under this folder, with a small file
-    --config file             check this configuration file of a member before it starts; the cluster, too, if --endpoints are given
+auth disable                  disable authentication; all clients get full access
+top                           show the live status and load of all members
+    --once                    print one table and exit (the default if output is not a terminal)
+    --interval duration=2s    refresh interval
+check                         diagnose the cluster: members, disks, clocks, DNS, certificates
+    --data-dir directory      also measure fsync latency in this directory, using a small temporary file
+    --config file             validate a member's configuration file; the cluster is checked only if --endpoints is also given
 
-    Ends with 1 if there is a problem; warnings alone are 0.
-bench [put|get|quorum-get|mixed]  benchmark the cluster
+    The exit status is 1 if a problem is found. Warnings do not affect it.
+bench [put|get|quorum-get|mixed]  measure v2 throughput and latency
     --clients number=64       number of concurrent clients
     --total number=10000      number of requests
-    --seconds duration        duration in seconds, instead of --total
+    --seconds duration        run for this long, such as 30s, instead of --total requests
     --size bytes=256          size of a value in bytes
-    --keys number=1000        number of different keys
+    --keys number=1000        number of distinct keys
 
-    Other clients of the cluster wait meanwhile. Ends with 4 if a request failed.
+    The benchmark slows down other clients. The exit status is 4 if any request fails.
 export <file>|-               export a tree of keys to a file
     --prefix key=/            key or directory to export
-    --piecewise               read one directory after the other
-    --wait duration=10m       time limit for an answer
+    --piecewise               read one directory per request; the result is not a consistent snapshot
+    --wait duration=10m       timeout for each request
 
-    The export shows the whole tree at one moment, unless it is read piecewise. Hidden keys
-    are left out, and so are the keys of the v3 API.
-import <file>|-               import keys from a file of kvctl export
-    --prefix key              import below this key, not below the exported one
-    --overwrite               replace keys that exist with other content
-    --skip                    keep keys that exist with other content
-    --lossy                   also import values that the export could not read exactly
+    The export is a consistent snapshot unless --piecewise is given. Hidden keys and v3 keys
+    are not exported.
+import <file>|-               import keys from a file written by kvctl export
+    --prefix key              import under this prefix instead of the original one
+    --overwrite               overwrite existing keys whose content differs
+    --skip                    skip existing keys whose content differs
+    --lossy                   also import records that the export marked as lossy (invalid UTF-8)
     --dry-run                 only print what would be done
     --jobs number=16          number of concurrent requests
 
-    Without --overwrite or --skip the import stops at a key that exists with other content.
+    Without --overwrite or --skip, the import stops at the first existing key whose content differs.
 move                          move all keys to another cluster while programs go on writing
     --from urls               client URLs of all members to read from; nothing is written there
     --to urls                 client URLs of all members to write to
@@ -196,15 +199,15 @@ move                          move all keys to another cluster while programs go
     It copies, follows the changes, and waits for the switch: then stop the writers. It ends when
     both sides are equal, with 0, or with 1 if some keys are not. Interrupted, it may be begun again.
 completion <bash|zsh|fish>    print a completion script for a shell
-certificates [folder]         create a certificate authority, and certificates for members and clients
-    --host host...            a name or address of a member, besides localhost; may be repeated
-    --client name...          make a client certificate with this common name; may be repeated
-    --revoke name...          revoke the certificate client-NAME.pem, for good; may be repeated
-    --days days=365           how long the certificates are valid
-    --renew                   renew the certificates of members, and of the clients named by --client
+certificates [directory]      generate a CA and TLS certificates for members and clients
+    --host host...            host name or IP address of a member, in addition to localhost; may be repeated
+    --client name...          generate a client certificate with this common name; may be repeated
+    --revoke name...          permanently revoke the certificate client-NAME.pem; may be repeated
+    --days days=365           validity period of the certificates
+    --renew                   renew the member certificates and those named by --client
 
-    The files are written to the folder certificates, or to another one. Run again, it keeps
-    existing files and makes missing ones. Revoked certificates stay revoked.
+    The default directory is ./certificates. Running the command again keeps existing files and
+    generates the missing ones. Revoked certificates stay revoked.
 """  # noqa: S608 -- no SQL
 
 
@@ -232,7 +235,7 @@ def program_of(api: str) -> Command:
 
 PROGRAM: Final = Command(
     "kvctl",
-    "a command line for kvd, and for the v2 API of kvd and etcd",
+    "command-line client for kvd and etcd (v2 API; use --api 3 for v3)",
     flags=(*GLOBAL_FLAGS, HELP_FLAG, VERSION_FLAG),
     subcommands=(
         *commands_of(

@@ -66,7 +66,7 @@ class Files(NamedTuple):
 
 
 def _no_password() -> str:
-    raise ValueError("the key is encrypted")
+    raise ValueError("encrypted private keys are not supported")
 
 
 def _readable(path: str) -> None:

@@ -74,9 +74,9 @@ def _state(observed: Observation) -> str:
 
 def _note(observed: Observation) -> str:
     if observed.healthy is False:
-        return "not healthy" if observed.leader else "not healthy: it knows no leader"
+        return "unhealthy" if observed.leader else "unhealthy: no leader"
     if observed.metric("kvd_out_of_space"):
-        return "out of space: writes are refused"
+        return "out of disk space: rejecting writes"
     return observed.trouble
 
 
@@ -154,7 +154,7 @@ def run(context: Context) -> None:
     """
     pause_seconds = context.seconds("interval")
     if pause_seconds < SHORTEST_SECONDS:
-        raise Failed(f"--interval is at least {SHORTEST_SECONDS:g}s")
+        raise Failed(f"--interval must be at least {SHORTEST_SECONDS:g}s")
     survey = MemberSurvey(context.connect(sync=False), Jobs(context))
     tables = _tables(survey, lambda: time.sleep(pause_seconds))
     if context.on("once") or not context.streams.out.isatty():

@@ -133,7 +133,9 @@ def _started(
             text = f"fork/exec {command[0]}: {os.strerror(error.errno or 0).lower()}"
         raise Failed(text) from None
     except ValueError:
-        raise Failed("a value with a NUL in it cannot be given to a command") from None
+        raise Failed(
+            "cannot run the command: the key or value contains a NUL byte"
+        ) from None
 
 
 RUN: Final[dict[str, Run]] = {

@@ -115,7 +115,7 @@ class Connection(HTTPConnection):
             self.sock.settimeout(self.timeout)
             self.sock.connect(endpoint.socket_path)
         elif not endpoint.host:
-            raise OSError("there is no host in the endpoint's URL")
+            raise OSError("the endpoint URL has no host")
         elif endpoint.port > PORT_MAX:  # the system would take the last 16 bits of it
             raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
@@ -151,7 +151,7 @@ def error_text(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return error.strerror.lower()
     if type(error) is BadStatusLine:
-        return f"this is no HTTP response: {quote(str(error).encode('latin-1', 'replace'))}"
+        return f"not an HTTP response: {quote(str(error).encode('latin-1', 'replace'))}"
     return str(error) or type(error).__name__
 
 
@@ -222,7 +222,11 @@ class Wire:
         headers = {name.lower(): text for name, text in response.getheaders()}
         if 300 <= response.status < 400:
             where = quote(headers.get("location", "").encode("latin-1"))
-            raise EndpointFailed(endpoint.url, f"it refers to {where}: ask that one")
+            raise EndpointFailed(
+                endpoint.url,
+                f"redirected to {where}; kvctl does not follow redirects, so use that "
+                "endpoint",
+            )
         return Answer(endpoint.url, response.status, headers, body)
 
     @contextmanager
@@ -267,7 +271,7 @@ class Wire:
                     if len(line) > most:
                         raise _too_long(most)
                     if not line.endswith(b"\n"):
-                        raise HTTPException("the answer has ended")
+                        raise HTTPException("the server closed the response stream")
                 yield line
         finally:
             connection.close()
@@ -347,14 +351,16 @@ class Wire:
             if len(body) > most:
                 raise _too_long(most)
         if response.length:
-            raise HTTPException("the answer ended before it was complete")
+            raise HTTPException(
+                "the connection closed before the response was complete"
+            )
         response.read()  # it knows that it is complete: the connection is free again
         return bytes(body)
 
 
 def _too_long(most: int) -> BadAnswer:
     return BadAnswer(
-        f"client: an answer of more than {most} bytes (--response-bytes-max allows more)"
+        f"client: the response is larger than {most} bytes; raise --response-bytes-max"
     )
 
 

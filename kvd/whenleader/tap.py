@@ -61,8 +61,10 @@ class Options(usage.Options):
             "margin",
             None,
             None,
-            "seconds of the TTL reserved for stopping the service after leadership "
-            "is lost [default: TTL / 5]",
+            (
+                "seconds of the TTL reserved for stopping the service after leadership "
+                "is lost [default: TTL / 5]"
+            ),
         ],
         ["ca-file", None, "", "CA certificates for verifying https endpoints"],
         ["cert-file", None, "", "client certificate"],

@@ -214,8 +214,8 @@ def test_an_answer_that_is_too_long_is_an_error_and_no_more(server, key):
     assert done.returncode == 4
     assert done.stdout == b""
     assert done.stderr.decode() == (
-        "Error:  client: an answer of more than 1000 bytes "
-        "(--response-bytes-max allows more)\n"
+        "Error:  client: the response is larger than 1000 bytes; raise "
+        "--response-bytes-max\n"
     )
 
 

@@ -153,7 +153,7 @@ def test_a_cluster_that_is_half_dead_is_looked_at_all_the_same(three):
         assert cells(three)["m3"]["STATE"] == "unreachable"
         findings = found(three)
         assert levels(findings, "quorum") == {"warning"}
-        assert any("m3 cannot be asked" in seen for _, _, seen in findings)
+        assert any("m3 is unreachable" in seen for _, _, seen in findings)
         three[1].kill()
         until(
             lambda: (
@@ -178,8 +178,8 @@ def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
     ended = typed(*nobody, "check", "--data-dir", str(tmp_path), "--config", str(good))
     findings = json.loads(ended.out)
     assert ended.status == 1
-    assert "a write and its sync take" in ended.out
-    assert "a member would start with it" in ended.out
+    assert "p99 write and fsync latency is" in ended.out
+    assert "the configuration is valid" in ended.out
     assert [each["about"] for each in findings if "127.0.0.1:1" in each["seen"]] == [
         "quorum"
     ]
@@ -189,7 +189,8 @@ def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
     ended = typed(
         *nobody, "check", "--data-dir", str(tmp_path / "none"), "--config", str(bad)
     )
-    assert "cannot be written to: No such file or directory" in ended.out
+    assert "cannot write to " in ended.out
+    assert ": No such file or directory" in ended.out
     assert "election-timeout" in ended.out
 
 
@@ -216,11 +217,14 @@ def test_certificates_are_checked_as_members_show_them(sealed, tmp_path):
     strange = ["--endpoints", url, *flags_of(other), "-o", "json", "check"]
     ended = typed(*strange)
     assert ended.status == 1
-    assert "self-signed certificate in certificate chain; it is for" in ended.out
+    assert (
+        "self-signed certificate in certificate chain; the certificate is for"
+        in ended.out
+    )
     crossed = [*flags_of(files)[:4], "--key-file", files.file("client-bert.key")]
     ended = typed("--endpoints", url, *crossed, "-o", "json", "check")
     assert ended.status == 1
-    assert "--key-file is not the key of --cert-file" in ended.out
+    assert "--key-file does not match --cert-file" in ended.out
 
 
 # Export and import
@@ -303,8 +307,11 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
     well(servers, "set", "/tree/b/c", "mine")
     ended = typed(*at(servers), "import", file)
     assert ended.status == 1
-    assert "line 3: /tree/b/c is there with something else" in ended.err
-    assert "all lines up to 2 are done" in ended.err
+    assert (
+        "line 3: /tree/b/c already exists with different content; use --overwrite "
+        "or --skip"
+    ) in ended.err
+    assert "stopped after line 2;" in ended.err
     done = well(servers, "import", "--skip", file).out
     assert done == "7 unchanged, 1 skipped; 8 in the file\n"
     assert well(servers, "get", "/tree/b/c").out == "mine\n"
@@ -324,7 +331,7 @@ def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
     assert server.ask("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
     ended = typed(*at(servers), "export", "-", "--prefix", "/raw")
     assert ended.status == 0
-    assert "1 of them are marked as lossy" in ended.err
+    assert "1 records are marked as lossy" in ended.err
     assert json.loads(ended.out.splitlines()[1]) == {
         "key": "/raw/bytes",
         "value": "\ufffd\ufffd",
@@ -346,9 +353,9 @@ def test_a_broken_file_is_told_by_line_and_changes_nothing(servers, tmp_path):
     ended = typed(*at(servers), "import", str(file))
     assert ended.status == 1
     assert ended.err == (
-        f"{file}: line 3: expected a JSON object, alone on its line\n"
-        f"{file}: the end is missing: the export was not finished, or the file is cut "
-        "off\nkvctl: nothing was imported\n"
+        f"{file}: line 3: expected one JSON object per line\n{file}: the end marker "
+        "is missing: the export did not finish, or the file is truncated\nkvctl: "
+        "nothing was imported\n"
     )
     assert typed(*at(servers), "get", "/broken/a").status == 4
 
@@ -391,7 +398,7 @@ def test_an_import_that_is_interrupted_goes_on_where_it_was(three, tmp_path):
     status, out, err = ended_by(process, signal.SIGINT)
     assert status == 130
     assert "Traceback" not in err
-    far = int(err.partition("all lines up to ")[2].split()[0])
+    far = int(err.partition("stopped after line ")[2].split(";")[0])
     assert 2 < far < count
     assert three[0].ask(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
     done = int(out.split()[0])
@@ -420,7 +427,7 @@ def measured(servers, *words):
     """The figures of a bench without failures."""
     process = begun(servers, "--total-timeout", "1m", "-o", "json", "bench", *words)
     out, err = process.communicate(timeout=PATIENCE_SECONDS)
-    assert "this loads the cluster" in err
+    assert "saturates the cluster" in err
     figures = json.loads(out)
     # An election, which a busy machine may see, costs requests, and only so many.
     assert figures["answered"] + sum(figures["errors"].values()) == 300, out
@@ -454,7 +461,7 @@ def test_a_bench_goes_over_tls(sealed):
     )
     assert done.returncode == 0, done
     assert "completed   50 requests in" in done.stdout
-    assert "errors    0" in done.stdout
+    assert "errors      0" in done.stdout
 
 
 def test_a_bench_that_is_interrupted_tells_what_it_has_and_cleans_up(three):
@@ -474,8 +481,8 @@ def test_a_bench_that_is_interrupted_tells_what_it_has_and_cleans_up(three):
     [
         (["delete"], "bench: expected one of put, get, quorum-get, mixed"),
         (["put", "get"], "bench: expected one of put, get, quorum-get, mixed"),
-        (["--clients", "0"], "bench: --clients is from 1 to 10000"),
-        (["--seconds", "-1s"], "bench: --seconds is from 0s to 86400s"),
+        (["--clients", "0"], "bench: --clients must be between 1 and 10000"),
+        (["--seconds", "-1s"], "bench: --seconds must be between 0s and 86400s"),
     ],
 )
 def test_a_bench_has_bounds(words, said):

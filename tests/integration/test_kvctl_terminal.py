@@ -128,7 +128,7 @@ def test_passwords_are_asked_for_and_not_shown(server, program):
     shown = answered(server, program, "-u root user list", ("Password: ", "wrong"))
     said = "Password: \r\nInsufficient credentials\r\n"
     if program is KVCTL:  # it may say more at a terminal, and there alone
-        said += "hint: give a user with the role root by --username NAME\r\n"
+        said += "hint: use --username to authenticate as a user with the root role\r\n"
     assert shown == (said, 1)
     assert answered(server, program, "-u root auth disable", own)[1] == 0
     for name in ("ann", "root"):

@@ -291,10 +291,14 @@ def test_a_terminal_is_told_that_the_other_api_has_a_missing_key(member):
             streams = Streams(io.BytesIO(), io.StringIO(), Terminal())
             program.run([*words, "get", name], {}, streams)
             hint = (
-                f"hint: the v{other} API has this key: kvctl --api {other} get {name}\n"
+                f"hint: this key exists in the v{other} API: kvctl --api {other} get "
+                f"{name}\n"
             )
             assert streams.err.getvalue().endswith(hint) == told
-    left_out = "kvctl: 1 keys of the v2 API are left out: kvctl --api 2 export\n"
+    left_out = (
+        "kvctl: 1 keys of the v2 API were not exported; use kvctl --api 2 export "
+        "for those\n"
+    )
     assert kvctl(member, "export", "-", "--prefix", "/hint")[2].startswith(left_out)
 
 

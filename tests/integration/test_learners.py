@@ -75,5 +75,5 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
 def test_a_check_does_not_count_a_learner_that_was_never_started(growing):
     growing.add_learner("m3")
     checked = typed("--endpoints", growing.leader().url, "check")
-    assert "2 of 2 voting members answer and are healthy" in checked.out
+    assert "2 of 2 voting members are healthy" in checked.out
     assert "has never been started (" in checked.out

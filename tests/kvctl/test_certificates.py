@@ -14,12 +14,14 @@ def test_certificates_are_made_in_a_folder(tmp_path):
         os.listdir(tmp_path / "pki")
     )
     assert ended.out.startswith(
-        "ca.pem, server.pem, peer.pem, client-anna.pem, crl.pem"
+        "wrote ca.pem, server.pem, peer.pem, client-anna.pem, crl.pem"
     )
     before = (tmp_path / "pki" / "server.pem").read_bytes()
     ended = run(f"certificates {tmp_path}/pki --renew --revoke anna")
     assert (ended.status, ended.out.count("\n")) == (0, 1)
-    assert ended.out.startswith(f"server.pem, peer.pem, crl.pem in {tmp_path}/pki;")
+    assert ended.out.startswith(
+        f"wrote server.pem, peer.pem, crl.pem to {tmp_path}/pki;"
+    )
     assert (tmp_path / "pki" / "server.pem").read_bytes() != before
 
 

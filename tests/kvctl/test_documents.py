@@ -9,11 +9,14 @@ from kvd.kvctl.errors import BadAnswer
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
-        (b"", "the answer is no JSON: b''"),
-        (b'{"a":1', "the answer is no JSON: b'{\"a\":1'"),
-        (b"[" * 99_999, f"the answer is no JSON: {b'[' * 100!r}"),
-        (b'"text"', "the answer is no JSON object: 'text'"),
-        (b"[" + b"1," * 99 + b"1]", f"the answer is no JSON object: {[1] * 99}"[:130]),
+        (b"", "the response is not valid JSON: b''"),
+        (b'{"a":1', "the response is not valid JSON: b'{\"a\":1'"),
+        (b"[" * 99_999, f"the response is not valid JSON: {b'[' * 100!r}"),
+        (b'"text"', "the response is not a JSON object: 'text'"),
+        (
+            b"[" + b"1," * 99 + b"1]",
+            f"the response is not a JSON object: {[1] * 99}"[:135],
+        ),
     ],
 )
 def test_what_is_no_object_is_told(body, problem):
@@ -24,7 +27,7 @@ def test_what_is_no_object_is_told(body, problem):
 
 def test_lists_within_lists_without_end_are_told():
     """Python 3.14 reads them; before, they were too deep."""
-    with pytest.raises(BadAnswer, match=r"^the answer is no JSON"):
+    with pytest.raises(BadAnswer, match=r"^the response is not valid JSON"):
         documents.read(b"[" * 30_000 + b"]" * 30_000)
 
 

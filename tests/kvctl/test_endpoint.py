@@ -29,7 +29,7 @@ def test_an_endpoint_is_a_scheme_a_host_and_a_port(text, url, place):
     assert (endpoint.scheme, endpoint.host, endpoint.port) == place
 
 
-_USER = "endpoint with a user in it: use --username"
+_USER = "an endpoint URL must not contain credentials; use --username"
 
 
 @pytest.mark.parametrize(

@@ -93,8 +93,8 @@ def test_an_unreachable_member_and_one_without_urls():
             "context deadline exceeded"
         ),
         (
-            "failed to check the health of member a on http://a:2: "
-            "the answer is no JSON: b'?'"
+            "failed to check the health of member a on http://a:2: the response is "
+            "not valid JSON: b'?'"
         ),
         "member a is unreachable: [http://a:1 http://a:2] are all unreachable",
         "member n is unreachable: no available published client urls",

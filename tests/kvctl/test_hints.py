@@ -40,14 +40,16 @@ def test_a_terminal_is_told_the_endpoints_tried_and_their_errors():
     assert plain.startswith("Error:  client: etcd cluster is unavailable")
     for port in (1, 2):
         assert f"  http://127.0.0.1:{port}: connection refused\n" in hint
-    assert hint.count("does a member run") == 1
+    assert hint.count("check that a member is running") == 1
     assert "KVCTL_ENDPOINTS" not in hint
 
 
 def test_an_endpoint_as_clients_of_v3_write_it_is_corrected():
     status, err = told("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
     assert status == 1
-    assert err.endswith("hint: endpoints are URLs here: http://127.0.0.1:2379\n")
+    assert err.endswith(
+        "hint: v2 endpoints must be URLs, such as http://127.0.0.1:2379\n"
+    )
 
 
 def test_without_endpoints_the_hint_names_the_flag():
@@ -67,10 +69,10 @@ def test_without_endpoints_the_hint_names_the_flag():
         ("TLS: tlsv13 alert certificate required", "--cert-file"),
         ("TLS: tlsv1 alert internal error", "revoked"),
         ("TLS: wrong version number", "http:// instead"),
-        ('this is no HTTP response: "\\x15"', "https:// instead"),
+        ('not an HTTP response: "\\x15"', "https:// instead"),
         ("client: etcd member http://m1 has no leader", "kvctl check"),
         ("client: endpoint http://m1 exceeded header timeout", "--timeout"),
-        ("name or service not known", "written right"),
+        ("name or service not known", "check its spelling"),
     ],
 )
 def test_each_failure_has_its_meaning(words, hint):
@@ -79,7 +81,7 @@ def test_each_failure_has_its_meaning(words, hint):
 
 def test_an_unknown_failure_is_shown_as_it_is():
     assert of_failures([EndpointFailed("http://m1", "client: odd")]) == (
-        "these were tried, one after the other:\n  http://m1: odd"
+        "kvctl tried these endpoints:\n  http://m1: odd"
     )
 
 

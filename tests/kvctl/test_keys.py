@@ -101,8 +101,8 @@ def test_directories_in_each_other_are_listed_up_to_a_depth_and_then_refused():
     done = run("ls -r /", deep(100_000))
     assert (done.status, done.out) == (4, "")
     assert done.err == (
-        "Error:  client: an answer with more directories in each other "
-        "than can be read\n"
+        "Error:  client: the directories in the response are nested too deeply to "
+        "parse\n"
     )
 
 
@@ -227,7 +227,7 @@ def test_a_value_that_no_environment_can_hold_is_an_error():
     node = FILE["node"] | {"value": "a\0b"}
     done = run("exec-watch /a true", event(node=node))
     assert done.status == 1
-    assert done.err == "a value with a NUL in it cannot be given to a command\n"
+    assert done.err == "cannot run the command: the key or value contains a NUL byte\n"
 
 
 def test_a_change_of_a_directory_runs_nothing():

@@ -80,7 +80,7 @@ def test_metrics_are_found_by_name_and_labels():
 def test_without_metrics_there_are_no_sums():
     seen = observed({"/metrics": said(b"", 404)})
     assert seen.total("etcd_http_received_total", method=("GET",)) is None
-    assert seen.trouble == "http://m1/metrics: status 404"
+    assert seen.trouble == "http://m1/metrics returned HTTP status 404"
     assert seen.answers
     assert seen.version == "3.4.23"
 
@@ -129,7 +129,7 @@ def test_no_leader_is_told_from_an_unknown_leader():
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
 def test_an_answer_of_something_else_is_trouble(body):
-    assert "no JSON" in observed({"/version": said(body)}).trouble
+    assert "JSON" in observed({"/version": said(body)}).trouble
 
 
 def test_text_that_is_no_metrics_is_none():
@@ -148,11 +148,11 @@ def test_an_endpoint_says_which_member_it_is():
     ("who", "trouble"),
     [
         (member("m1"), "refused; timed out"),
-        (member("", member_id="a"), "it has not been started yet"),
-        (member("m1", client_urls=()), "it has published no client URLs"),
+        (member("", member_id="a"), "the member has not been started yet"),
+        (member("m1", client_urls=()), "the member has not published any client URLs"),
     ],
 )
 def test_why_a_member_cannot_be_asked_is_told(who, trouble):
     seen = unreachable(who, ["refused", "timed out"], at_seconds=1.0)
     assert (seen.trouble, seen.answers) == (trouble, False)
-    assert unreachable(member("m1"), [], at_seconds=0).trouble == "it does not answer"
+    assert unreachable(member("m1"), [], at_seconds=0).trouble == "no response"

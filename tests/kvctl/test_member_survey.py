@@ -41,7 +41,7 @@ def test_every_member_of_the_list_is_seen_through_its_own_url():
         ("m2", M2),
         ("a3", ""),
     ]
-    assert seen[2].trouble == "it has not been started yet"
+    assert seen[2].trouble == "the member has not been started yet"
 
 
 def test_members_without_the_v2_api_are_found_by_that_of_v3():

@@ -35,16 +35,19 @@ def test_a_member_is_shown_with_whether_it_leads_and_a_new_one_with_less():
     [
         ([(404, b"")], "unexpected status code 404"),
         ([(401, {"message": "no"})], "unexpected status code 401"),
-        ([b""], "the answer is no JSON: b''"),
-        ([b"<html>"], "the answer is no JSON: b'<html>'"),
-        ([b"404 page"], "the answer is no JSON: b'404 page'"),
-        ([b"[]"], "the answer is no JSON object: []"),
-        ([{"members": 5}], "members of the answer is no list: 5"),
-        ([{"members": [5]}], "members of the answer is no list of objects: [5]"),
-        ([{"members": [{"id": 1}]}], "id of the answer is no text: 1"),
+        ([b""], "the response is not valid JSON: b''"),
+        ([b"<html>"], "the response is not valid JSON: b'<html>'"),
+        ([b"404 page"], "the response is not valid JSON: b'404 page'"),
+        ([b"[]"], "the response is not a JSON object: []"),
+        ([{"members": 5}], "response field members is not of type list: 5"),
+        (
+            [{"members": [5]}],
+            "response field members is not a list of objects: [5]",
+        ),
+        ([{"members": [{"id": 1}]}], "response field id is not of type string: 1"),
         (
             [{"members": [{"peerURLs": [1]}]}],
-            "peerURLs of the answer is no list of texts: [1]",
+            "response field peerURLs is not a list of strings: [1]",
         ),
         ([BOTH, (404, b"")], "Failed to get leader:  unexpected status code 404"),
         (

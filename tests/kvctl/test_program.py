@@ -50,24 +50,45 @@ def test_the_api_is_chosen_by_the_flag_or_else_by_the_environment(
 
 def test_an_api_that_there_is_not_is_refused(kvctl):
     ended = kvctl("--api", "4", "ls")
-    assert ended == (1, "", "unsupported API version 4: --api 2 or 3\n")
+    assert ended == (1, "", "unsupported API version 4; use --api 2 or --api 3\n")
 
 
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("put /a '1 2'", "put is a command of the v3 API: kvctl --api 3 put /a '1 2'"),
+        ("put /a '1 2'", "put is a v3 command; use: kvctl --api 3 put /a '1 2'"),
         (
             "--api 3 set /a 1",
-            "set is a command of the v2 API: in v3 it is put: kvctl --api 3 put /a 1",
+            (
+                "set is a v2 command; its v3 equivalent is put; use: kvctl --api 3 put "
+                "/a 1"
+            ),
         ),
         (
             "--api 3 mkdir /a",
-            "mkdir is a command of the v2 API: kvctl --api 2 mkdir /a",
+            "mkdir is a v2 command; use: kvctl --api 2 mkdir /a",
         ),
-        ("--api 3 txn", "kvctl has no txn of the v3 API: ETCDCTL_API=3 etcdctl txn"),
-        ("lock a", "kvctl has no lock of the v3 API: ETCDCTL_API=3 etcdctl lock"),
-        ("--api 3 user", "kvctl has no user of the v3 API: ETCDCTL_API=3 etcdctl user"),
+        (
+            "--api 3 txn",
+            (
+                "kvctl does not implement the v3 command txn; use: ETCDCTL_API=3 "
+                "etcdctl txn"
+            ),
+        ),
+        (
+            "lock a",
+            (
+                "kvctl does not implement the v3 command lock; use: ETCDCTL_API=3 "
+                "etcdctl lock"
+            ),
+        ),
+        (
+            "--api 3 user",
+            (
+                "kvctl does not implement the v3 command user; use: ETCDCTL_API=3 "
+                "etcdctl user"
+            ),
+        ),
     ],
 )
 def test_a_command_of_the_other_api_is_told_with_what_to_type(kvctl, line, said):

@@ -35,10 +35,13 @@ def test_a_role_is_shown_with_its_patterns():
     ("answer", "said"),
     [
         (GONE, "auth: Role r does not exist."),
-        ({"permissions": 5}, "permissions of the answer is no object: 5"),
-        ({"permissions": {"kv": []}}, "kv of the answer is no object: []"),
-        (permitted("/a", None), "read of the answer is no list: '/a'"),
-        (permitted(None, [1]), "write of the answer is no list of texts: [1]"),
+        ({"permissions": 5}, "response field permissions is not of type object: 5"),
+        ({"permissions": {"kv": []}}, "response field kv is not of type object: []"),
+        (permitted("/a", None), "response field read is not of type list: '/a'"),
+        (
+            permitted(None, [1]),
+            "response field write is not a list of strings: [1]",
+        ),
     ],
 )
 def test_no_role_is_a_failure_that_says_why(answer, said):

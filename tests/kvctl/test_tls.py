@@ -77,7 +77,7 @@ def tls_error(reason):
     ("error", "text"),
     [
         (RemoteDisconnected("nothing came"), "nothing came"),
-        (BadStatusLine("SSH-2.0\r\n"), 'this is no HTTP response: "SSH-2.0\\r\\n"'),
+        (BadStatusLine("SSH-2.0\r\n"), 'not an HTTP response: "SSH-2.0\\r\\n"'),
         (OSError(113, "No route to host"), "no route to host"),
         (OSError("odd"), "odd"),
         (TimeoutError(), "TimeoutError"),

@@ -60,8 +60,8 @@ def test_a_member_that_was_away_has_no_rate_but_its_row():
 def test_without_an_answer_top_says_so_and_goes_on():
     (gone, back), _ = tables(None, [seen()])
     assert gone == (
-        "no endpoint answers with a list of members:\n"
-        "  http://m1: refused\n  http://m2: timed out"
+        "could not get the member list from any endpoint:\n  http://m1: refused\n  "
+        "http://m2: timed out"
     )
     assert back[0].cells[0] == "m1"
 
@@ -95,7 +95,7 @@ def test_on_a_terminal_the_table_is_drawn_anew_until_it_is_interrupted():
 @pytest.mark.parametrize("interval", ["0", "50ms", "-1s"])
 def test_an_interval_has_a_lower_bound(interval):
     ended = typed("top", "--interval", interval)
-    assert (ended.status, ended.err) == (1, "--interval is at least 0.1s\n")
+    assert (ended.status, ended.err) == (1, "--interval must be at least 0.1s\n")
 
 
 def test_without_any_member_it_ends_with_each_endpoints_error():
@@ -103,8 +103,8 @@ def test_without_any_member_it_ends_with_each_endpoints_error():
         ended = typed("--endpoints", "http://127.0.0.1:1", "top", "--interval", "100ms")
     assert ended.status == 2
     assert ended.err == (
-        "no endpoint answers with a list of members:\n"
-        "  http://127.0.0.1:1: connection refused\n"
+        "could not get the member list from any endpoint:\n  http://127.0.0.1:1: "
+        "connection refused\n"
     )
 
 
@@ -185,9 +185,9 @@ def test_rows_are_in_the_order_of_names():
 @pytest.mark.parametrize(
     ("look", "note"),
     [
-        ({"healthy": False}, "not healthy"),
-        ({"healthy": False, "leader": ""}, "not healthy: it knows no leader"),
-        ({"metrics": {"kvd_out_of_space": 1}}, "out of space: writes are refused"),
+        ({"healthy": False}, "unhealthy"),
+        ({"healthy": False, "leader": ""}, "unhealthy: no leader"),
+        ({"metrics": {"kvd_out_of_space": 1}}, "out of disk space: rejecting writes"),
         ({"trouble": "no metrics"}, "no metrics"),
     ],
 )

@@ -43,18 +43,21 @@ def test_a_user_is_shown_with_roles(roles, shown):
     [
         (GONE, "auth: User ann does not exist."),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
-        ((404, b"404 page\n"), "the answer is no JSON: b'404 page\\n'"),
-        ((404, b"Not here"), "the answer is no JSON: b'Not here'"),
+        ((404, b"404 page\n"), "the response is not valid JSON: b'404 page\\n'"),
+        ((404, b"Not here"), "the response is not valid JSON: b'Not here'"),
         ((400, {}), ""),
-        ((400, {"message": 5}), "message of the answer is no text: 5"),
-        ({"user": "ann", "roles": "r"}, "roles of the answer is no list: 'r'"),
+        ((400, {"message": 5}), "response field message is not of type string: 5"),
+        (
+            {"user": "ann", "roles": "r"},
+            "response field roles is not of type list: 'r'",
+        ),
         (
             {"user": "ann", "roles": [1]},
-            "roles of the answer is no list of texts: [1]",
+            "response field roles is not a list of strings: [1]",
         ),
         (
             {"user": "ann", "roles": [{"role": "r"}, "s"]},
-            "roles of the answer is no list of objects: [{'role': 'r'}, 's']",
+            "response field roles is not a list of objects: [{'role': 'r'}, 's']",
         ),
     ],
 )
@@ -105,7 +108,7 @@ def test_a_password_is_changed(found):
     ("answer", "said"),
     [
         (GONE, "auth: User ann does not exist."),
-        ((404, b""), "the answer is no JSON: b''"),
+        ((404, b""), "the response is not valid JSON: b''"),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
     ],
 )
@@ -122,7 +125,7 @@ def test_a_change_of_the_password_creates_no_user(answer, said):
 def test_an_answer_that_is_no_json_is_a_failure(line, before):
     ended = run(line, *before, b"<html>", stdin=b"new\n")
     assert ended.status == 1
-    assert ended.err == "the answer is no JSON: b'<html>'\n"
+    assert ended.err == "the response is not valid JSON: b'<html>'\n"
 
 
 @pytest.mark.parametrize("verb", ["grant", "revoke"])

@@ -63,7 +63,7 @@ def test_a_streamed_answer_comes_line_by_line_until_it_is_lost():
 
 
 def test_a_line_has_a_limit_as_an_answer_has():
-    with pytest.raises(BadAnswer, match="more than 10 bytes"):
+    with pytest.raises(BadAnswer, match="larger than 10 bytes"):
         next(streamed("torn", body_bytes_max=10))
 
 

@@ -74,7 +74,7 @@ def test_one_member_is_gone_and_comes_back():
     assert states(shown)[f"m{gone}"] == "silent"
     assert whats(shown, f"m{gone}")[-2:] == ["follows", "silent"]
     assert titles(shown) == [
-        "2 of 3 voting members answer and are healthy; not one more may fail"
+        "2 of 3 voting members are healthy; another failure would lose the quorum"
     ]
     pages.restart(gone)
     pages.world.run(5)
@@ -115,7 +115,9 @@ def test_the_majority_is_lost():
 def test_a_member_alone():
     shown = Pages(1).ask(1)
     assert verdict(shown) == "well: The only member is well."
-    assert titles(shown) == ["One voting member: if it fails, nothing is served"]
+    assert titles(shown) == [
+        "The cluster has 1 voting member and cannot tolerate a failure"
+    ]
     assert whats(shown, "m1")[-1] == "leads"
 
 
@@ -126,7 +128,7 @@ def test_a_member_of_an_older_release_is_hatched():
     assert set(whats(shown, "m3")) <= {"unknown", "leads"}
     assert states(shown)["m3"] in {"follows", "leads"}
     assert titles(shown) == [
-        "m3 does not tell all: its release is older than this page"
+        "m3 returned an incomplete status: its release is older than this page"
     ]
 
 
@@ -228,7 +230,7 @@ def test_a_learner_learns_and_does_not_count():
     assert shown["verdict"]["spare"] == 0
     assert titles(shown) == [
         "9 was added and has never been started (http://p9:1)",
-        "2 voting members survive no more failures than 1",
+        "2 voting members tolerate no more failures than 1",
     ]
 
 
@@ -280,7 +282,8 @@ def test_a_problem_that_only_the_checks_find_is_the_verdict():
     pages.more_metrics[2] = {full: 1.0}
     shown = pages.ask(1)
     assert verdict(shown) == (
-        "watch: m2 has no room for a snapshot, which it may need to follow the leader."
+        "watch: m2 lacks the disk space for a snapshot, which it may need to catch "
+        "up with the leader."
     )
     del pages.more_metrics[2]
     for _ in range(8):

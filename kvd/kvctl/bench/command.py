@@ -34,8 +34,7 @@ _FILLINGS_MAX: Final = 3
 _REMOVALS_MAX: Final = 10
 _LATE_SECONDS: Final = 0.2
 _WARNING: Final = (
-    "kvctl: this loads the cluster with as much as it takes, and its other clients wait "
-    "for it"
+    "kvctl: this benchmark saturates the cluster and slows down its other clients"
 )
 
 
@@ -54,7 +53,9 @@ def run(context: Context) -> int:
         "endpoints": len(cluster.endpoints),
     }
     prefix = f"/kvctl-bench-{secrets.token_hex(8)}"
-    context.warn(f"{_WARNING}; it writes below {prefix} and removes that at its end")
+    context.warn(
+        f"{_WARNING}; it writes keys under {prefix} and removes them when it finishes"
+    )
     result = Result()
     interrupted = False
     try:
@@ -86,10 +87,10 @@ def _checked(context: Context) -> tuple[str, float]:
         raise Failed(f"bench: expected one of {', '.join(WORKLOADS)}")
     for name, (least, most) in BOUNDS.items():
         if not least <= context.number(name) <= most:
-            raise Failed(f"bench: --{name} is from {least} to {most}")
+            raise Failed(f"bench: --{name} must be between {least} and {most}")
     seconds = context.seconds("seconds")
     if not 0 <= seconds <= SECONDS_MAX:
-        raise Failed(f"bench: --seconds is from 0s to {SECONDS_MAX:.0f}s")
+        raise Failed(f"bench: --seconds must be between 0s and {SECONDS_MAX:.0f}s")
     return word, seconds
 
 
@@ -187,7 +188,7 @@ def remove(
     Keys that cannot be removed are named, so that the operator can do it.
     """
     cluster, target = context.cluster, f"/v2/keys{quote(prefix)}"
-    why = "it comes back"
+    why = "writes still in flight keep recreating it"
     for _ in range(_REMOVALS_MAX):
         try:
             answer = cluster.ask(Request("DELETE", f"{target}?recursive=true&dir=true"))

@@ -55,8 +55,8 @@ def check_files(files: Files, *, now: dt.datetime) -> Iterator[Finding]:
         found[option] = _read(data)
         if not found[option]:
             yield problem(
-                f"{option} holds no certificate that can be read",
-                "give a file of certificates in PEM",
+                f"{option} contains no readable certificate",
+                "use a file of PEM-encoded certificates",
             )
         for each in found[option]:
             yield _dated(f"{option}: {read_name(each)}", each, now)
@@ -65,9 +65,9 @@ def check_files(files: Files, *, now: dt.datetime) -> Iterator[Finding]:
         yield from _key(chain[0], files.key)
     if chain and authorities and not _is_issued(chain, authorities):
         yield warning(
-            f"--cert-file: {read_name(chain[0])} was not issued by an authority in --ca-file",
-            "members that trust the same authorities will refuse it; an own one for "
-            "clients is fine",
+            f"--cert-file: {read_name(chain[0])} was not issued by a CA in --ca-file",
+            "members that trust only these CAs will reject it; ignore this if "
+            "clients have a separate CA",
         )
 
 
@@ -87,10 +87,11 @@ def check_presented(
         certificate = _read_der(each.certificate) if each.certificate else None
         if each.trouble:
             hosts = ", ".join(hosts_of(certificate)) or "no host" if certificate else ""
-            names = f"; it is for {hosts}" if hosts else ""
+            names = f"; the certificate is for {hosts}" if hosts else ""
             yield problem(
                 f"{url}: {each.trouble}{names}",
-                "a certificate for this name, by an authority in --ca-file",
+                "use a certificate that is valid for this host name and issued by a "
+                "CA in --ca-file",
             )
         if certificate is not None:
             yield _dated(f"{url}: {read_name(certificate)}", certificate, now)
@@ -111,8 +112,8 @@ def _dated(what: str, certificate: x509.Certificate, now: dt.datetime) -> Findin
     if certificate.not_valid_before_utc > now:
         begins = certificate.not_valid_before_utc.isoformat(" ", "seconds")
         return problem(
-            f"{what} is valid from {begins} on",
-            "look whether clocks are right, or use it later",
+            f"{what} is not valid until {begins}",
+            "check the system clocks, or wait until then",
         )
     left = certificate.not_valid_after_utc - now
     return _by_days(what, left.total_seconds() / _DAY_SECONDS)
@@ -122,7 +123,7 @@ def _by_days(what: str, days: float) -> Finding:
     if days < 0:
         return problem(f"{what} expired {-days:.0f} days ago", "renew it")
     if days <= WARN_DAYS:
-        return warning(f"{what} expires in {days:.0f} days", "renew it in time")
+        return warning(f"{what} expires in {days:.0f} days", "renew it before then")
     return ok(f"{what} is valid for {days:.0f} days")
 
 
@@ -135,19 +136,20 @@ def _key(certificate: x509.Certificate, path: str) -> Iterator[Finding]:
         fits = key.public_key() == certificate.public_key()
     except UNREADABLE:
         yield problem(
-            "--key-file holds no private key that can be read",
-            "give the key of --cert-file in PEM, without a password",
+            "--key-file contains no readable private key",
+            "use the unencrypted PEM key that belongs to --cert-file",
         )
         return
     if not fits:
         yield problem(
-            "--key-file is not the key of --cert-file",
-            "give the two that were made together",
+            "--key-file does not match --cert-file",
+            "use a certificate and key that were generated together",
         )
     mode = Path(path).stat().st_mode
     if mode & 0o077:
         yield warning(
-            f"--key-file can be read by others (mode {mode & 0o777:o})", "chmod 600"
+            f"--key-file is accessible to other users (mode {mode & 0o777:o})",
+            "chmod 600",
         )
 
 

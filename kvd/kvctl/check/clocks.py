@@ -87,26 +87,33 @@ def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Findin
             known[name] = found
         elif samples:
             yield warning(
-                f"{name}: its clock or ours was set while we looked",
-                "keep clocks in step with NTP, which does not set them in steps",
+                f"{name}: the member's clock or this machine's jumped during the check",
+                "synchronize the clocks with NTP, which adjusts them gradually",
             )
     apart = [(b, a, known[b].minus(known[a])) for a, b in combinations(known, 2)]
     worst = max(apart, key=lambda each: each[2].certainly, default=None)
     if worst is not None:
-        yield _judged("members'", f"{worst[0]} and {worst[1]} are", worst[2], known)
+        yield _judged(
+            "between members", f"{worst[0]} and {worst[1]} are", worst[2], known
+        )
     if known:
         name, ours = max(known.items(), key=lambda each: each[1].certainly)
-        yield _judged("this machine's", f"{name} and this machine are", ours, known)
+        yield _judged(
+            "between this machine and the members",
+            f"{name} and this machine are",
+            ours,
+            known,
+        )
 
 
 def _judged(
     whose: str, who: str, between: OffsetRange, known: Mapping[str, OffsetRange]
 ) -> Finding:
     exact = max(each.most - each.least for each in known.values()) / 2
-    bound = f"seen to within {exact:.1f} s"
+    bound = f"measured to within {exact:.1f} s"
     if between.certainly >= NOTABLE_SECONDS:
-        seen = f"{who} {between.certainly:.1f} s apart or more ({bound})"
-        advice = "let NTP keep their clocks; a time to live is as wrong as the leader's"
+        seen = f"the clocks of {who} at least {between.certainly:.1f} s apart ({bound})"
+        advice = "synchronize the clocks with NTP; v2 TTLs depend on the leader's clock"
         judge = problem if between.certainly >= BAD_SECONDS else warning
         return judge(seen, advice)
-    return ok(f"{whose} clocks show no difference ({bound})")
+    return ok(f"no clock skew {whose} ({bound})")

@@ -58,7 +58,7 @@ def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
     try:
         cluster = context.connect(sync=False)
     except Failed as failure:
-        yield problem("flags", failure.text, failure.hint or "correct them first")
+        yield problem("flags", failure.text, failure.hint or "correct the flags first")
         return
     survey = MemberSurvey(cluster, jobs)
     try:
@@ -67,7 +67,7 @@ def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
         for url, trouble in error.troubles.items():
             silent = "exceeded header timeout" in trouble
             hint = _NO_MAJORITY if silent else _NOBODY
-            yield problem("quorum", f"{url} does not answer: {trouble}", hint)
+            yield problem("quorum", f"{url} is not responding: {trouble}", hint)
         yield from _shown(cluster.endpoints, files, jobs)
         return
     seen = survey.observe(found)
@@ -82,13 +82,16 @@ def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
     yield from certificates.check_reported(seen)
 
 
-_NOBODY: Final = "look whether a member runs there, and whether --endpoints and the TLS flags are right"
+_NOBODY: Final = (
+    "check that a member is running there, and that --endpoints and the TLS flags "
+    "are correct"
+)
 
 _NO_MAJORITY: Final = (
-    "it was reached and said nothing: a member that finds no majority after its start "
-    "answers no client. Start the others. Only if their disks are lost for good: start the "
-    "member that knows most, on its own data folder, with --force-new-cluster "
-    "(docs/recovery.rst, A lost majority)"
+    "the endpoint accepted the connection but did not respond. A member that starts "
+    "without a quorum does not serve clients, so start the other members. Only if "
+    "their data is permanently lost, restart the most up-to-date member on its own "
+    "data directory with --force-new-cluster (see docs/recovery.rst)"
 )
 
 
@@ -103,8 +106,9 @@ def _of_this_machine(context: Context) -> Iterator[Finding]:
             yield disk.judge_probe(folder, disk.probe(folder, time.perf_counter))
         except OSError as error:
             yield disk.problem(
-                f"{folder} cannot be written to: {error.strerror or error}",
-                "give the data folder of a member, and run this as its user",
+                f"cannot write to {folder}: {error.strerror or error}",
+                "pass a member's data directory, and run kvctl as the user that owns "
+                "it",
             )
     elif config is not None:
         folder = config.data_dir
@@ -170,5 +174,5 @@ def _addresses(host: str) -> list[str]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError:
-        raise OSError(0, "it is no host name") from None
+        raise OSError(0, "not a valid host name") from None
     return sorted({str(each[4][0]) for each in found})

@@ -50,18 +50,20 @@ def check_configuration(
             if line.startswith(_WARNING):
                 yield warning(line.removeprefix(_WARNING), _NOT_FATAL)
             else:
-                yield problem(line, "the member would not start: mend the file")
+                yield problem(
+                    line, "fix the file; the member will not start with this error"
+                )
         return None
     for line in loaded.warnings:
         yield warning(line, _NOT_FATAL)
     mistakes = list(_mistakes(loaded.config))
     yield from mistakes
     if not mistakes:
-        yield ok(f"{path}: a member would start with it")
+        yield ok(f"{path}: the configuration is valid")
     return loaded.config
 
 
-_NOT_FATAL: Final = "the member starts all the same: see whether it is meant"
+_NOT_FATAL: Final = "the member will still start; check that this is intended"
 
 
 def _mistakes(config: Config) -> Iterator[Finding]:
@@ -87,14 +89,15 @@ def _open_to_all(config: Config) -> Iterator[Finding]:
         bare = [url for url in outside if url.startswith("http://")]
         if bare:
             yield warning(
-                f"{name}: {bare[0]} is open to every host that can reach it",
-                "https with certificates, or a network that only members and clients "
-                "reach",
+                f"{name}: {bare[0]} is unencrypted and open to every host that can "
+                "reach it",
+                "use https with certificates, or a network that only members and "
+                "clients can reach",
             )
         elif outside and not secured and name == "listen-peer-urls":
             yield warning(
-                "peer-client-cert-auth is off: members need no certificate",
-                "peer-client-cert-auth and peer-trusted-ca-file",
+                "peer-client-cert-auth is off: peers can connect without a certificate",
+                "set peer-client-cert-auth and peer-trusted-ca-file",
             )
 
 

@@ -57,8 +57,8 @@ def judge_probe(folder: str, seconds: Sequence[float]) -> Finding:
     """Judge the disk under a folder by the durations of some writes."""
     slow = sorted(seconds)[-1 - len(seconds) // PROBE_WRITES]
     return _judged(
-        f"{folder}: a write and its sync take {_ms(slow)} or less in 99 of 100 cases "
-        f"({len(seconds)} tried)",
+        f"{folder}: p99 write and fsync latency is {_ms(slow)} ({len(seconds)} "
+        "samples)",
         slow,
     )
 
@@ -73,17 +73,18 @@ def check_folder(folder: str, mounts: str, free_bytes: int) -> Iterator[Finding]
     kind = kind_of(folder, mounts)
     if kind in _MEMORY:
         yield problem(
-            f"{folder} is on {kind}: all of it is gone when the machine stops",
-            "put data-dir on a disk",
+            f"{folder} is on {kind}, in memory: all data is lost when the machine "
+            "stops",
+            "put data-dir on a persistent disk",
         )
     elif kind in _NETWORK:
         yield warning(
-            f"{folder} is on {kind}, over the network",
-            "put data-dir on a disk of the machine itself",
+            f"{folder} is on {kind}, a network file system",
+            "put data-dir on a local disk",
         )
     if free_bytes < FEW_BYTES:
         yield warning(
-            f"{folder} has {in_bytes(free_bytes)} left", "make room on this disk"
+            f"{folder} has only {in_bytes(free_bytes)} free", "free up disk space"
         )
 
 
@@ -112,23 +113,24 @@ def check_members_disks(seen: Sequence[Observation]) -> Iterator[Finding]:
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100
             slow = min(float(to) for to, got in buckets.items() if got >= wanted)
-            told = f"{name}: 99 of 100 syncs of its log took {_ms(slow)} or less"
+            bound = "" if slow == float("inf") else "at most "
+            told = f"{name}: p99 WAL fsync latency is {bound}{_ms(slow)}"
             yield _judged(told, slow)
         elif count:
-            yield ok(f"{name}: too few syncs of its log to judge by")
+            yield ok(f"{name}: too few WAL fsyncs so far to measure their latency")
 
 
 def _judged(seen: str, seconds: float) -> Finding:
     if seconds > BAD_SECONDS:
         return problem(
             seen,
-            "a faster disk for data-dir or wal-dir; every write waits for it, and a "
-            "leader may lose its place",
+            "move data-dir or wal-dir to a faster disk; every write waits for fsync, "
+            "and a slow disk can trigger leader elections",
         )
     # Buckets double, so the one that holds 10 ms ends at 16 ms.
     if seconds > 1.6 * SLOW_SECONDS:
         return warning(
-            seen, "a faster disk, or one that others do not use; writes wait for it"
+            seen, "use a faster or dedicated disk; every write waits for fsync"
         )
     return ok(seen)
 

@@ -43,12 +43,12 @@ def check_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding
             known[host] = resolve(host)
         except OSError as error:
             yield problem(
-                f"{host} cannot be looked up: {error.strerror or error}",
-                "put it into the DNS or /etc/hosts, or advertise another name",
+                f"cannot resolve {host}: {error.strerror or error}",
+                "add it to DNS or /etc/hosts, or advertise a different name",
             )
     yield from check_addresses(members, known)
     if good := len(known):
-        yield ok(f"{good} advertised host{'s' * (good > 1)} can be looked up here")
+        yield ok(f"resolved {good} advertised host{'s' * (good > 1)} from this machine")
 
 
 def check_addresses(
@@ -69,9 +69,9 @@ def check_addresses(
         for url in (*each.peer_urls, *each.client_urls):
             if are(url, "is_unspecified"):
                 yield problem(
-                    f"{each.shown} advertises {url}, which is an address to listen on and "
-                    "none to connect to",
-                    "advertise the address at which others reach it",
+                    f"{each.shown} advertises {url}, a wildcard address that others "
+                    "cannot connect to",
+                    "advertise an address that other machines can reach",
                 )
     if len(members) < 2:
         return
@@ -82,14 +82,15 @@ def check_addresses(
     ]
     if len(inside) == len(members):
         yield warning(
-            "all members are on this machine's loopback address: they fail together",
-            "give each a machine of its own, unless this is a trial",
+            "all members use loopback addresses, so they run on one machine and fail "
+            "together",
+            "in production, run each member on a separate machine",
         )
     elif inside:
         yield problem(
-            f"{', '.join(inside)}: the others are told a peer URL on loopback, at which "
-            "they find only themselves",
-            "change it with member update to an address that others reach",
+            f"{', '.join(inside)}: the advertised peer URL is a loopback address, "
+            "which members on other machines cannot reach",
+            "set a reachable peer URL with kvctl member update",
         )
 
 

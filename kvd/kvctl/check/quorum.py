@@ -11,7 +11,7 @@ from kvd.kvctl.member_figures import Observation, in_bytes, lag_of
 
 LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
 NOT_REACHED: Final = (
-    "look whether it runs and whether its client URLs lead to it from here"
+    "check that the member is running and that its client URLs are reachable from here"
 )
 """The advice for a member that does not answer."""
 
@@ -44,16 +44,17 @@ def _users(seen: Sequence[Observation]) -> Iterator[Finding]:
             alone, other = sorted(on, key=lambda api: -on[api])
             yield warning(
                 "users",
-                f"only the {alone} API has users: their root alone writes by the {other} API",
+                f"only the {alone} API has authentication enabled, so only its root "
+                f"user can write through the {other} API",
                 _ADVICE[other],
             )
             return
 
 
 _ADVICE: Final = {
-    "v2": "make users there, too (kvctl --username root user add root), or switch it off "
-    "(enable-v2: false)",
-    "v3": "make users there, too (ETCDCTL_API=3 etcdctl --user root user add root)",
+    "v2": "create v2 users too (kvctl --username root user add root), or disable the v2 "
+    "API (enable-v2: false)",
+    "v3": "create v3 users too (ETCDCTL_API=3 etcdctl --user root user add root)",
 }
 
 
@@ -68,25 +69,27 @@ def _majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]
     quorum = len(voters) // 2 + 1
     well = [each for each in voters if each.answers and each.healthy is not False]
     members = "voting members" if sure else "members"
-    if_all = "" if sure else ", if all of them vote"
-    told = f"{len(well)} of {len(voters)} {members} answer and are healthy"
+    if_all = "" if sure else ", assuming none is a learner"
+    told = f"{len(well)} of {len(voters)} {members} are healthy"
     if len(well) < quorum:
         yield problem(
             "quorum",
-            f"{told}, {quorum} are needed{if_all}",
-            "start the members that are missing; without them nothing is written. Only "
-            "if their disks are lost for good: start the member that knows most, on its "
-            "own data folder, with --force-new-cluster. That keeps the newest writes, a "
-            "backup does not (docs/recovery.rst, A lost majority)",
+            f"{told}; a quorum needs {quorum}{if_all}",
+            "start the missing members; writes fail until a quorum is back. Only if "
+            "their data is permanently lost, restart the most up-to-date member on "
+            "its own data directory with --force-new-cluster, which keeps newer "
+            "writes than a backup would (see docs/recovery.rst)",
         )
     elif len(well) < len(voters):
         left = len(well) - quorum
-        more = f"{left} more may fail" if left else "not one more may fail"
+        more = (
+            f"{left} more can fail" if left else "another failure would lose the quorum"
+        )
         yield warning(
             "quorum",
             f"{told}; {more}{if_all}",
-            "bring the missing ones back; replace one only if its data is lost "
-            "(docs/clusters.rst, Replacing a dead member)",
+            "restart the missing members; replace one only if its data is lost (see "
+            "docs/clusters.rst)",
         )
     else:
         yield ok("quorum", told)
@@ -97,29 +100,31 @@ def _each_member(seen: Sequence[Observation]) -> Iterator[Finding]:
         name = each.member.shown
         if not each.member.started:
             votes = _is_learner(each) is False
-            counts = ", and counts for the quorum all the same" if votes else ""
+            counts = ", but it already counts toward the quorum" if votes else ""
             yield warning(
                 "members",
                 f"{name} was added and has never been started{counts} "
                 f"({', '.join(each.member.peer_urls)})",
-                "start it with initial-cluster-state existing, or remove it",
+                "start it with --initial-cluster-state existing, or remove it",
             )
         elif not each.answers:
             yield warning(
                 "members",
-                f"{name} cannot be asked: {each.trouble}",
+                f"{name} is unreachable: {each.trouble}",
                 NOT_REACHED,
             )
         elif each.healthy is False:
             yield problem(
                 "members",
-                f"{name} says that it is not healthy"
-                + ("" if each.leader else ", it knows no leader"),
-                "look into its log, and whether its peers can be reached from it",
+                f"{name} reports that it is unhealthy"
+                + ("" if each.leader else " and has no leader"),
+                "check its server log, and that it can reach its peers",
             )
         elif each.trouble:
             yield warning(
-                "members", f"{name} does not tell all: {each.trouble}", _NO_DETAIL
+                "members",
+                f"{name} returned an incomplete status: {each.trouble}",
+                _NO_DETAIL,
             )
         if each.answers:
             yield from _condition(each, seen)
@@ -130,13 +135,13 @@ def _store(seen: Sequence[Observation]) -> Iterator[Finding]:
     if any(each.store_is_full and not each.metric("kvd_out_of_space") for each in seen):
         yield problem(
             "space",
-            "the v3 API takes no puts: its store has reached quota-backend-bytes",
-            "compact its history with etcdctl compact, after deleting keys if need be; "
-            "then etcdctl alarm disarm",
+            "the v3 API rejects puts: the store has reached quota-backend-bytes",
+            "delete keys if necessary, run etcdctl compact, then run etcdctl alarm "
+            "disarm",
         )
 
 
-_NO_DETAIL: Final = "what it did not tell could not be checked"
+_NO_DETAIL: Final = "some checks were skipped for this member"
 
 
 def _condition(each: Observation, seen: Sequence[Observation]) -> Iterator[Finding]:
@@ -146,29 +151,30 @@ def _condition(each: Observation, seen: Sequence[Observation]) -> Iterator[Findi
         yield warning(
             "members",
             f"{name} is {lag} log entries behind",
-            "it needs a snapshot to catch up; look at its disk and its network",
+            "it needs a snapshot to catch up; check its disk and network",
         )
     if each.metric("kvd_out_of_space"):
         yield problem(
             "space",
-            f"{name} refuses writes, its disk is full",
-            "make room on its disk; it goes on by itself",
+            f"{name} rejects writes because its disk is full",
+            "free up disk space; the member resumes automatically",
         )
         return
     if each.metric("kvd_snapshot_lacks_room"):
         yield problem(
             "space",
-            f"{name} has no room for a snapshot, which it may need to follow the leader",
-            "make room on its disk; it is tried again within minutes",
+            f"{name} lacks the disk space for a snapshot, which it may need to catch "
+            "up with the leader",
+            "free up disk space; the member retries within minutes",
         )
     free = each.metric("kvd_disk_free_bytes")
     floor = each.metric("kvd_disk_floor_bytes")
     if free is not None and floor is not None and free < 4 * floor:
         yield warning(
             "space",
-            f"{name} has {in_bytes(free)} left on its disk, and refuses writes below "
-            f"{in_bytes(floor)}",
-            "make room on its disk",
+            f"{name} has {in_bytes(free)} of free disk space and will reject writes "
+            f"below {in_bytes(floor)}",
+            "free up disk space",
         )
 
 
@@ -180,26 +186,27 @@ def _leader(answering: Sequence[Observation]) -> Iterator[Finding]:
     if told == {""}:
         yield problem(
             "leader",
-            "no member knows a leader",
-            "wait for an election; if it goes on, the members do not reach each other",
+            "the cluster has no leader",
+            "wait for an election; if no leader is elected, check the network "
+            "between the members",
         )
     elif len(told) > 1:
         views = ", ".join(
-            f"{each.member.shown}: {names.get(each.leader, each.leader) or 'no member'}"
+            f"{each.member.shown}: {names.get(each.leader, each.leader) or 'none'}"
             for each in answering
             if each.leader is not None
         )
         yield warning(
             "leader",
-            f"members take different ones for the leader ({views})",
-            "check again: during an election that is so; if it stays, some members do "
-            "not reach the others",
+            f"members disagree about the leader ({views})",
+            "this is normal during an election, so check again; if it persists, "
+            "check for a network partition",
         )
     else:
         (leader,) = told
         terms = sorted({each.term for each in answering if each.term is not None})
         of_term = f" in term {terms[-1]}" if terms else ""
-        yield ok("leader", f"{names.get(leader, leader)} leads{of_term}")
+        yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
 
 
 def check_size(voters: int) -> Iterator[Finding]:
@@ -207,14 +214,14 @@ def check_size(voters: int) -> Iterator[Finding]:
     if voters == 1:
         yield warning(
             "size",
-            "one voting member: if it fails, nothing is served",
-            "three members go on when one of them fails",
+            "the cluster has 1 voting member and cannot tolerate a failure",
+            "run 3 members to tolerate 1 failure",
         )
     elif voters and voters % 2 == 0:
         yield warning(
             "size",
-            f"{voters} voting members survive no more failures than {voters - 1}",
-            "add one, or remove one",
+            f"{voters} voting members tolerate no more failures than {voters - 1}",
+            "add or remove a member to get an odd number",
         )
 
 
@@ -224,17 +231,17 @@ def _one_cluster(seen: Sequence[Observation]) -> Iterator[Finding]:
         yield problem(
             "cluster",
             f"the endpoints belong to different clusters: {', '.join(clusters)}",
-            "give endpoints of one cluster",
+            "pass the endpoints of a single cluster",
         )
     versions = sorted({each.version for each in seen if each.version})
     own = sorted({each.own_version for each in seen if each.own_version})
     if len(versions) == 1:
         of_kvd = f" (kvd {', '.join(own)})" if own else ""
-        yield ok("version", f"members serve as etcd {versions[0]}{of_kvd}")
+        yield ok("version", f"members report etcd version {versions[0]}{of_kvd}")
     for what, different in (("", versions), ("kvd ", own)):
         if len(different) > 1:
-            told = f"members run {what}{' and '.join(different)}"
-            yield warning("version", told, "bring all members to one version")
+            told = f"members run different versions: {what}{' and '.join(different)}"
+            yield warning("version", told, "upgrade all members to the same version")
 
 
 def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
@@ -249,16 +256,16 @@ def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
     if wrong:
         yield problem(
             "state",
-            f"{' and '.join(sorted(wrong))} had another state than the majority",
-            "nothing is lost, the others have everything: set its data-dir aside, and "
-            "replace it (docs/recovery.rst, A wrong state)",
+            f"the data of {' and '.join(sorted(wrong))} has diverged from the majority",
+            "the other members have all the data: move the diverged member's data "
+            "directory aside and replace the member (see docs/recovery.rst)",
         )
     elif odd:
         both = sorted(names.get(id_, id_) for id_ in odd)
         yield problem(
             "state",
-            f"members have different states ({', '.join(both)}), and no majority says "
-            "which one is right",
-            "export the keys of each, compare them, and replace the one that is wrong "
-            "(docs/recovery.rst, A wrong state)",
+            f"the members' data has diverged ({', '.join(both)}), and no majority "
+            "agrees on which copy is correct",
+            "export the keys from each member, compare them, and replace the "
+            "incorrect member (see docs/recovery.rst)",
         )

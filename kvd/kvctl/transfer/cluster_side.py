@@ -128,7 +128,9 @@ def result_of(asked: Awaitable[T]) -> T:
         next(asked.__await__())
     except StopIteration as end:
         return cast(T, end.value)
-    raise RuntimeError("it waits for something else than a request")
+    raise RuntimeError(
+        "a blocking client call unexpectedly waited for an asynchronous result"
+    )
 
 
 def each_of(found: AsyncIterator[T]) -> Iterator[T]:

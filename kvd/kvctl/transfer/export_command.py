@@ -49,17 +49,18 @@ def run(context: Context) -> None:
             count, lossy = _write(context, write, header, records)
     except (ClusterError, ClientError) as error:
         if isinstance(error, BadAnswer) and not is_v3:
-            hint = "kvctl: --piecewise asks for less at a time"
+            hint = "kvctl: try --piecewise, which reads one directory per request"
             raise Failed(f"{error}\n{hint}", SERVER_ERROR) from None
         raise failed(error, ERROR if is_v3 else SERVER_ERROR) from None
     context.warn(
-        f"kvctl: {count} records of what is below {header.prefix or 'the root'} at index "
-        f"{header.index}"
+        f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
+        f"index {header.index}"
     )
     if lossy:
         context.warn(
-            f"kvctl: {lossy} of them are marked as lossy: the API shows U+FFFD in them, "
-            "which may stand for bytes that are no UTF-8, and only a backup has those"
+            f"kvctl: {lossy} records are marked as lossy: they contain U+FFFD, which "
+            "the v2 API substitutes for bytes that are not valid UTF-8; use a backup "
+            "to preserve those bytes"
         )
 
 
@@ -114,11 +115,11 @@ def prefix_of(text: str) -> str:
     """
     names = text.strip("/").split("/")
     if names != [""] and any(name in {"", ".", ".."} for name in names):
-        raise Failed(f"--prefix: {text} has an empty name, or dots")
+        raise Failed(f"--prefix {text} must not have an empty, . or .. path component")
     try:
         text.encode("utf-8")
     except UnicodeEncodeError:
-        raise Failed("--prefix: expected UTF-8") from None
+        raise Failed("--prefix must be valid UTF-8") from None
     return "/" + "/".join(names)
 
 

@@ -113,13 +113,13 @@ def _report(
     told = ", ".join(
         f"{counts[each]} {would}{each.value}" for each in Outcome if counts[each]
     )
-    context.say(f"{told or 'nothing done'}; {count} in the file")
+    context.say(f"{told or 'nothing imported'}; {count} in the file")
     for note in import_run.notes:
         context.warn(f"kvctl: {printable(note)}")
     if stopped is not None:
         context.warn(
-            f"kvctl: it stopped; all lines up to {import_run.line} are done, and the same "
-            "command goes on behind them: what is there already is left as it is"
+            f"kvctl: the import stopped after line {import_run.line}; run the command "
+            "again to resume (keys that were already imported are left unchanged)"
         )
         if isinstance(stopped, KeyboardInterrupt):
             raise stopped
@@ -140,9 +140,9 @@ def _otherwise(context: Context) -> Outcome:
     """
     context.arguments(1, "import: expected one file, or - for standard input")
     if not JOBS[0] <= context.number("jobs") <= JOBS[1]:
-        raise Failed(f"import: --jobs is from {JOBS[0]} to {JOBS[1]}")
+        raise Failed(f"import: --jobs must be between {JOBS[0]} and {JOBS[1]}")
     if context.on("overwrite") and context.on("skip"):
-        raise Failed("import: either --overwrite or --skip")
+        raise Failed("import: --overwrite and --skip are mutually exclusive")
     if context.on("overwrite"):
         return Outcome.REPLACED
     return Outcome.SKIPPED if context.on("skip") else Outcome.CONFLICT

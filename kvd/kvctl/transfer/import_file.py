@@ -45,7 +45,9 @@ def check(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
         except Malformed as error:
             checking.problems.append(f"line {number}: {error}")
         if len(checking.problems) >= PROBLEMS_MAX:
-            checking.problems.append("and there may be more")
+            checking.problems.append(
+                "too many errors; the rest of the file was not checked"
+            )
             break
     else:
         checking.finish()
@@ -97,27 +99,30 @@ class _FileCheck:
             self.problems.append("line 1: expected the header of an export")
         elif self._end is None:
             self.problems.append(
-                "the end is missing: the export was not finished, or the file is cut off"
+                "the end marker is missing: the export did not finish, or the file "
+                "is truncated"
             )
         elif self._end.count != self.count and not self.problems:
             self.problems.append(
-                f"expected {self._end.count} keys, as the last line says, "
-                f"and found {self.count}"
+                f"the end marker counts {self._end.count} keys, but the file has "
+                f"{self.count}"
             )
 
     def take(self, data: bytes) -> None:
         """:raises Malformed: the line is not what has to come."""
         if len(data) > LINE_BYTES_MAX:
-            raise Malformed(f"expected a line of at most {LINE_BYTES_MAX} bytes")
+            raise Malformed(f"the line is longer than {LINE_BYTES_MAX} bytes")
         if self._end is not None:
-            raise Malformed("expected nothing after the end")
+            raise Malformed("unexpected data after the end marker")
         line = decode(data, self.api)
         if isinstance(line, Header):
             if line.api != self.api:
                 other = f"kvctl --api {line.api} import"
-                raise BrokenFile([f"its keys are of the v{line.api} API: {other}"])
+                raise BrokenFile([f"the file contains v{line.api} keys; use {other}"])
             if self.header is not None or self.count:
-                raise Malformed("expected one header, on the first line")
+                raise Malformed(
+                    "unexpected header; only the first line may be a header"
+                )
             self.header = line
             return
         if self.header is None:
@@ -135,11 +140,11 @@ class _FileCheck:
         if self.api == "2":
             key, prefix = (each.rstrip(b"/") + b"/" for each in (key, prefix))
         if not key.startswith(prefix):
-            raise Malformed(f"expected a key below {header.prefix}")
+            raise Malformed(f"the key is outside the exported prefix {header.prefix}")
         if self.api == "2" and key == b"/":
-            raise Malformed("expected a key, and not the root")
+            raise Malformed("the root directory cannot be imported as a key")
         if not record.lossy:
             mark = hash(key)
             if mark in self._seen:
-                raise Malformed("expected a key that is not in the file yet")
+                raise Malformed("duplicate key: it already appears earlier in the file")
             self._seen.add(mark)

@@ -91,7 +91,10 @@ class ImportRun:
                 outcome = future.result()
                 self.counts[outcome] += 1
                 if self._stop_at_conflict and outcome is Outcome.CONFLICT:
-                    error = Stopped(f"{place} is there with something else")
+                    error = Stopped(
+                        f"{place} already exists with different content; use "
+                        "--overwrite or --skip"
+                    )
                 elif outcome in {Outcome.CONFLICT, Outcome.LEFT_OUT}:
                     self.notes = [*self.notes, f"{place}: {outcome.value}"][:NOTES_MAX]
             end = end or error

@@ -170,9 +170,9 @@ def decode(data: bytes, api: str = "2") -> Line:
     except UnicodeDecodeError:
         raise Malformed("expected UTF-8") from None
     except (ValueError, RecursionError):
-        raise Malformed("expected a JSON object, alone on its line") from None
+        raise Malformed("expected one JSON object per line") from None
     if not isinstance(document, dict):
-        raise Malformed("expected a JSON object, alone on its line")
+        raise Malformed("expected one JSON object per line")
     if "format" in document:
         return _header(document)
     if "end" in document:
@@ -194,7 +194,7 @@ def _header(document: Mapping[str, object]) -> Header:
     version = document.get("version")
     api = next((api for api, each in VERSIONS.items() if each == version), None)
     if api is None:
-        raise Malformed('expected "version":1 or 2, which this program reads')
+        raise Malformed('unsupported export format version; expected "version":1 or 2')
     consistency = document.get("consistency")
     if consistency not in (_INDEX, _DIRECTORIES):  # it may be anything, also a list
         raise Malformed(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
@@ -239,13 +239,13 @@ def _bytes(document: Mapping[str, object], name: str) -> bytes:
     """Parse a field of :func:`_named`."""
     content = document.get(name)
     if not isinstance(content, str):
-        raise Malformed(f'expected text after "{name}"')
+        raise Malformed(f'expected a string after "{name}"')
     try:
         if name.endswith("64"):
             return base64.b64decode(content, validate=True)
         return content.encode("utf-8")
     except (binascii.Error, ValueError):
-        expected = "base64" if name.endswith("64") else "no half of a surrogate pair"
+        expected = "base64" if name.endswith("64") else "valid Unicode"
         raise Malformed(f'expected {expected} after "{name}"') from None
 
 
@@ -258,12 +258,14 @@ def _key(document: Mapping[str, object], name: str, api: str) -> bytes:
         raise Malformed(f'expected a key that begins with / after "{name}"')
     parts = key.split("/")[1:]
     if key != "/" and any(part in {"", ".", ".."} for part in parts):
-        raise Malformed(f'expected a key without empty names, . and .. after "{name}"')
+        raise Malformed(
+            f'expected a key without empty, . or .. path components after "{name}"'
+        )
     return _bytes(document, name)
 
 
 def _number(document: Mapping[str, object], name: str) -> int:
     number = document.get(name)
     if type(number) is not int or not 0 <= number <= _TTL_MAX:
-        raise Malformed(f'expected a whole number, 0 or more, after "{name}"')
+        raise Malformed(f'expected a non-negative integer after "{name}"')
     return number

@@ -83,7 +83,7 @@ class Gateway:
         except Refused as refusal:
             raise Failed(f"Error: {error.format(refusal)}") from None
         except BadAnswer as problem:
-            hint = "the member's option enable-grpc-gateway may be off"
+            hint = "check that enable-grpc-gateway is set on the member"
             raise Failed(f"Error: {problem}", hint=hint) from None
         except ClusterError as problem:
             raise failed(problem, ERROR) from problem

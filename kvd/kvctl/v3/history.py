@@ -52,16 +52,19 @@ def run(context: Context) -> None:
             known["by"] = known.get("by") or change.get("by", "")
             known["time"] = known["time"] or change["time"]
     if len(problems) == len(urls):
-        hint = "it takes members of kvd whose option ui is not off"
-        raise Failed("\n".join(["Error: no member tells it", *problems]), hint=hint)
+        hint = "history needs kvd members with the web UI enabled (ui: view or edit)"
+        raise Failed(
+            "\n".join(["Error: no member returned the key's history", *problems]),
+            hint=hint,
+        )
     if are_endpoints_given(context):  # one of the defaults seldom answers
         for problem in problems:
             context.warn(f"kvctl: {problem}")
     newest = [changes[revision] for revision in sorted(changes, reverse=True)]
     if context.streams.err.isatty() and not all(change["by"] for change in newest):
         context.warn(
-            "hint: with the option audit-log a member knows whom it has served since its "
-            "start; name all members in --endpoints"
+            "hint: BY needs the audit-log option, and each member knows only the "
+            "requests it has served since it started; list all members in --endpoints"
         )
     style = style_for(context.environ)
     rows = (_row(change, style) for change in newest)

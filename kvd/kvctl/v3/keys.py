@@ -36,7 +36,7 @@ def put(context: Context) -> None:
 def _put_back(context: Context, revision: int) -> None:
     """Write the value that a key had at a revision, unless the key changes meanwhile."""
     if len(context.args) > 1:
-        raise wrong("put command needs no value with `--from-revision`")
+        raise wrong("put command does not accept a value with `--from-revision`")
     key = {"key": as_bytes(context.args[0])}
     lease = number_of(context.text("lease"), _BAD_LEASE)
     gateway = gateway_of(context)
@@ -49,7 +49,9 @@ def _put_back(context: Context, revision: int) -> None:
     put = {"request_put": {**key, "value": value, "lease": lease}}
     response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
     if not response.get("succeeded"):
-        raise Failed("Error: the key was changed meanwhile, and was left alone")
+        raise Failed(
+            "Error: the key was modified concurrently, so it was not overwritten"
+        )
     show(context, response, ["OK"])
 
 

@@ -90,7 +90,7 @@ def tree_of(folder: str, kvs: Iterable[Message], bytes_max: int) -> Node:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
         if bytes_max < 0:
-            raise Failed("Error: --response-bytes-max allows no tree of this size")
+            raise Failed("Error: the tree is larger than --response-bytes-max")
         key = as_text(kv["key"])
         while not key.startswith(path[-1][0]):
             path.pop()

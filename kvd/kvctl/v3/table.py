@@ -10,42 +10,42 @@ from kvd.kvctl.v3 import keys, leases, listing, watch
 
 _COMMANDS: Final = """
 put <key> [value]             write a key
-    --lease id=0              a lease, in hexadecimal; the key is removed with it
-    --from-revision number    in place of a value: put back the one that the key had at this revision
+    --lease id=0              ID of the lease to attach the key to, in hexadecimal
+    --from-revision number    restore the value that the key had at this revision
 
-    A value that begins with a dash is taken for a flag. Write two dashes before it:
+    If the value starts with a dash, put -- before it so that it is not parsed as a flag:
 
       kvctl --api 3 put <key> -- <value>
 
-    Without a value, all of standard input is the value, with its last line end.
-get <key> [range_end]         show a key and its value, or those of all keys before range_end
-    --prefix                  all keys that begin with <key>
-    --from-key                all keys from <key> on, in the order of their bytes
-    --limit number            maximum number of keys; 0: no limit
-    --rev number              as it was at this revision; 0: the newest
-    --keys-only               without the values
-    --print-value-only        without the keys
-del <key> [range_end]         remove a key, or all keys before range_end; prints how many
-    --prefix                  all keys that begin with <key>
-    --from-key                all keys from <key> on, in the order of their bytes
-history <key>                 show the revisions of a key since the last compaction, and by whom
-ls [key]                      list the keys below one, by their slashes
-    -p                        accepted for compatibility with v2: a folder has a slash at its end
-    --tree                    draw everything below it as a tree
-    --values                  as --tree, with the beginning of each value
-watch <key> [range_end]       show changes of a key, or of all before range_end, until CTRL+C
-    --prefix                  all keys that begin with <key>
-    --rev number              begin with the first change at or after this revision; 0: now
-lease                         manage leases, with which keys are removed
-lease grant <ttl>             create a lease with a time to live in seconds
-lease revoke <lease>          end a lease, and remove its keys
-lease timetolive <lease>      show how much time a lease has left
-    --keys                    and its keys
+    If the value is omitted, it is read from standard input, including any trailing newline.
+get <key> [range_end]         get a key, or the keys in the range [key, range_end)
+    --prefix                  select all keys with the prefix <key>
+    --from-key                select all keys greater than or equal to <key>, in byte order
+    --limit number            maximum number of keys; 0 means no limit
+    --rev number              read at this revision; 0 means the latest
+    --keys-only               print only the keys
+    --print-value-only        print only the values
+del <key> [range_end]         delete a key or a range of keys, and print how many were deleted
+    --prefix                  select all keys with the prefix <key>
+    --from-key                select all keys greater than or equal to <key>, in byte order
+history <key>                 show a key's revisions since the last compaction, and who wrote them
+ls [key]                      list keys under a prefix, treating slashes as directory separators
+    -p                        ignored, for compatibility with v2; directories always end with a slash
+    --tree                    show the keys recursively as a tree
+    --values                  like --tree, and show the start of each value
+watch <key> [range_end]       print changes to a key or a range of keys until interrupted
+    --prefix                  select all keys with the prefix <key>
+    --rev number              start at this revision; 0 means now
+lease                         manage leases
+lease grant <ttl>             create a lease with a TTL in seconds
+lease revoke <lease>          revoke a lease and delete its keys
+lease timetolive <lease>      show the remaining TTL of a lease
+    --keys                    also list the attached keys
 lease list                    list all leases
-lease keep-alive <lease>      renew a lease again and again, until CTRL+C
-    --once                    renew it once
+lease keep-alive <lease>      keep renewing a lease until interrupted
+    --once                    renew the lease once and exit
 export <file>|-               export keys with their leases to a file
-    --prefix key              only keys that begin so
+    --prefix key              export only keys with this prefix
 """
 _OF_BOTH: Final = (
     "backup certificates check cluster-health completion help import member move top"
@@ -53,7 +53,7 @@ _OF_BOTH: Final = (
 """Commands that are the same whatever API is chosen."""
 
 PROGRAM: Final = table.PROGRAM._replace(
-    help="a command line for kvd, and for the v3 API of kvd and etcd",
+    help="command-line client for kvd and etcd (v3 API)",
     subcommands=(
         *commands_of(
             _COMMANDS,

@@ -93,7 +93,7 @@ def test_what_comes_late_is_removed_too():
             [EndpointFailed("http://m1:2379", "connection refused")],
             "connection refused",
         ),
-        ([DONE] * 20, "it comes back"),
+        ([DONE] * 20, "keep recreating it"),
     ],
 )
 def test_what_cannot_be_removed_is_named(answers, why):

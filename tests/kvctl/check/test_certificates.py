@@ -81,19 +81,17 @@ def test_the_end_of_a_certificate_is_told_in_days(files, days, level, words):
 
 def test_a_certificate_of_the_future_is_a_problem(files):
     later = issue(CA, "ann", now=NOW, days=9, begins=datetime(2026, 6, 5, tzinfo=UTC))
-    assert "valid from 2026-06-05 00:00:00+00:00 on" in worst(files(later))[0]
+    assert "not valid until 2026-06-05 00:00:00+00:00" in worst(files(later))[0]
 
 
 def test_another_key_is_a_problem(files):
     other = issue(CA, "bob", now=NOW, days=9)
-    assert worst(files(key=other.key_pem)) == [
-        "--key-file is not the key of --cert-file"
-    ]
+    assert worst(files(key=other.key_pem)) == ["--key-file does not match --cert-file"]
 
 
 @pytest.mark.parametrize("key", [b"", b"no key", CA.certificate_pem])
 def test_no_key_is_a_problem(files, key):
-    assert worst(files(key=key)) == ["--key-file holds no private key that can be read"]
+    assert worst(files(key=key)) == ["--key-file contains no readable private key"]
 
 
 def test_a_key_with_a_password_cannot_be_read(files):
@@ -101,13 +99,13 @@ def test_a_key_with_a_password_cannot_be_read(files):
     locked = key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")
     )
-    assert worst(files(key=locked)) == [
-        "--key-file holds no private key that can be read"
-    ]
+    assert worst(files(key=locked)) == ["--key-file contains no readable private key"]
 
 
 def test_a_key_that_others_can_read_is_a_warning(files):
-    assert worst(files(mode=0o644)) == ["--key-file can be read by others (mode 644)"]
+    assert worst(files(mode=0o644)) == [
+        "--key-file is accessible to other users (mode 644)"
+    ]
 
 
 def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
@@ -115,20 +113,20 @@ def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
         (tmp_path / name).write_text(content)
     bad = Files(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
     assert worst(bad) == [
-        "--cert-file holds no certificate that can be read",
-        "--ca-file holds no certificate that can be read",
+        "--cert-file contains no readable certificate",
+        "--ca-file contains no readable certificate",
     ]
 
 
 def test_a_chain_may_have_several_links(files):
     leaf = issue(BETWEEN, "ann", now=NOW, days=100)
     assert worst(files(leaf, chain=BETWEEN.certificate_pem)) == []
-    assert "was not issued by an authority" in worst(files(leaf))[0]
+    assert "was not issued by a CA" in worst(files(leaf))[0]
 
 
 def test_an_authority_of_the_same_name_is_another_one(files):
     other = make_authority("authority", now=NOW, days=365)
-    assert "was not issued by an authority" in worst(files(authority=other))[0]
+    assert "was not issued by a CA" in worst(files(authority=other))[0]
 
 
 def der(issued):
@@ -149,14 +147,17 @@ def test_one_that_is_not_trusted_is_told_with_the_names_it_has():
     first, second = check_presented({"https://m1:1": shown}, now=NOW)
     assert first.level is Level.PROBLEM
     assert first.seen == (
-        "https://m1:1: Hostname mismatch; it is for a.example, 10.0.0.1"
+        "https://m1:1: Hostname mismatch; the certificate is for a.example, 10.0.0.1"
     )
     assert second.level is Level.OK
 
 
 def test_a_certificate_without_names_fits_no_host():
     shown = HandshakeResult(der(ANN), "Hostname mismatch")
-    assert "it is for no host" in next(check_presented({"u": shown}, now=NOW)).seen
+    assert (
+        "the certificate is for no host"
+        in next(check_presented({"u": shown}, now=NOW)).seen
+    )
 
 
 def test_no_handshake_is_a_problem_without_a_certificate():

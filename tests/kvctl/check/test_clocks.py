@@ -62,13 +62,13 @@ def told(**members):
 def test_clocks_in_step_are_said_to_be_so_and_how_exactly():
     found = told(m1=samples(0.0), m2=samples(0.1))
     assert levels(m1=samples(0.0), m2=samples(0.1)) == [Level.OK, Level.OK]
-    assert "members' clocks show no difference (seen to within 0.2 s)" in found
+    assert "no clock skew between members (measured to within 0.2 s)" in found
 
 
 def test_members_apart_are_told_by_name_even_if_both_differ_from_us():
     found = told(m1=samples(10.0), m2=samples(8.0), m3=samples(9.0))
-    assert "m2 and m1 are 1.9 s apart or more" in found
-    assert "m1 and this machine are 10.0 s apart or more" in found
+    assert "m2 and m1 are at least 1.9 s apart" in found
+    assert "m1 and this machine are at least 10.0 s apart" in found
     assert levels(m1=samples(10.0), m2=samples(8.0)) == [Level.WARNING, Level.PROBLEM]
 
 

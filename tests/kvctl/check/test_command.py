@@ -41,14 +41,14 @@ def test_flags_that_lead_nowhere_are_a_finding_beside_the_others(tmp_path, flags
     assert status == 1
     told = {each["about"]: each["seen"] for each in findings}
     assert said in told["flags"]
-    assert "a write and its sync take" in told["disk"]
+    assert "p99 write and fsync latency is" in told["disk"]
 
 
 def test_each_endpoint_that_does_not_answer_is_told():
     status, findings = found(*NOBODY, "check")
     assert status == 1
     (told,) = [each["seen"] for each in findings]
-    assert told == "http://127.0.0.1:1 does not answer: connection refused"
+    assert told == "http://127.0.0.1:1 is not responding: connection refused"
 
 
 def test_a_member_that_waits_for_a_majority_is_not_sought_elsewhere():
@@ -57,7 +57,7 @@ def test_a_member_that_waits_for_a_majority_is_not_sought_elsewhere():
         _, findings = found("--endpoints", url, "--timeout", "0.2s", "check")
     (told,) = findings
     assert told["seen"].endswith("exceeded header timeout")
-    assert "docs/recovery.rst, A lost majority" in told["advice"]
+    assert "docs/recovery.rst" in told["advice"]
 
 
 def test_a_member_that_is_down_has_no_trouble_with_its_certificate():
@@ -89,5 +89,5 @@ def test_a_configuration_is_checked_before_the_first_start(tmp_path):
 def test_without_json_it_is_for_reading():
     ended = typed(*NOBODY, "check")
     assert ended.status == 1
-    assert ended.out.startswith("problem  quorum  http://127.0.0.1:1 does not answer")
+    assert ended.out.startswith("problem  quorum  http://127.0.0.1:1 is not responding")
     assert ended.out.endswith("0 ok, 0 warning, 1 problem\n")

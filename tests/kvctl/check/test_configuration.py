@@ -45,7 +45,7 @@ def of_cluster(*hosts, name="m1", **more):
 def test_the_defaults_are_well():
     (finding,) = checked(b"{}")
     assert finding.level is Level.OK
-    assert finding.seen == f"{PATH}: a member would start with it"
+    assert finding.seen == f"{PATH}: the configuration is valid"
 
 
 def test_the_configuration_is_handed_on():
@@ -85,7 +85,7 @@ def test_warnings_beside_a_problem_stay_warnings():
 def test_loopback_towards_other_machines_is_a_problem():
     text = of_cluster("127.0.0.1", "10.0.0.2", "10.0.0.3")
     (line,) = told(text, Level.PROBLEM)
-    assert line.startswith("m1: the others are told a peer URL on loopback")
+    assert line.startswith("m1: the advertised peer URL is a loopback address")
 
 
 def test_all_members_on_one_machine_is_a_warning():
@@ -94,18 +94,22 @@ def test_all_members_on_one_machine_is_a_warning():
         "m1=http://127.0.0.1:2380,m2=http://localhost:2381,m3=http://127.0.0.1:2382"
     )
     assert told(text, Level.PROBLEM) == []
-    assert any("they fail together" in line for line in told(text, Level.WARNING))
+    assert any("fail together" in line for line in told(text, Level.WARNING))
 
 
 def test_an_even_number_of_members_is_a_warning():
     text = of_cluster("10.0.0.1", "10.0.0.2")
-    assert any("2 voting members survive" in line for line in told(text, Level.WARNING))
+    assert any(
+        "2 voting members tolerate" in line for line in told(text, Level.WARNING)
+    )
 
 
 def test_ports_open_to_all_hosts_are_a_warning():
     text = of_cluster("10.0.0.1", "10.0.0.2", "10.0.0.3")
     assert any(
-        line.startswith("listen-peer-urls: http://10.0.0.1:2380 is open")
+        line.startswith(
+            "listen-peer-urls: http://10.0.0.1:2380 is unencrypted and open"
+        )
         for line in told(text, Level.WARNING)
     )
 

@@ -142,7 +142,7 @@ def test_few_syncs_are_no_alarm():
     """One slow sync of ten is what every cluster begins with."""
     (finding,) = check_members_disks([seen("m1", metrics=fsyncs(0, 9, 10, 10))])
     assert finding.level is Level.OK
-    assert "too few syncs" in finding.seen
+    assert "too few WAL fsyncs" in finding.seen
 
 
 def test_a_member_that_has_not_synced_yet_is_not_judged():

@@ -36,12 +36,12 @@ def bad(*hosts):
 def test_names_that_can_be_looked_up_are_well():
     (finding,) = findings("a.example", "b.example")
     assert finding.level is Level.OK
-    assert finding.seen == "2 advertised hosts can be looked up here"
+    assert finding.seen == "resolved 2 advertised hosts from this machine"
 
 
 def test_an_unknown_host_name_is_reported_once():
     assert bad("a.example", "none.example", "none.example") == [
-        "none.example cannot be looked up: Name or service not known"
+        "cannot resolve none.example: Name or service not known"
     ]
 
 
@@ -61,7 +61,7 @@ def test_loopback_for_all_is_one_machine():
 
 def test_loopback_for_some_is_a_mistake():
     (told,) = bad("localhost", "a.example")
-    assert told.startswith("m1: the others are told a peer URL on loopback")
+    assert told.startswith("m1: the advertised peer URL is a loopback address")
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from tests.kvctl.conftest import typed
         ("move --from http://m1", "move: --to is required: give the target's"),
         (
             "move --from m1:x --to m2",
-            "move: invalid source options: 'm1:x' has a host or a port",
+            "move: invalid source options: endpoint 'm1:x' has an invalid host or port",
         ),
         ("move away", "move: this command takes options only"),
         ("move --from m1 --to m2 --only 4", "move: --only must be 2 or 3"),

@@ -44,15 +44,16 @@ def test_the_whole_tree_is_read_at_once_by_a_quorum():
     assert ended.status == 0
     assert ended.asked == [("GET", f"/v2/keys/?{RECURSIVE}", "")]
     assert keys(ended.out) == ["/a/b", "/c"]
-    assert ended.err.splitlines()[0] == (
-        "kvctl: 2 records of what is below / at index 0"
-    )
-    assert "1 of them are marked as lossy" in ended.err
+    assert ended.err.splitlines()[0] == ("kvctl: exported 2 records under / at index 0")
+    assert "1 records are marked as lossy" in ended.err
 
 
 def test_keys_of_the_other_api_are_counted_and_told():
     ended = run("export -", TREE, keys_of_v3="3")
-    left_out = "kvctl: 3 keys of the v3 API are left out: kvctl --api 3 export"
+    left_out = (
+        "kvctl: 3 keys of the v3 API were not exported; use kvctl --api 3 export "
+        "for those"
+    )
     assert ended.err.splitlines()[0] == left_out
 
 
@@ -139,7 +140,9 @@ def test_a_folder_is_no_file(tmp_path):
 def test_an_answer_that_cannot_be_read_may_be_asked_for_in_pieces():
     ended = answering.run("export -", b"<html>")
     assert ended.status == 4
-    assert ended.err.endswith("kvctl: --piecewise asks for less at a time\n")
+    assert ended.err.endswith(
+        "kvctl: try --piecewise, which reads one directory per request\n"
+    )
 
 
 def test_what_is_not_there_cannot_be_exported():

@@ -74,8 +74,11 @@ def test_a_conflict_ends_it(store):
     store.put("/p/a", b"other")
     came = imported(store, "import - --jobs 1")
     assert came.status == 1
-    assert "kvctl: line 2: /p/a is there with something else\n" in came.err
-    assert "all lines up to 1 are done" in came.err
+    assert (
+        "kvctl: line 2: /p/a already exists with different content; use --overwrite "
+        "or --skip\n"
+    ) in came.err
+    assert "stopped after line 1;" in came.err
 
 
 def test_what_a_file_says_does_not_reach_the_terminal_as_it_is(store):
@@ -101,7 +104,7 @@ def test_a_cluster_that_does_not_answer_ends_it(store):
     came = imported(store, "import - --jobs 1")
     assert came.status == 4
     assert "error #0: http://m1:2379: connection refused\n" in came.err
-    assert "all lines up to 1 are done" in came.err
+    assert "stopped after line 1;" in came.err
 
 
 def test_an_interruption_is_told_and_handed_on(store):
@@ -112,7 +115,7 @@ def test_an_interruption_is_told_and_handed_on(store):
 
 def test_an_empty_export_is_imported_by_doing_nothing(store):
     came = imported(store, text=text_of())
-    assert (came.status, came.out) == (0, "nothing done; 0 in the file\n")
+    assert (came.status, came.out) == (0, "nothing imported; 0 in the file\n")
 
 
 def test_a_pipe_is_read_but_once(store):
@@ -130,8 +133,8 @@ def test_a_broken_file_is_not_begun(store):
     came = imported(store, text=text_of(*RECORDS, count=9))
     assert came.status == 1
     assert came.err == (
-        "-: expected 9 keys, as the last line says, and found 5\n"
-        "kvctl: nothing was imported\n"
+        "-: the end marker counts 9 keys, but the file has 5\nkvctl: nothing was "
+        "imported\n"
     )
     assert store.asked == []
 
@@ -141,11 +144,17 @@ def test_a_broken_file_is_not_begun(store):
     [
         ("import", "import: expected one file, or - for standard input"),
         ("import a b", "import: expected one file, or - for standard input"),
-        ("import - --jobs 0", "import: --jobs is from 1 to 256"),
-        ("import - --jobs 257", "import: --jobs is from 1 to 256"),
-        ("import - --skip --overwrite", "import: either --overwrite or --skip"),
+        ("import - --jobs 0", "import: --jobs must be between 1 and 256"),
+        ("import - --jobs 257", "import: --jobs must be between 1 and 256"),
+        (
+            "import - --skip --overwrite",
+            "import: --overwrite and --skip are mutually exclusive",
+        ),
         ("import /none/such", "import: /none/such: no such file or directory"),
-        ("import - --prefix /a//b", "--prefix: /a//b has an empty name, or dots"),
+        (
+            "import - --prefix /a//b",
+            "--prefix /a//b must not have an empty, . or .. path component",
+        ),
     ],
 )
 def test_what_cannot_be_meant_is_refused_before_anything_is_done(store, line, said):

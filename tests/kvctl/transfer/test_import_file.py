@@ -39,17 +39,20 @@ def test_the_prefix_itself_may_be_in_it():
 
 def test_a_file_that_is_cut_off_is_broken():
     assert problems(HEADER, A) == [
-        "the end is missing: the export was not finished, or the file is cut off"
+        "the end marker is missing: the export did not finish, or the file is truncated"
     ]
     assert problems(HEADER, A, b'{"key":"/p/b","val') == [
-        "line 3: expected a JSON object, alone on its line",
-        "the end is missing: the export was not finished, or the file is cut off",
+        "line 3: expected one JSON object per line",
+        (
+            "the end marker is missing: the export did not finish, or the file is "
+            "truncated"
+        ),
     ]
 
 
 def test_a_file_in_which_a_line_is_missing_is_broken():
     assert problems(HEADER, A, End(2)) == [
-        "expected 2 keys, as the last line says, and found 1"
+        "the end marker counts 2 keys, but the file has 1"
     ]
 
 
@@ -63,9 +66,9 @@ def test_every_bad_line_is_told_with_its_number():
     assert [each.partition(":")[0] for each in found] == [
         f"line {number}" for number in (2, 4, 5, 6, 7, 9)
     ]
-    assert "that is not in the file yet" in found[2]
-    assert "a key below /p" in found[3]
-    assert "nothing after the end" in found[5]
+    assert "duplicate key" in found[2]
+    assert "outside the exported prefix /p" in found[3]
+    assert "after the end marker" in found[5]
 
 
 def test_a_missing_header_is_told_once():
@@ -74,7 +77,10 @@ def test_a_missing_header_is_told_once():
 
 
 def test_a_neighbour_with_the_same_beginning_is_not_below():
-    assert "below /p" in problems(HEADER, Record(b"/pa", b""), End(1))[0]
+    assert (
+        "outside the exported prefix /p"
+        in problems(HEADER, Record(b"/pa", b""), End(1))[0]
+    )
 
 
 def test_the_root_is_no_record():
@@ -90,17 +96,17 @@ def test_keys_that_are_only_shown_alike_may_stand_twice():
 def test_problems_are_told_up_to_a_limit():
     found = problems(HEADER, *[b"\n"] * (PROBLEMS_MAX + 5))
     assert len(found) == PROBLEMS_MAX + 1
-    assert found[-1] == "and there may be more"
+    assert found[-1] == "too many errors; the rest of the file was not checked"
 
 
 def test_a_line_that_is_too_long_is_told_and_passed_over(monkeypatch):
     monkeypatch.setattr(import_file, "LINE_BYTES_MAX", 200)
     long = Record(b"/p/long", b"x" * 1000)
     assert problems(HEADER, long, A, End(1)) == [
-        "line 2: expected a line of at most 200 bytes"
+        "line 2: the line is longer than 200 bytes"
     ]
 
 
 def test_a_file_that_changes_after_it_was_checked_is_noticed():
-    with pytest.raises(BrokenFile, match="line 2: expected a JSON object"):
+    with pytest.raises(BrokenFile, match="line 2: expected one JSON object"):
         list(records(file_of(HEADER, b"x\n")))

@@ -97,7 +97,11 @@ def test_a_conflict_ends_it_and_says_how_far_it_came():
         return Outcome.CONFLICT if record.key == b"/5" else Outcome.CREATED
 
     running = importing(put)
-    with pytest.raises(Stopped, match="line 7: /new/5 is there with something else"):
+    with pytest.raises(
+        Stopped,
+        match="line 7: /new/5 already exists with different content; use --overwrite or "
+        "--skip",
+    ):
         running.run(keys(30))
     assert running.line == 6
     # What was handed over before the outcome was known is done, and counted.

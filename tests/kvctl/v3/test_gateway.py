@@ -68,6 +68,6 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
 
 def test_what_is_no_v3_server_is_said_so_with_what_may_be_the_cause():
     v3, _ = gateway((404, b"404 page not found"), auth=None)
-    with pytest.raises(Failed, match="no JSON: b'404 page not found'") as caught:
+    with pytest.raises(Failed, match="not valid JSON: b'404 page not found'") as caught:
         v3.call("kv/range", {})
     assert "enable-grpc-gateway" in caught.value.hint

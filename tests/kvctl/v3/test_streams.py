@@ -72,7 +72,7 @@ def test_an_older_value_is_not_put_back_over_a_change_that_was_not_seen(gateway)
     ended = kvctl(gateway, "put", "a", "--from-revision", "3")
     guard = {"target": "MOD", "result": "LESS", "mod_revision": 8, "key": "YQ=="}
     assert gateway.asked[1]["compare"] == [guard]
-    left_alone = "Error: the key was changed meanwhile, and was left alone\n"
+    left_alone = "Error: the key was modified concurrently, so it was not overwritten\n"
     assert ended == (1, "", left_alone)
 
 

@@ -88,6 +88,8 @@ def test_a_fault_that_no_request_has_met_is_left_over():
         member.result_of(member.client().get("/"))
 
     assert leftovers(member) == [
-        "injected faults that matched no request: lose the response 1 x PUT "
-        "/v2/keys/a to m1"
+        (
+            "injected faults that matched no request: lose the response 1 x PUT "
+            "/v2/keys/a to m1"
+        )
     ]
