@@ -234,7 +234,7 @@ class ChangeMemory:
 
     def _failed(self, failure: Failure) -> None:
         """Log a fault of ours, and go on: the feed would grow without end."""
-        _log.failure("the memory of changes", failure)
+        _log.failure("error while recording key changes for the web UI", failure)
         self.start()
 
     def stop(self) -> None:

@@ -142,7 +142,12 @@ class ClusterPage:
         age = self._member.clock.seconds() - self._survey.asked
         if age >= SURVEY_SECONDS and not self._survey.turn.locked:
             asked = Deferred.fromCoroutine(self._survey.look(Window()))
-            asked.addErrback(partial(self._log.failure, "a survey of the members"))
+            asked.addErrback(
+                partial(
+                    self._log.failure,
+                    "error while polling the members' status for the web UI",
+                )
+            )
         own = SurveyAnswer(self._own.brief())
         return self._seen({**self._survey.latest, self._member.node.member_id: own})
 

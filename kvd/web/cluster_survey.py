@@ -179,7 +179,9 @@ class ClusterSurvey:
             asked = json.loads(body)
             piece = Window(*(int(asked[each.name]) for each in attrs.fields(Window)))
         except BAD_JSON:
-            return fail(PeerError("this question for samples makes no sense"))
+            return fail(PeerError("a peer sent a malformed request for metric samples"))
         if piece.step_seconds not in RINGS or not 0 < piece.count <= PIECE_SAMPLES_MAX:
-            return fail(PeerError("there are no such samples"))
+            return fail(
+                PeerError("a peer requested an invalid range of metric samples")
+            )
         return succeed(self._rings.read(piece).encode())

@@ -60,15 +60,15 @@ def forbidden(
     if read is None:
         read = viewer.permissions.read
     if not viewer.user:
-        text = f"{path} is not for guests."
+        text = f"Sign in to read {path}."
         return QueryError(401, "sign-in", text, user="", read=read)
-    text = f"{viewer.user} may not read {path}."
+    text = f"{viewer.user} does not have permission to read {path}."
     return QueryError(403, "forbidden", text, user=viewer.user, read=read)
 
 
 def absent(path: str, nearest: str) -> QueryError:
     """Make the error for what is not there, with the nearest directory above that is."""
-    return QueryError(404, "not-found", f"{path} is not there.", nearest=nearest)
+    return QueryError(404, "not-found", f"{path} does not exist.", nearest=nearest)
 
 
 def clean_path(path: str) -> str:
@@ -131,7 +131,7 @@ class Query:
         if not text:
             return default
         if len(text) > _DIGITS_MAX or not (text.isascii() and text.isdecimal()):
-            raise bad_request(f"{name} is a whole number.")
+            raise bad_request(f"{name} must be a non-negative integer.")
         return int(text) if maximum is None else min(int(text), maximum)
 
 

@@ -93,7 +93,7 @@ def decode_samples(data: bytes, window: Window) -> Samples:
     count = window.count
     size = 4 * count
     if not size or len(data) % size:
-        raise PeerError("the samples have another number than was asked for")
+        raise PeerError("a peer returned the wrong number of metric samples")
     columns = [
         [
             value if isfinite(value) else nan  # a page could not read it

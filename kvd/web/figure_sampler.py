@@ -43,7 +43,10 @@ class FigureSampler:
         self._node = self._member.node
         self.rings = FigureRings()
         self.history = MemberHistory(self._member.now_ms)
-        failed = partial(self._log.failure, "the figures of this member")
+        failed = partial(
+            self._log.failure,
+            "error while sampling this member's metrics for the web UI",
+        )
         self._timers = Timers(self._member.clock, failed)
         self._second = 0
         self._written: int | None = None

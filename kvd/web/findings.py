@@ -43,15 +43,15 @@ def _after_loss(cluster: Overview) -> Iterator[Finding]:
     if leader is not None:
         yield problem(
             "quorum",
-            f"look at {leader} first",
-            "it led last, so it has all that was acknowledged. Does its machine run? Does "
-            "its log end with a reason?",
+            f"check {leader} first",
+            "it was the last leader, so it has every acknowledged write. Check that "
+            "its machine is running, and look for an error at the end of its log",
         )
     yield warning(
         "quorum",
-        "if their disks are lost for good",
-        "do not start empty members. The steps with --force-new-cluster are in "
-        "docs/recovery.rst, A lost majority",
+        "if the missing members' data is permanently lost",
+        "do not start them with empty data directories. Follow the "
+        "--force-new-cluster procedure in docs/recovery.rst",
     )
 
 
@@ -77,7 +77,7 @@ def _observed(
         record.learner,
     )
     if record.member_id in cluster.declined:
-        why = "its release is older than this page"
+        why = "its kvd version is too old for this web UI"
         return Observation(
             member=member, at_seconds=0.0, endpoint=member.shown, trouble=why
         )

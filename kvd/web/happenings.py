@@ -78,9 +78,12 @@ def happenings(
 
 
 _NOTED: Final = {
-    Incident.NO_ROOM: ("room", "{0} refuses writes: {1} are free on its disk."),
-    Incident.ROOM: ("room", "{0} has room on its disk again."),
-    Incident.NO_VOTES: ("votes", "{0} asks for votes and gets none."),
+    Incident.NO_ROOM: (
+        "room",
+        "{0} is rejecting writes: only {1} of disk space is free.",
+    ),
+    Incident.ROOM: ("room", "{0} has enough disk space again."),
+    Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
     Incident.CAUGHT_UP: ("back", "{0} has caught up."),
 }
 """Kind and text of what a note alone tells, with the member's name and a size."""
@@ -97,7 +100,7 @@ def _elections(
             f", after {seconds(gap / 1000)} without a leader" if gap >= GAP_MS else ""
         )
         yield Happening(
-            each.begin, f"{name} leads in term {each.term}{without}.", "leads"
+            each.begin, f"{name} became leader in term {each.term}{without}.", "leads"
         )
         before = each
 
@@ -121,8 +124,8 @@ def lost_leads(
 
 
 _REASONS: Final = {
-    Figure.SYNC_MS: "{0} lost the lead: its disk took {1} for a sync.",
-    Figure.LOOP_MS: "{0} lost the lead: it stood still for {1}.",
+    Figure.SYNC_MS: "{0} lost leadership: an fsync took {1}.",
+    Figure.LOOP_MS: "{0} lost leadership: its event loop stalled for {1}.",
 }
 
 
@@ -144,14 +147,16 @@ def _absences(
     for number, span in enumerate(lane):
         before = lane[number - 1].state if number else LaneState.UNKNOWN
         if span.state is LaneState.SILENT and number:
-            yield Happening(span.begin, f"{name} does not answer any more.", "lost")
+            yield Happening(span.begin, f"{name} became unreachable.", "lost")
         elif span.state is not LaneState.SILENT and before is LaneState.SILENT:
             behind = [
                 f", {counted(each.number, 'entry')} behind"
                 for each in lags
                 if abs(each.time - span.begin) <= NEAR_MS
             ]
-            yield Happening(span.begin, f"{name} is back{''.join(behind[:1])}.", "back")
+            yield Happening(
+                span.begin, f"{name} is reachable again{''.join(behind[:1])}.", "back"
+            )
 
 
 def _snapshots(names: Mapping[int, str], notes: Iterable[Note]) -> Iterable[Happening]:
@@ -164,7 +169,7 @@ def _snapshots(names: Mapping[int, str], notes: Iterable[Note]) -> Iterable[Happ
         if following and following[0].time - together[0].time <= TOGETHER_MS:
             continue
         wrote = sorted({names[each.member_id] for each in together})
-        who = "All" if len(wrote) == len(names) > 1 else listed(wrote)
+        who = "All members" if len(wrote) == len(names) > 1 else listed(wrote)
         text = f"{who} wrote a snapshot of {size(note.number)}."
         yield Happening(note.time, text, "snapshot")
         together = []

@@ -45,7 +45,11 @@ class KeyCount:
             counting = run_soon(self._slices, self._count())
             if isinstance(counting, Deferred):
                 self._counted = now
-                counting.addErrback(partial(self._log.failure, "a count of keys"))
+                counting.addErrback(
+                    partial(
+                        self._log.failure, "error while counting keys for the web UI"
+                    )
+                )
         if self._keys is None:
             return None
         return self._keys + self._v3.count(below(b""))

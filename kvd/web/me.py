@@ -44,9 +44,9 @@ def _hidden(member: ServedMember, viewer: Viewer) -> str:
     if viewer.keys_of_v3 is not None or not member.v3.count(EVERYTHING):
         return ""
     if not member.v3.accounts.enabled:
-        why = "while it has no users, only root of the v2 API sees them here"
+        why = "only the v2 root user can see them until v3 authentication is enabled"
     elif viewer.user_of_v3:
-        why = f"{viewer.user_of_v3} may read none of them"
+        why = f"{viewer.user_of_v3} does not have permission to read them"
     else:
-        why = "sign in as one of its users to see them"
-    return f"The v3 API has keys, too: {why}."
+        why = "sign in as a v3 user to see them"
+    return f"There are also v3 keys: {why}."

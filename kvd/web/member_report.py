@@ -176,7 +176,7 @@ def decode_report(data: bytes) -> MemberReport:
             ],
         )
     except BAD_JSON as error:
-        raise PeerError(f"this is no report of a member: {error!r}") from None
+        raise PeerError(f"a peer sent a malformed status report: {error!r}") from None
 
 
 _VIEWS: Final = frozenset(each.value for each in View)

@@ -52,7 +52,7 @@ class Search:
         """See :data:`kvd.web.endpoints.Endpoint`."""
         wanted = query.text("for").lower().rstrip("/")
         if not wanted:
-            raise bad_request("There is nothing to search for.")
+            raise bad_request("The search text is empty.")
         of, held_bytes = None, 0
         if query.root == "v3":
             keys = keys_of_v3(query.viewer)

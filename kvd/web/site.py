@@ -119,13 +119,15 @@ class Site:
         """:raises QueryError: as all endpoints do."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:
-            raise QueryError(404, "not-found", "The page has nothing of this name.")
+            raise QueryError(404, "not-found", "No such web UI endpoint.")
         if request.method != "GET":
-            allow, text = b"Allow: GET\r\n", "The page is only read."
+            allow, text = b"Allow: GET\r\n", "This endpoint only supports GET."
             raise QueryError(405, "bad-request", text, headers=allow)
         root, params = _read_query(request.query)
         if not self._port.is_open and (name not in _EARLY or _OF_KEYS & set(params)):
-            text = "The member has begun without a leader, and tells no keys yet."
+            text = (
+                "This member cannot serve keys until the cluster has elected a leader."
+            )
             raise QueryError(503, "unavailable", text)
         viewer = await self._viewer(request)
         if not self._slices.has_time(SLICE_BYTES):
@@ -167,7 +169,7 @@ class Site:
             of_v3 = "" if principal is None else principal.user
         is_known = bool(of_v2.user or of_v3)
         if value and not is_known and self._authorization.protects_writes:
-            raise QueryError(401, "sign-in", "The name or the password is wrong.")
+            raise QueryError(401, "sign-in", "Incorrect user name or password.")
         return Viewer(of_v2, of_v3, request, auth, v3)
 
     def _json(self, status: int, headers: bytes, value: object) -> Answer:
@@ -189,9 +191,11 @@ class Site:
             error = QueryError(503, "unavailable", f"{error}")
         elif not isinstance(error, QueryError):
             if not isinstance(error, CancelledError):
-                doing = "while answering the page's {name}"
+                doing = "error while handling the web UI request {name}"
                 self._log.failure(doing, failure, name=name)
-            error = QueryError(500, "unavailable", "The member has a bug here.")
+            error = QueryError(
+                500, "unavailable", "Internal error. See the member's log."
+            )
         value = {"code": error.code, "error": str(error), **error.details}
         return self._json(error.status, _JSON + error.headers, value)
 
@@ -201,11 +205,11 @@ def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
     fields: dict[bytes, bytes] = {}
     problem = add_query(fields, query)
     if problem:
-        raise bad_request(f"The query cannot be read: {problem}.")
+        raise bad_request(f"Invalid query string: {problem}.")
     params = {decoded(name): decoded(value) for name, value in fields.items()}
     root = _ROOTS.get(params.get("root", "v2"))
     if root is None:
-        raise bad_request("root is v2 or v3.")
+        raise bad_request("The root parameter must be v2 or v3.")
     return root, params
 
 

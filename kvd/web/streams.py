@@ -141,7 +141,11 @@ class Streams:
         params, address = query.params, query.request.client.address
         places = self._member.config.ui_streams_max
         if len(self._pages) >= places and not self._make_room(address):
-            raise QueryError(429, "too-many", "Too many pages are open at this member.")
+            raise QueryError(
+                429,
+                "too-many",
+                "This member has too many live web UI connections (ui-streams-max).",
+            )
         after = query.number("after", 0) if params.get("after") else None
         scope = scope_of(query) if "below" in params else None
         page = partial(OpenPage, self, address, scope, _key_of(query))
@@ -212,7 +216,7 @@ class Streams:
 
     def _failed(self, failure: Failure) -> None:
         """End all streams after a bug of ours: their pages come back."""
-        self._log.failure("while telling open pages", failure)
+        self._log.failure("error while sending updates to web UI clients", failure)
         self._end_all()
 
     # -- what is told -------------------------------------------------------------------

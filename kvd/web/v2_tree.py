@@ -43,7 +43,7 @@ class V2Tree:
         path, index = query.of, self._store.index
         directory = self._find(path)
         if not isinstance(directory, Directory):
-            raise QueryError(400, "not-a-directory", f"{path} is a key.")
+            raise QueryError(400, "not-a-directory", f"{path} is not a directory.")
         count, names = yield from self._choose(directory, query, sight)
         shown = names[: fitting(map(len, names), query.limit)]
         above = path.rstrip("/")

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from kvd.web.words import listed, number, seconds, sentence, size
+from kvd.web.words import counted, listed, seconds, size
 
 ELECTION_SECONDS: Final = 5.0
 """Time after which a missing leader means that something keeps the members from an election."""
@@ -85,7 +85,7 @@ def judge(seen: Situation) -> Verdict:
     missing = sum(each.votes for each in silent)
     spare = (len(voters) - 1) // 2 - missing
     if spare < 0 and seen.up_seconds < START_SECONDS:
-        title = "This member has just started, and looks for the others."
+        title = "This member has just started and is connecting to its peers."
         return Verdict(Health.WATCH, title, "", spare)
     if spare < 0:
         return _majority_lost(len(voters), missing, -spare)
@@ -101,40 +101,49 @@ def judge(seen: Situation) -> Verdict:
         last = max(late, key=lambda each: each.behind)
         done = f"{seen.commit - last.behind:,} of {seen.commit:,} entries"
         title = f"{last.name} is catching up: {done}."
-        return Verdict(Health.WATCH, title, "It needs no help.", spare)
+        return Verdict(Health.WATCH, title, "No action is needed.", spare)
     return _all_well(len(voters), spare)
 
 
 def _majority_lost(voters: int, missing: int, needed: int) -> Verdict:
-    verb = "does" if missing == 1 else "do"
-    title = (
-        f"No writes: {number(missing)} of {number(voters)} members {verb} not answer."
-    )
-    which = "it" if missing == 1 else f"{number(needed)} of them"
-    advice = f"Start {which} and writes go on by themselves."
+    verb = "is" if missing == 1 else "are"
+    title = f"Quorum lost: {missing} of {voters} members {verb} unreachable."
+    which = "it" if missing == 1 else f"{needed} of them"
+    advice = f"Writes fail until you start {which}, then resume automatically."
     return Verdict(Health.BROKEN, title, advice, -needed)
 
 
 def _leaderless(for_seconds: float) -> Verdict:
     if for_seconds <= ELECTION_SECONDS:
-        title = "The members are electing a leader."
-        return Verdict(Health.WATCH, title, "Writes wait for it, a second or two.")
+        title = "A leader election is in progress."
+        return Verdict(
+            Health.WATCH,
+            title,
+            "Writes are delayed until it completes, usually within two seconds.",
+        )
     return Verdict(
         Health.BROKEN,
-        f"No writes: there has been no leader for {seconds(for_seconds)}.",
-        "Enough members answer, but they do not agree on one. Look whether all of them "
-        "reach each other.",
+        f"Writes are failing: no leader for {seconds(for_seconds)}.",
+        "A quorum is reachable but cannot elect a leader. Check the network between "
+        "the members.",
     )
 
 
 def _full(full: Sequence[Condition], seen: Situation, spare: int) -> Verdict:
     left = f"{size(full[0].free_bytes or 0)} free, {size(seen.floor_bytes)} needed"
-    advice = "Make room on the disk, and writes go on by themselves."
+    advice = "Free up disk space. Writes resume automatically."
     if len(full) == len(seen.members):
-        return Verdict(Health.BROKEN, f"Writes are refused: {left}.", advice, spare)
+        return Verdict(
+            Health.BROKEN,
+            f"Out of disk space, rejecting writes: {left}.",
+            advice,
+            spare,
+        )
     names = listed([each.name for each in full])
-    verb = "refuses" if len(full) == 1 else "refuse"
-    return Verdict(Health.WATCH, f"{names} {verb} writes: {left}.", advice, spare)
+    verb = "is" if len(full) == 1 else "are"
+    return Verdict(
+        Health.WATCH, f"{names} {verb} rejecting writes: {left}.", advice, spare
+    )
 
 
 def _some_silent(silent: Sequence[Condition], spare: int) -> Verdict:
@@ -143,22 +152,20 @@ def _some_silent(silent: Sequence[Condition], spare: int) -> Verdict:
         verb = "has" if len(silent) == 1 else "have"
         title = f"{names} {verb} never been started."
     else:
-        title = f"{names} {'does' if len(silent) == 1 else 'do'} not answer."
-    more = (
-        f"{sentence(number(spare))} more may fail." if spare else "No other may fail."
-    )
-    return Verdict(Health.WATCH, title, f"Writes go on. {more}", spare)
+        title = f"{names} {'is' if len(silent) == 1 else 'are'} unreachable."
+    if spare:
+        advice = f"The cluster can tolerate {counted(spare, 'more failure')}."
+    else:
+        advice = "Another failure would lose the quorum."
+    return Verdict(Health.WATCH, title, f"Writes still succeed. {advice}", spare)
 
 
 def _all_well(voters: int, spare: int) -> Verdict:
-    if voters == 1:
-        return Verdict(
-            Health.WELL, "The only member is well.", "If it fails, nothing is served."
-        )
-    who = "Both" if voters == 2 else f"All {number(voters)}"
-    goes_on = (
-        f"{sentence(number(spare))} may fail and writes go on."
-        if spare
-        else "Neither may fail."
+    title = {1: "The only member is healthy.", 2: "Both members are healthy."}.get(
+        voters, f"All {voters} members are healthy."
     )
-    return Verdict(Health.WELL, f"{who} members are well. {goes_on}", "", spare)
+    if spare:
+        advice = f"The cluster can tolerate {counted(spare, 'failure')}."
+    else:
+        advice = "The cluster cannot tolerate a failure."
+    return Verdict(Health.WELL, title, advice, spare)

@@ -5,16 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-_NUMBERS: Final = (
-    *("no", "one", "two", "three", "four", "five", "six"),
-    *("seven", "eight", "nine", "ten", "eleven", "twelve"),
-)
 _UNITS: Final = ("bytes", "kB", "MB", "GB", "TB")
-
-
-def number(value: int) -> str:
-    """A number, in letters up to twelve."""
-    return _NUMBERS[value] if 0 <= value < len(_NUMBERS) else f"{value:,}"
 
 
 def counted(value: int, noun: str) -> str:

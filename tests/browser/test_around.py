@@ -47,7 +47,7 @@ def test_below_another_path_all_screens_work(visit, behind):
     expect(page.locator("#keys .aside")).to_contain_text(
         "/teams/orders/v2/keys/service"
     )
-    for screen, word in (("Cluster", "The only member is well"), ("Events", CONFIG)):
+    for screen, word in (("Cluster", "The only member is healthy"), ("Events", CONFIG)):
         page.get_by_role("link", name=screen, exact=True).click()
         expect(page.locator(f"main#{screen.lower()}")).to_contain_text(word)
 
@@ -65,7 +65,7 @@ def test_the_page_may_write_although_the_proxy_hides_its_address(visit, behind):
     opened.may_write = True
     page = opened.page
     page.get_by_role("button", name="Read-only").click()
-    page.get_by_role("button", name="Allow changes").click()
+    page.get_by_role("button", name="Enable editing").click()
     page.get_by_role("button", name="Edit").click()
     page.get_by_label("Value").fill('{"workers": 8}')
     page.get_by_role("button", name="Review").click()

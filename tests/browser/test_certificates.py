@@ -63,4 +63,4 @@ def test_a_certificate_says_who_one_is(visit, start, files):
     }
     opened = visit(url, ignore_https_errors=True, client_certificates=[shown])
     opened.expected.append("403")  # she has no role
-    expect(opened.page.get_by_text("anna, by certificate")).to_be_visible()
+    expect(opened.page.get_by_text("anna (client certificate)")).to_be_visible()

@@ -27,27 +27,25 @@ def test_the_cluster_is_told_in_a_sentence_lanes_charts_and_a_table(visit, membe
     opened = visit(members[0].url, "#/cluster")
     page = opened.page
     verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_have_text(
-        "All three members are well. One may fail and writes go on."
-    )
+    expect(verdict).to_have_text("All 3 members are healthy.")
     for member in members:
         expect(lane(page, member)).to_be_visible()
-    for chart in ("Writes", "Log sync", "Behind", "Event loop"):
+    for chart in ("Writes", "fsync latency", "Replication lag", "Event loop lag"):
         expect(page.get_by_role("img", name=f"{chart}, ")).to_be_visible()
     table = page.get_by_role("region", name="Members")
     expect(table.get_by_role("row")).to_have_count(4)
-    expect(table.get_by_role("row", name=leader)).to_contain_text("leads")
-    expect(page.get_by_label("Findings and notices")).to_contain_text(
-        f"{leader} leads in term"
+    expect(table.get_by_role("row", name=leader)).to_contain_text("leader")
+    expect(page.get_by_label("Warnings and cluster events")).to_contain_text(
+        f"{leader} became leader in term"
     )
-    page.get_by_text("The charts as a table").click()
-    expect(page.get_by_role("region", name="Figures by time")).to_be_visible()
+    page.get_by_text("Show chart data as a table").click()
+    expect(page.get_by_role("region", name="Metrics over time")).to_be_visible()
     assert not opened.accessibility()
 
 
 def test_the_time_is_chosen_by_link_key_and_drag(visit, members):
     page = visit(members[0].url, "#/cluster").page
-    times = page.get_by_role("navigation", name="Time shown")
+    times = page.get_by_role("navigation", name="Time range")
     times.get_by_role("link", name="6 hours").click()
     expect(page).to_have_url(re.compile("last=6h$"))
     page.keyboard.press("1")
@@ -70,18 +68,22 @@ def test_a_member_that_was_restarted_has_a_past(visit, members):
     member = members[2]
     page = visit(members[0].url, "#/cluster").page
     member.kill()
-    expect(page.locator(".health")).to_have_text("2 of 3 well")
+    expect(page.locator(".health")).to_have_text("2 of 3 healthy")
     # A leader that is back before the others have missed it has led all the time.
-    silence = re.compile("does not answer")
+    silence = re.compile("unreachable")
     expect(lane(page, member)).to_have_attribute("aria-label", silence)
     member.start()
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
     own = visit(member.url, "#/cluster").page
     expect(lane(own, member)).to_have_attribute(
-        "aria-label", re.compile("(follows|leads) .* does not answer .* follows")
+        "aria-label",
+        re.compile(
+            "leads) .* does not answer .* follows|X|leads) .* does not answer .* "
+            "follows"
+        ),
     )
-    story = own.get_by_label("Findings and notices")
-    expect(story).to_contain_text(f"{member.name} does not answer any more")
+    story = own.get_by_label("Warnings and cluster events")
+    expect(story).to_contain_text(f"{member.name} became unreachable")
 
 
 def test_one_of_three_that_is_started_alone_says_who_is_missing(visit, members):
@@ -91,8 +93,8 @@ def test_one_of_three_that_is_started_alone_says_who_is_missing(visit, members):
     opened.expected.append("503")
     page = opened.page
     verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_have_text("No writes: two of three members do not answer.")
+    expect(verdict).to_have_text("Quorum lost: 2 of 3 members are unreachable.")
     opened.go("#/keys/written")
-    expect(page.locator("#keys")).to_contain_text("without a leader")
+    expect(page.locator("#keys")).to_contain_text("elected a leader")
     members[1].start()
     expect(page.locator("#keys .lines")).to_have_text("1")

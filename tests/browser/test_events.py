@@ -62,13 +62,13 @@ def test_path_and_kind_narrow_the_log(visit, member):
     put(member, "/narrow/b/c", "2")
     delete(member, "/narrow/a")
     page = visit(member.url, "#/events").page
-    page.get_by_label("At or below").fill("/narrow")
+    page.get_by_label("Key or prefix").fill("/narrow")
     expect(rows(page)).to_have_count(3)
     page.get_by_label("Created").uncheck()
     expect(rows(page)).to_have_count(1)
     expect(rows(page)).to_contain_text("delete")
     page.get_by_label("Created").check()
-    page.get_by_label("At or below").fill("/narrow/b")
+    page.get_by_label("Key or prefix").fill("/narrow/b")
     expect(rows(page)).to_have_count(1)
     expect(rows(page)).to_contain_text("/narrow/b/c")
 
@@ -79,7 +79,7 @@ def test_a_pause_keeps_the_log_still_and_loses_nothing(visit, member):
     expect(rows(page)).to_have_count(1)
     page.keyboard.press("p")
     put(member, "/paused", "meanwhile")
-    go_on = page.get_by_role("button", name="Go on, 1 new")
+    go_on = page.get_by_role("button", name="Resume, 1 new")
     expect(go_on).to_be_visible()
     expect(rows(page)).to_have_count(1)
     go_on.click()
@@ -133,7 +133,7 @@ def test_one_page_too_many_asks_now_and_then(visit, make_members):
     assert other.getresponse().status == 200
     opened = visit(busy.url, "#/events")
     opened.expected.append("429")
-    expect(opened.page.locator(".foot")).to_contain_text("Asks every 5 s")
+    expect(opened.page.locator(".foot")).to_contain_text("Polling every 5 s")
     put(busy, "/news", "1")
     expect(opened.page.locator("#events")).to_contain_text("/news")
     other.close()

@@ -36,7 +36,7 @@ def open_key(visit, member):
 
 def allow_changes(page: Page) -> None:
     page.get_by_role("button", name="Read-only").click()
-    page.get_by_role("button", name="Allow changes").click()
+    page.get_by_role("button", name="Enable editing").click()
 
 
 def test_a_new_cluster_says_how_to_make_the_first_key(visit, make_members):
@@ -56,7 +56,7 @@ def test_a_key_is_found_in_the_tree_and_shown(visit, member):
     assert page.url.endswith("#/keys/service/orders/config")
     shown = page.locator("main#keys")
     expect(shown).to_contain_text('"workers": 4')
-    expect(shown).to_contain_text(" by set. Stays until")
+    expect(shown).to_contain_text(" (set). Does not expire")
     page.go_back()
     expect(shown).to_contain_text("8 min")
 
@@ -89,12 +89,12 @@ def test_a_majority_is_asked_when_one_wants_it(member, open_key):
     put(member, "/agreed", "1")
     opened, shown = open_key("/agreed")
     page = opened.page
-    expect(page.locator("#keys .aside")).to_contain_text("A majority was not asked")
-    page.get_by_role("button", name="Ask a majority").click()
-    expect(page.locator("#keys .aside")).to_contain_text("A majority agreed")
+    expect(page.locator("#keys .aside")).to_contain_text("It may be stale")
+    page.get_by_role("button", name="Read with quorum").click()
+    expect(page.locator("#keys .aside")).to_contain_text("Confirmed by a quorum")
     put(member, "/agreed", "another value")
     expect(shown).to_contain_text("another value")
-    expect(page.locator("#keys .aside")).to_contain_text("A majority agreed")
+    expect(page.locator("#keys .aside")).to_contain_text("Confirmed by a quorum")
 
 
 def test_a_key_that_changes_is_live(member, open_key):
@@ -113,28 +113,28 @@ def test_a_key_that_is_deleted_says_so_and_keeps_its_past(member, open_key):
     opened.expected.append("404")
     expect(shown).to_contain_text("last words")
     delete(member, "/gone/key")
-    expect(shown).to_contain_text("Not there")
+    expect(shown).to_contain_text("Not found")
     expect(shown).to_contain_text("delete")
     expect(shown).to_contain_text("last words")
     shown.get_by_role("link", name="/gone", exact=True).click()
-    expect(shown).to_contain_text("Nothing is listed here")
+    expect(shown).to_contain_text("This directory is empty")
 
 
 def test_a_value_that_is_no_text_is_saved_as_a_file(member, open_key, tmp_path):
     put(member, "/bytes", BYTES.decode("utf-8", "surrogateescape"))
     opened, shown = open_key("/bytes")
-    expect(shown).to_contain_text("No text, 768 bytes")
+    expect(shown).to_contain_text("Binary, 768 bytes")
     with opened.page.expect_download() as download:
-        shown.get_by_role("button", name="Save as file").click()
+        shown.get_by_role("button", name="Download").click()
     assert Path(download.value.path()).read_bytes() == BYTES
 
 
 def test_of_a_large_value_the_beginning_is_shown(member, open_key):
     put(member, "/large", "0123456789" * 110_000)
     opened, shown = open_key("/large")
-    expect(shown).to_contain_text("1.1 MB, of which this is the beginning")
+    expect(shown).to_contain_text("1.1 MB (preview)")
     with opened.page.expect_download() as download:
-        shown.get_by_role("button", name="Save as file").click()
+        shown.get_by_role("button", name="Download").click()
     assert Path(download.value.path()).stat().st_size == 1_100_000
 
 
@@ -197,7 +197,7 @@ class TestChanges:
         assert re.search(r'"value":"one\\nthree\\n".*"ttl":(500|4\d\d)\b', body)
         assert "prevIndex" in "".join(opened.writes())
 
-        shown.get_by_role("button", name="Put back").click()
+        shown.get_by_role("button", name="Restore").click()
         expect(shown.get_by_label("Value")).to_have_value("one\ntwo\n")
         shown.get_by_role("button", name="Review").click()
         expect(shown.locator("ins")).to_have_text("two")
@@ -213,9 +213,9 @@ class TestChanges:
         shown.get_by_role("button", name="Edit").click()
         shown.get_by_label("Value").fill("mine")
         put(member, "/contended", "theirs")
-        expect(shown).to_contain_text("Changed meanwhile")
+        expect(shown).to_contain_text("Another client modified this key")
         expect(shown.locator("ins")).to_have_text(["theirs", "mine"])
-        shown.get_by_role("button", name="Go on with mine").click()
+        shown.get_by_role("button", name="Keep mine").click()
         shown.get_by_role("button", name="Review").click()
         expect(shown.locator("del")).to_have_text("theirs")
         shown.get_by_role("button", name="Save").click()
@@ -239,7 +239,7 @@ class TestChanges:
         shown.get_by_role("button", name="Delete").click()
         expect(shown).to_contain_text("2 entries")
         expect(shown.get_by_role("button", name="Delete")).to_have_count(0)
-        shown.get_by_label("Its name").fill("yard")
+        shown.get_by_label("directory name to confirm").fill("yard")
         shown.get_by_role("button", name="Delete").click()
         expect(opened.page).to_have_url(re.compile("#/keys/$"))
         assert member.ask("/v2/keys/yard")[0] == 404
@@ -275,14 +275,14 @@ def test_one_signs_in_and_sees_what_one_may_read(visit, guarded):
     page.get_by_label("Name").fill("anna")
     page.get_by_label("Password").fill("wrong")
     page.locator("form").get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("alert")).to_contain_text("wrong")
+    expect(page.get_by_role("alert")).to_contain_text("Incorrect")
     page.get_by_label("Password").fill("apw")
     page.locator("form").get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("treeitem", name="web")).to_be_visible()
     expect(page.get_by_role("treeitem", name="secret")).to_have_count(0)
     opened.page.goto(f"{guarded.url}/ui/#/keys/secret")
-    expect(page.locator("main#keys")).to_contain_text("anna may read /web/*")
-    expect(page.locator("main#keys")).to_contain_text("This is outside")
+    expect(page.locator("main#keys")).to_contain_text("anna can only read /web/*")
+    expect(page.locator("main#keys")).to_contain_text("Permission denied")
 
 
 def test_a_user_of_v3_signs_in_and_puts_an_older_value_back(visit, guarded):
@@ -304,7 +304,7 @@ def test_a_user_of_v3_signs_in_and_puts_an_older_value_back(visit, guarded):
     opened.may_write = True
     opened.expected.append("40[13]")
     page, shown = opened.page, opened.page.locator("main#keys article")
-    expect(shown).to_contain_text("The v3 API has keys, too: sign in")
+    expect(shown).to_contain_text("There are also v3 keys: sign in")
     page.get_by_role("button", name="Sign in").click()
     page.get_by_label("Name").fill("vera")
     page.get_by_label("Password").fill("vpw")
@@ -314,7 +314,7 @@ def test_a_user_of_v3_signs_in_and_puts_an_older_value_back(visit, guarded):
     page.get_by_role("treeitem", name="open").click()
     expect(page.get_by_role("treeitem", name="shut")).to_have_count(0)
     allow_changes(page)
-    shown.get_by_role("button", name="Put back").click()
+    shown.get_by_role("button", name="Restore").click()
     shown.get_by_role("button", name="Review").click()
     shown.get_by_role("button", name="Save").click()
     expect(shown.locator(".lines")).to_contain_text("old")

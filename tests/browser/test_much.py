@@ -81,7 +81,7 @@ def test_a_hundred_thousand_keys_are_a_short_document(visit, member):
     assert page.locator("[role=treeitem]").count() <= ROWS_MAX
     assert page.locator(".entries [role=row]").count() <= ROWS_MAX + 2
 
-    page.get_by_placeholder("Show only names").fill("99999")
+    page.get_by_placeholder("by name").fill("99999")
     expect(page.get_by_role("table", name="Entries")).to_contain_text("key-099999")
     page.keyboard.press("Escape")
     page.keyboard.press("/")

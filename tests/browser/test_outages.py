@@ -38,27 +38,27 @@ def test_the_loss_of_one_and_of_the_majority_and_their_return(visit, members):
     opened = visit(stays.url, "#/cluster")
     page = opened.page
     cluster = page.locator("main#cluster")
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
     expect(cluster.locator("h1")).to_be_visible()
 
     leader.kill()
-    expect(page.locator(".health")).to_have_text("2 of 3 well")
+    expect(page.locator(".health")).to_have_text("2 of 3 healthy")
     expect(page.locator(".health")).to_have_class("health watch")
     expect(cluster).to_contain_text(f"{leader.name}")
     assert not opened.accessibility()
 
     other.kill()
     expect(page.locator(".health")).to_have_class("health trouble")
-    expect(cluster).to_contain_text("majority")
+    expect(cluster).to_contain_text("Quorum lost")
     expect(cluster).to_contain_text(other.name)
     assert not opened.accessibility()
     opened.go("#/keys/config")
     expect(page.locator("main#keys")).to_contain_text("kept")
-    expect(page.locator("main#keys")).to_contain_text("no majority to ask")
+    expect(page.locator("main#keys")).to_contain_text("has no quorum")
 
     for each in (leader, other):
         each.start()
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 
 def test_a_member_that_stands_still_and_one_that_is_gone(visit, members):
@@ -67,19 +67,19 @@ def test_a_member_that_stands_still_and_one_that_is_gone(visit, members):
     opened = visit(shown.url, "#/keys/")
     opened.expected.append("ERR_|Failed to fetch|503")
     page = opened.page
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
     os.kill(second.pid, signal.SIGSTOP)
     try:
-        expect(page.locator(".health")).to_have_text("2 of 3 well")
+        expect(page.locator(".health")).to_have_text("2 of 3 healthy")
     finally:
         os.kill(second.pid, signal.SIGCONT)
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
     page.wait_for_function(KNOWS_OTHERS)
     shown.kill()
-    strip = page.get_by_role("status").filter(has_text="not answered")
-    expect(strip).to_contain_text(f"{shown.name} has not answered for")
+    strip = page.get_by_role("status").filter(has_text="unreachable")
+    expect(strip).to_contain_text(f"{shown.name} has been unreachable for")
     expect(strip.get_by_role("link", name=third.name)).to_have_attribute(
         "href", f"{third.url}/ui/#/keys/"
     )
@@ -107,5 +107,5 @@ def test_a_full_disk_is_told_with_its_figures(visit, make_members):
     member.options["disk-reserve-bytes"] = 10**15
     start_without_health(member)
     page = visit(member.url, "#/cluster").page
-    expect(page.locator("main#cluster")).to_contain_text("Writes are refused")
+    expect(page.locator("main#cluster")).to_contain_text("rejecting writes")
     expect(page.locator(".health")).to_have_class("health trouble")

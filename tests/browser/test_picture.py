@@ -51,8 +51,8 @@ def test_the_page_has_its_picture_taken(visit, make_members, tmp_path):
         device_scale_factor=2,
         color_scheme="light",
     ).page
-    expect(page.locator(".health")).to_have_text("3 of 3 well")
-    expect(page.get_by_role("heading", level=1)).to_contain_text("are well")
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("are healthy")
     page.mouse.move(0, 0)
     picture = with_palette(page, page.screenshot())
     (PICTURE if REWRITE else tmp_path / "web.png").write_bytes(picture)

@@ -73,7 +73,7 @@ def test_the_keyboard_turns_to_each_screen_and_can_be_switched_off(visit, member
     page.locator("main").click()
     page.keyboard.press("?")
     assert not opened.accessibility()
-    page.get_by_label("Use these keys").uncheck()
+    page.get_by_label("Enable keyboard shortcuts").uncheck()
     page.keyboard.press("Escape")
     page.keyboard.press("g")
     page.keyboard.press("k")

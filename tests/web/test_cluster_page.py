@@ -46,9 +46,7 @@ def test_a_cluster_that_is_well():
     for member_id in pages.pages:
         shown = pages.ask(member_id)
         json.dumps(shown, allow_nan=False)
-        assert verdict(shown) == (
-            "well: All three members are well. One may fail and writes go on."
-        )
+        assert verdict(shown) == ("well: All 3 members are healthy.")
         assert shown["leader"]["name"] == f"m{leader}"
         assert sorted(states(shown).values()) == ["follows", "follows", "leads"]
         assert titles(shown) == []
@@ -70,7 +68,7 @@ def test_one_member_is_gone_and_comes_back():
     pages.write(50)
     pages.world.run(10)
     shown = pages.ask(one)
-    assert verdict(shown) == f"watch: m{gone} does not answer."
+    assert verdict(shown) == f"watch: m{gone} is unreachable."
     assert states(shown)[f"m{gone}"] == "silent"
     assert whats(shown, f"m{gone}")[-2:] == ["follows", "silent"]
     assert titles(shown) == [
@@ -81,8 +79,8 @@ def test_one_member_is_gone_and_comes_back():
     shown = pages.ask(gone)
     assert shown["verdict"]["state"] == "well"
     assert whats(shown, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
-    assert f"m{gone} does not answer any more." in texts(shown)
-    assert any(each.startswith(f"m{gone} is back") for each in texts(shown))
+    assert f"m{gone} became unreachable." in texts(shown)
+    assert any(each.startswith(f"m{gone} is reachable again") for each in texts(shown))
 
 
 def test_the_majority_is_lost():
@@ -94,7 +92,7 @@ def test_the_majority_is_lost():
     pages.stop(leader)
     pages.world.run(10)
     shown = pages.ask(one)
-    assert verdict(shown) == "broken: No writes: two of three members do not answer."
+    assert verdict(shown) == "broken: Quorum lost: 2 of 3 members are unreachable."
     assert shown["leader"] is None
     assert 8_000 < shown["now"] - shown["verdict"]["since"] <= 10_100
     assert states(shown) == {
@@ -105,16 +103,16 @@ def test_the_majority_is_lost():
     rows = {row["name"]: row for row in shown["members"]}
     assert rows[f"m{leader}"]["applied"] == before["members"][0]["applied"]
     assert titles(shown) == [
-        f"Look at m{leader} first",
-        "If their disks are lost for good",
+        f"Check m{leader} first",
+        "If the missing members' data is permanently lost",
     ]
-    assert f"m{one} asks for votes and gets none." in texts(shown)
+    assert f"m{one} is campaigning but receives no votes." in texts(shown)
     assert pages.pages[one].brief()["verdict"]["state"] == "broken"
 
 
 def test_a_member_alone():
     shown = Pages(1).ask(1)
-    assert verdict(shown) == "well: The only member is well."
+    assert verdict(shown) == "well: The only member is healthy."
     assert titles(shown) == [
         "The cluster has 1 voting member and cannot tolerate a failure"
     ]
@@ -128,7 +126,7 @@ def test_a_member_of_an_older_release_is_hatched():
     assert set(whats(shown, "m3")) <= {"unknown", "leads"}
     assert states(shown)["m3"] in {"follows", "leads"}
     assert titles(shown) == [
-        "m3 returned an incomplete status: its release is older than this page"
+        "m3 returned an incomplete status: its kvd version is too old for this web UI"
     ]
 
 
@@ -150,8 +148,10 @@ def test_a_full_disk():
     pages.world[1].disk.free = 61_000_000
     pages.world.run(5)
     shown = pages.ask(1)
-    assert shown["verdict"]["title"].startswith("Writes are refused: 61 MB free")
-    assert "m1 refuses writes: 61 MB are free on its disk." in texts(shown)
+    assert shown["verdict"]["title"].startswith(
+        "Out of disk space, rejecting writes: 61 MB free"
+    )
+    assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(shown)
 
 
 def test_a_clock_that_is_ahead_is_set_right():
@@ -194,7 +194,7 @@ def test_the_brief_once_a_second_asks_members_now_and_then():
     assert (brief["members"], brief["well"]) == (3, 3)
     assert brief["verdict"] == {
         "state": "well",
-        "title": "All three members are well. One may fail and writes go on.",
+        "title": "All 3 members are healthy.",
         "since": None,
     }
 
@@ -205,14 +205,14 @@ def test_what_happened_is_told_once():
     one = pages.world.followers[0].member_id
     page = pages.pages[one]
     before = page.happened(0)
-    assert before[-1]["text"].startswith(f"m{leader.member_id} leads in term")
+    assert before[-1]["text"].startswith(f"m{leader.member_id} became leader in term")
     last = before[-1]["time"]
     assert page.happened(last) == []
     pages.stop(leader.member_id)
     pages.world.run(4)
     new = [each["text"] for each in page.happened(last)]
-    assert f"m{leader.member_id} does not answer any more." in new
-    assert any(" leads in term " in each for each in new)
+    assert f"m{leader.member_id} became unreachable." in new
+    assert any(" became leader in term " in each for each in new)
 
 
 def test_a_learner_learns_and_does_not_count():

@@ -30,9 +30,9 @@ def test_elections():
         (LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 58.6, 30), (LEADS, 9, 8, 30, None)
     )
     assert texts(seen) == [
-        "etcd-1 leads in term 6.",
-        "etcd-2 leads in term 7, after 1.4 s without a leader.",
-        "9 leads in term 8.",  # removed since
+        "etcd-1 became leader in term 6.",
+        "etcd-2 became leader in term 7, after 1.4 s without a leader.",
+        "9 became leader in term 8.",  # removed since
     ]
 
 
@@ -41,8 +41,8 @@ def test_a_removed_member_keeps_its_name():
     notes = [Note(ago(at), Incident.REMOVED, 8) for at in (58, 60, 59)]
     notes.append(Note(ago(50), Incident.REMOVED, 9))  # before this process began
     assert texts(seen, notes=notes) == [
-        "etcd-8 leads in term 6.",
-        "etcd-1 leads in term 7.",
+        "etcd-8 became leader in term 6.",
+        "etcd-1 became leader in term 7.",
         "etcd-8 was removed from the cluster.",
         "9 was removed from the cluster.",
     ]
@@ -58,8 +58,8 @@ def test_a_member_is_lost_and_comes_back():
         Note(ago(40), Incident.CAUGHT_UP, 9),  # removed since
     ]
     assert texts(seen, notes=notes) == [
-        "etcd-3 does not answer any more.",
-        "etcd-3 is back, 412 entries behind.",
+        "etcd-3 became unreachable.",
+        "etcd-3 is reachable again, 412 entries behind.",
         "etcd-3 has caught up.",
     ]
 
@@ -73,7 +73,7 @@ def test_snapshots_written_together_are_one_happening():
 
     notes = [*wrote(1, 2, 3, at=900), *wrote(2, at=300), *wrote(1, 3, at=90)]
     assert texts(report(), notes=notes) == [
-        "All wrote a snapshot of 14 MB.",
+        "All members wrote a snapshot of 14 MB.",
         "etcd-2 wrote a snapshot of 14 MB.",
         "etcd-1 and etcd-3 wrote a snapshot of 14 MB.",
     ]
@@ -86,9 +86,9 @@ def test_notes_of_a_member():
         Note(ago(10), Incident.NO_VOTES, 2, 8),
     ]
     assert texts(report(), notes=notes) == [
-        "etcd-1 refuses writes: 61 MB are free on its disk.",
-        "etcd-1 has room on its disk again.",
-        "etcd-2 asks for votes and gets none.",
+        "etcd-1 is rejecting writes: only 61 MB of disk space is free.",
+        "etcd-1 has enough disk space again.",
+        "etcd-2 is campaigning but receives no votes.",
     ]
 
 
@@ -102,10 +102,10 @@ def test_why_a_member_lost_the_lead():
         return [each.text for each in lost_leads(names, led, {1: one})]
 
     assert texts_with() == []
-    slow = ["etcd-1 lost the lead: its disk took 1.9 s for a sync."]
+    slow = ["etcd-1 lost leadership: an fsync took 1.9 s."]
     assert texts_with(sync_ms=1900, loop_ms=600) == slow
     assert texts_with(loop_ms=9000, at=52) == [
-        "etcd-1 lost the lead: it stood still for 9.0 s."
+        "etcd-1 lost leadership: its event loop stalled for 9.0 s."
     ]
     assert texts_with(sync_ms=1900, at=300) == []
     assert texts_with(sync_ms=1900, names={2: "etcd-2"}) == []

@@ -106,7 +106,7 @@ def test_what_is_outside_is_refused_with_what_may_be_read(guarded):
         assert said.status == 403
         assert json.loads(said.body) == {
             "code": "forbidden",
-            "error": "ann may not read /beg.",
+            "error": "ann does not have permission to read /beg.",
             "user": "ann",
             "read": sorted(PATTERNS),
         }
@@ -223,7 +223,7 @@ def test_a_user_of_v3_sees_the_keys_that_its_roles_may_read(users):
         for name in ("key", "value"):
             said = users.ask_api(name, path=path, **bob)
             assert said.status == 403
-            assert b"bob may not read" in said.body
+            assert b"bob does not have permission to read" in said.body
             assert b"of gone" not in said.body
     paths = [each["path"] for each in users.api("events", **bob)["changes"]]
     assert paths == ["b/x/1", "b/2", "a"]
@@ -276,12 +276,12 @@ def test_a_page_says_that_there_are_keys_of_v3_and_why_it_does_not_show_them(use
         me = users.api("me", **more)
         return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
 
-    assert told() == ("", ["v2"], False, "sign in as one of its users to see them.")
+    assert told() == ("", ["v2"], False, "sign in as a v3 user to see them.")
     assert told(**as_user("dan")) == (
         "dan",
         ["v2"],
         False,
-        "dan may read none of them.",
+        "dan does not have permission to read them.",
     )
     assert told(**as_user("bob")) == ("bob", ["v2", "v3"], False, "")
     assert told(**as_user("cat")) == ("cat", ["v2", "v3"], True, "")
@@ -305,7 +305,9 @@ def test_one_sign_in_is_for_the_users_of_both_apis(users):
 
 def test_while_only_v2_has_users_the_page_says_who_sees_the_keys_of_v3(guarded):
     hidden = guarded.api("me", **as_user("ann"))["hidden"]
-    assert hidden.endswith("only root of the v2 API sees them here.")
+    assert hidden.endswith(
+        "only the v2 root user can see them until v3 authentication is enabled."
+    )
 
 
 def test_rights_are_those_of_the_moment_at_which_a_majority_agreed(guarded):

@@ -100,13 +100,13 @@ def test_numbers_of_a_query(page):
 
 def test_errors_are_told_with_their_details(page):
     def answer(_query):
-        raise QueryError(404, "not-found", "It is not there.", nearest="/a")
+        raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
 
     said = with_endpoint(page, answer).ask_api("try")
     assert said.status == 404
     assert json.loads(said.body) == {
         "code": "not-found",
-        "error": "It is not there.",
+        "error": "It does not exist.",
         "nearest": "/a",
     }
 

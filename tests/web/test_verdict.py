@@ -18,20 +18,20 @@ def cluster(size=3, *, silent=0, **last):
 @pytest.mark.parametrize(
     ("members", "other", "verdict"),
     [
-        (cluster(1), {}, "well: The only member is well."),
-        (cluster(2), {}, "well: Both members are well. Neither may fail."),
+        (cluster(1), {}, "well: The only member is healthy."),
+        (cluster(2), {}, "well: Both members are healthy."),
         (
             cluster(3),
             {},
-            "well: All three members are well. One may fail and writes go on.",
+            "well: All 3 members are healthy.",
         ),
         (
             cluster(5),
             {},
-            "well: All five members are well. Two may fail and writes go on.",
+            "well: All 5 members are healthy.",
         ),
-        (cluster(3, silent=1), {}, "watch: etcd-3 does not answer."),
-        (cluster(5, silent=2), {}, "watch: etcd-4 and etcd-5 do not answer."),
+        (cluster(3, silent=1), {}, "watch: etcd-3 is unreachable."),
+        (cluster(5, silent=2), {}, "watch: etcd-4 and etcd-5 are unreachable."),
         (
             cluster(3, answers=False, started=False),
             {},
@@ -40,37 +40,37 @@ def cluster(size=3, *, silent=0, **last):
         (
             cluster(3, silent=2),
             {},
-            "broken: No writes: two of three members do not answer.",
+            "broken: Quorum lost: 2 of 3 members are unreachable.",
         ),
         (
             cluster(2, silent=1),
             {},
-            "broken: No writes: one of two members does not answer.",
+            "broken: Quorum lost: 1 of 2 members is unreachable.",
         ),
         (
             cluster(3, silent=2),
             {"up_seconds": 1, "leaderless_seconds": 1},
-            "watch: This member has just started, and looks for the others.",
+            "watch: This member has just started and is connecting to its peers.",
         ),
         (
             cluster(3),
             {"leaderless_seconds": 1},
-            "watch: The members are electing a leader.",
+            "watch: A leader election is in progress.",
         ),
         (
             cluster(3),
             {"leaderless_seconds": 12},
-            "broken: No writes: there has been no leader for 12 s.",
+            "broken: Writes are failing: no leader for 12 s.",
         ),
         (
             cluster(1, free_bytes=61_000_000),
             {"floor_bytes": 64_000_000},
-            "broken: Writes are refused: 61 MB free, 64 MB needed.",
+            "broken: Out of disk space, rejecting writes: 61 MB free, 64 MB needed.",
         ),
         (
             cluster(3, free_bytes=61_000_000),
             {"floor_bytes": 64_000_000},
-            "watch: etcd-3 refuses writes: 61 MB free, 64 MB needed.",
+            "watch: etcd-3 is rejecting writes: 61 MB free, 64 MB needed.",
         ),
         (
             cluster(3, behind=488_000),
@@ -80,7 +80,7 @@ def cluster(size=3, *, silent=0, **last):
         (
             [*cluster(3), Condition(name="etcd-4", votes=False, answers=False)],
             {},
-            "watch: etcd-4 does not answer.",
+            "watch: etcd-4 is unreachable.",
         ),
     ],
 )
@@ -92,13 +92,46 @@ def test_verdicts(members, other, verdict):
 @pytest.mark.parametrize(
     ("members", "spare", "advice"),
     [
-        (cluster(5, silent=1), 1, "Writes go on. One more may fail."),
-        (cluster(5, silent=2), 0, "Writes go on. No other may fail."),
-        (cluster(2, silent=1), -1, "Start it and writes go on by themselves."),
-        (cluster(3, silent=2), -1, "Start one of them and writes go on by themselves."),
-        (cluster(5, silent=4), -2, "Start two of them and writes go on by themselves."),
+        (
+            cluster(5, silent=1),
+            1,
+            "Writes still succeed. The cluster can tolerate 1 more failure.",
+        ),
+        (
+            cluster(5, silent=2),
+            0,
+            "Writes still succeed. Another failure would lose the quorum.",
+        ),
+        (
+            cluster(2, silent=1),
+            -1,
+            "Writes fail until you start it, then resume automatically.",
+        ),
+        (
+            cluster(3, silent=2),
+            -1,
+            "Writes fail until you start 1 of them, then resume automatically.",
+        ),
+        (
+            cluster(5, silent=4),
+            -2,
+            "Writes fail until you start 2 of them, then resume automatically.",
+        ),
     ],
 )
 def test_how_many_more_may_fail(members, spare, advice):
     judged = judge(Situation(members=members))
     assert (judged.spare, judged.advice) == (spare, advice)
+
+
+@pytest.mark.parametrize(
+    ("size", "advice"),
+    [
+        (1, "The cluster cannot tolerate a failure."),
+        (2, "The cluster cannot tolerate a failure."),
+        (3, "The cluster can tolerate 1 failure."),
+        (5, "The cluster can tolerate 2 failures."),
+    ],
+)
+def test_healthy_cluster_reports_its_fault_tolerance(size, advice):
+    assert judge(Situation(members=cluster(size))).advice == advice

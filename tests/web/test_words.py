@@ -1,10 +1,9 @@
 """Numbers and lists in sentences."""
 
-from kvd.web.words import counted, listed, number, seconds, sentence, size
+from kvd.web.words import counted, listed, seconds, sentence, size
 
 
 def test_numbers():
-    assert [number(1), number(12), number(1300)] == ["one", "twelve", "1,300"]
     assert counted(1, "entry") == "1 entry"
     assert counted(1300, "entry") == "1,300 entries"
     assert counted(2, "member") == "2 members"

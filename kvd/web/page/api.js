@@ -28,7 +28,7 @@ async function refusal(reply) {
   const data = await reply.json().catch(() => ({}));
   const code = data.code ?? (reply.status === 401 ? "sign-in" : "unavailable");
   if (code === "sign-in") dispatchEvent(new CustomEvent("kvd-sign-in", { detail: data.error }));
-  return new ApiError(reply.status, code, data.error ?? `The member answered ${reply.status}.`, data);
+  return new ApiError(reply.status, code, data.error ?? `The member returned HTTP status ${reply.status}.`, data);
 }
 
 // Fetch below `ui/`, as the one who is signed in. Raises ApiError for each answer that is none.
@@ -38,7 +38,7 @@ export async function ask(address, { signal } = {}) {
     reply = await fetch(address, { headers: authorization(), cache: "no-store", signal });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "no-answer", "The member does not answer.");
+    throw new ApiError(0, "no-answer", "The member is not responding.");
   }
   if (!reply.ok) throw await refusal(reply);
   return reply;
@@ -119,7 +119,7 @@ async function follow(params, signal) {
     const on = { any: living, open: () => tell("open") };
     for (const kind of ["changes", "key", "figures", "notice"]) on[kind] = pass(kind);
     const after = last.question === question ? last.id : params.after;
-    let problem = new ApiError(0, "no-answer", "The member does not answer.");
+    let problem = new ApiError(0, "no-answer", "The member is not responding.");
     try {
       await readEvents("stream", { ...params, after }, on, trial.signal);
       problem = null;

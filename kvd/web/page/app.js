@@ -40,7 +40,7 @@ function Theme() {
     localStorage.setItem("kvd-theme", theme.theme);
     setDark(!dark);
   };
-  return html`<button class="button plain wide" title="Light or dark" aria-label="Dark" aria-pressed=${dark} onClick=${turn}>
+  return html`<button class="button plain wide" title="Toggle dark mode" aria-label="Dark mode" aria-pressed=${dark} onClick=${turn}>
     <${Icon} name="theme" />
   </button>`;
 }
@@ -52,31 +52,31 @@ function Health({ figures }) {
   const dot = (at) => (at >= well ? "gone" : leader && at === 0 ? "lead" : "");
   return html`<a class=${look} href="#/cluster" title=${verdict?.title}>
     <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${dot(at)}></i>`)}</span>
-    <span>${leader ? `${well} of ${members} well` : `${well} of ${members}, no leader`}</span>
+    <span>${leader ? `${well} of ${members} healthy` : `${well} of ${members}, no leader`}</span>
   </a>`;
 }
 
 function Changes({ me, until, setUntil }) {
   const seconds = Math.round((until - useNow()) / 1000);
   if (me.ui !== "edit" || !me.writes) {
-    return html`<span class="button plain wide" title="This page changes nothing"><${Icon} name="lock" />Read-only</span>`;
+    return html`<span class="button plain wide" title="Editing is disabled"><${Icon} name="lock" />Read-only</span>`;
   }
   if (until) {
-    return html`<button class="button" onClick=${() => setUntil(0)} title="Make the page read-only again">
-      Changes for ${format.duration(seconds > 60 ? Math.ceil(seconds / 60) * 60 : Math.max(0, seconds))}
+    return html`<button class="button" onClick=${() => setUntil(0)} title="Switch back to read-only mode">
+      Writable for ${format.duration(seconds > 60 ? Math.ceil(seconds / 60) * 60 : Math.max(0, seconds))}
     </button>`;
   }
-  return html`<button class="button wide" popovertarget="allow" title="This page changes nothing until you allow it">
+  return html`<button class="button wide" popovertarget="allow" title="Enable editing">
       <${Icon} name="lock" />Read-only
     </button>
     <div popover id="allow" class="panel">
-      <p>This page changes nothing until you allow it.</p>
-      <button class="button" onClick=${() => setUntil(Date.now() + CHANGES_MS)}>Allow changes for 10 minutes</button>
+      <p>The web UI is read-only until you enable editing.</p>
+      <button class="button" onClick=${() => setUntil(Date.now() + CHANGES_MS)}>Enable editing for 10 minutes</button>
     </div>`;
 }
 
 function Who({ me, signOut, signIn }) {
-  if (me.by === "certificate") return html`<span class="wide dim">${me.user}, by certificate</span>`;
+  if (me.by === "certificate") return html`<span class="wide dim">${me.user} (client certificate)</span>`;
   if (me.user && credentials.get()) {
     return html`<button class="button plain wide" popovertarget="who">${me.user}</button>
       <div popover id="who" class="panel"><button class="button" onClick=${signOut}>Sign out</button></div>`;
@@ -100,8 +100,8 @@ function SignIn({ reason, done }) {
   return html`<main class="screen" id="sign-in" aria-label="Sign in">
     <form onSubmit=${submit}>
       <h1>Sign in</h1>
-      <p class="dim">This cluster asks who you are. The password stays in this tab, and goes with it.</p>
-      <label>Name<input class="input" name="user" autocomplete="username" required autofocus /></label>
+      <p class="dim">This cluster requires authentication. Your password is kept only until you close this tab.</p>
+      <label>User name<input class="input" name="user" autocomplete="username" required autofocus /></label>
       <label>Password<input class="input" name="password" type="password" autocomplete="current-password" /></label>
       <p class="problem" role="alert">${problem}</p>
       <button class="button">Sign in</button>
@@ -129,10 +129,10 @@ function Help({ close }) {
       ${keys.map(([key, does]) => [html`<dt>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}</dt>`, html`<dd>${does}</dd>`])}
     </dl>
   </section>`;
-  return html`<dialog ref=${dialog} class="help" aria-label="Keys of the keyboard" onClose=${close}>
-    ${part("Everywhere", rows)} ${screens.filter(({ keys }) => keys?.length).map(({ title, keys }) => part(title, keys))}
+  return html`<dialog ref=${dialog} class="help" aria-label="Keyboard shortcuts" onClose=${close}>
+    ${part("Global", rows)} ${screens.filter(({ keys }) => keys?.length).map(({ title, keys }) => part(title, keys))}
     <footer>
-      <label><input type="checkbox" checked=${on} onChange=${turn} /> Use these keys</label>
+      <label><input type="checkbox" checked=${on} onChange=${turn} /> Enable keyboard shortcuts</label>
       <button class="button" onClick=${() => dialog.current.close()}>Close</button>
     </footer>
   </dialog>`;
@@ -143,8 +143,8 @@ function Gone({ me, since, others }) {
   const now = useNow();
   const name = me?.member ?? "This member";
   return html`<p class="gone-strip" role="status">
-    <b>${name} has not answered for ${format.duration(Math.max(1, Math.round((now - since) / 1000)))}.</b>
-    ${others.length > 0 && " Ask another: "}
+    <b>${name} has been unreachable for ${format.duration(Math.max(1, Math.round((now - since) / 1000)))}.</b>
+    ${others.length > 0 && " Try another member: "}
     ${others.map(({ name: other, url }) => html`<a href=${`${url}/ui/${location.hash}`}>${other}</a> `)}
   </p>`;
 }
@@ -219,7 +219,7 @@ function App() {
         });
       },
       broken(error) {
-        setLive(error.code === "too-many" ? "Asks every 5 s" : "Not live");
+        setLive(error.code === "too-many" ? "Polling every 5 s" : "Disconnected");
         if (error.status) api("me").then(setMe, () => {});
         else setGone((since) => since ?? Date.now());
       },

@@ -141,20 +141,20 @@ const FIGURES = [
   {
     name: "writes",
     title: "Writes",
-    of: "of all members",
+    of: "all members",
     calm: 10,
     linear: true,
-    text: (value) => [value < 10 ? two.format(value) : format.number(value), "a second"],
+    text: (value) => [value < 10 ? two.format(value) : format.number(value), "per second"],
   },
-  { name: "sync_ms", title: "Log sync", of: "slowest member", calm: 100, text: milliseconds },
+  { name: "sync_ms", title: "fsync latency", of: "slowest member", calm: 100, text: milliseconds },
   {
     name: "behind",
-    title: "Behind",
-    of: "last follower",
+    title: "Replication lag",
+    of: "slowest follower",
     calm: 100,
     text: (value) => [format.number(value), Math.round(value) === 1 ? "entry" : "entries"],
   },
-  { name: "loop_ms", title: "Event loop", of: "late by, slowest", calm: 100, text: milliseconds },
+  { name: "loop_ms", title: "Event loop lag", of: "slowest member", calm: 100, text: milliseconds },
 ];
 
 const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 1440].map((minutes) => minutes * MINUTE);
@@ -170,14 +170,14 @@ function stretch(from, to) {
   return `${link.cluster()}?from=${stamp(from)}&to=${stamp(to)}`;
 }
 
-const WORDS = { silent: "does not answer", unknown: "is not known" };
+const WORDS = { follows: "follower", silent: "unreachable", unknown: "unknown" };
 
-// What a lane shows: "leads in term 6 from 19:25 to 19:41, follows from 19:41 to 20:25".
+// What a lane shows: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
 const told = (spans) =>
   spans
     .slice(-6)
     .map(({ from, to, what, term }) => {
-      const words = what === "leads" ? `leads in term ${term}` : (WORDS[what] ?? what);
+      const words = what === "leads" ? `leader in term ${term}` : (WORDS[what] ?? what);
       return `${words} from ${minute(from)} to ${minute(to)}`;
     })
     .join(", ");
@@ -192,7 +192,7 @@ function Lane({ name, spans, part }) {
         const wide = part(to) - Math.max(0, part(from)) > 0.05;
         return [
           html`<i class=${look[what] ?? ""} style=${place} />`,
-          what === "leads" && wide && html`<em style=${place}>leads, term ${term}</em>`,
+          what === "leads" && wide && html`<em style=${place}>leader, term ${term}</em>`,
         ];
       })}
     </div>
@@ -215,10 +215,10 @@ const last = (values) => values.slice(-3).findLast((value) => value != null);
 
 function described({ title, of, text }, values, peak) {
   const now = last(values);
-  const end = now == null ? "not known" : text(now).join(" ");
+  const end = now == null ? "unknown" : text(now).join(" ");
   const highest = Math.max(...values.map((value) => value ?? 0));
-  const who = peak?.member ? ` by ${peak.member} at ${format.clock(peak.time)}` : "";
-  return `${title}, ${of}: ${end} at the end, at most ${text(highest).join(" ")}${who}.`;
+  const who = peak?.member ? ` on ${peak.member} at ${format.clock(peak.time)}` : "";
+  return `${title}, ${of}: latest ${end}, peak ${text(highest).join(" ")}${who}.`;
 }
 
 // Whose peak that is, written into the chart.
@@ -281,7 +281,7 @@ function Table({ label, words, names, rows }) {
 
 const ROWS = 12;
 
-// The charts as a table: means of the writes, and the highest of all else.
+// Show chart data as a table: means of the writes, and the highest of all else.
 function Numbers({ series }) {
   const size = Math.max(1, Math.ceil(series.times.length / ROWS));
   const cell = ({ name, linear, text }, at) => {
@@ -295,8 +295,8 @@ function Numbers({ series }) {
   const known = rows.filter(([, ...figures]) => figures.some(Boolean));
   const names = ["From", ...FIGURES.map(({ title, of }) => [title, html`<small>${of}</small>`])];
   return html`<details class="numbers">
-    <summary>The charts as a table</summary>
-    <${Table} label="Figures by time" words=${1} names=${names} rows=${known} />
+    <summary>Show chart data as a table</summary>
+    <${Table} label="Metrics over time" words=${1} names=${names} rows=${known} />
   </details>`;
 }
 
@@ -322,13 +322,13 @@ function Timeline({ cluster, live }) {
 
 function Verdict({ cluster: { verdict, leader }, params }) {
   const { last } = readRange(params);
-  const lead = leader?.since && `${leader.name} has led since ${minute(leader.since)}, in term ${leader.term}.`;
+  const lead = leader?.since && `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
   return html`<header class="verdict">
     <div aria-live="polite">
       <h1 class=${verdict.state}>${verdict.title}</h1>
       <p>${[verdict.advice, lead].filter(Boolean).join(" ")}</p>
     </div>
-    <nav class="choice" aria-label="Time shown">
+    <nav class="choice" aria-label="Time range">
       ${LENGTHS.map(
         ([name, title]) => html`<a href=${lengthLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
       )}
@@ -338,10 +338,17 @@ function Verdict({ cluster: { verdict, leader }, params }) {
 
 const lengthLink = (name) => link.cluster(name === USUAL ? {} : { last: name });
 
-const STATES = { silent: ["no answer", "gone"], leads: ["leads", "lead"] };
+const STATES = {
+  silent: ["unreachable", "gone"],
+  leads: ["leader", "lead"],
+  follows: ["follower", ""],
+  learns: ["learner", ""],
+  starts: ["starting", ""],
+  waits: ["no leader", ""],
+};
 
 function State({ state, since, catching_up: catching, leader }) {
-  const [word, look] = STATES[state] ?? [state === "follows" && !leader ? "waits" : state, ""];
+  const [word, look] = STATES[state === "follows" && !leader ? "waits" : state] ?? [state, ""];
   const title = since ? `Since ${format.moment(since)}` : null;
   return html`<span class=${`tag ${look}`} title=${title}>${word}</span>
     ${catching && html` <span class="dim">${format.number(catching.done)} of ${format.number(catching.of)} entries</span>`}`;
@@ -351,13 +358,13 @@ const time = (value) => (value == null ? "" : milliseconds(value).join(" "));
 
 const COLUMNS = [
   ["Applied", ({ applied }) => format.number(applied)],
-  ["Behind", ({ behind }) => format.number(behind)],
-  ["Log sync", ({ sync_ms: sync }) => time(sync)],
+  ["Lag", ({ behind }) => format.number(behind)],
+  ["fsync", ({ sync_ms: sync }) => time(sync)],
   ["Round trip", ({ round_trip_ms: trip }) => time(trip)],
   ["Watches", ({ watches }) => format.number(watches)],
   ["Memory", ({ memory }) => format.bytes(memory)],
   ["Disk free", ({ disk_free: free }) => format.bytes(free)],
-  ["Up for", ({ up }) => format.duration(up)],
+  ["Uptime", ({ up }) => format.duration(up)],
 ];
 
 function Members({ members, leader }) {
@@ -371,32 +378,32 @@ function Members({ members, leader }) {
 }
 
 const Happened = ({ time, text }) => html`<li>
-  <a href=${stretch(time - 5 * MINUTE, time + 5 * MINUTE)} title="Show these minutes"><time>${format.when(time)}</time></a>
+  <a href=${stretch(time - 5 * MINUTE, time + 5 * MINUTE)} title="Zoom to this time"><time>${format.when(time)}</time></a>
   <span>${text}</span>
 </li>`;
 
 function Aside({ cluster: { verdict, findings, happened, cluster } }) {
   const facts = [
-    ["Id", html`<span class="mono">${cluster.id}</span>`],
+    ["ID", html`<span class="mono">${cluster.id}</span>`],
     ["Keys", format.number(cluster.keys)],
-    ["Etcd index", format.number(cluster.index)],
-    ["Revision", format.number(cluster.revision)],
+    ["v2 index", format.number(cluster.index)],
+    ["v3 revision", format.number(cluster.revision)],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
   const fact = ([name, value]) => value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];
-  return html`<aside class="aside scroll" aria-label="Findings and notices">
+  return html`<aside class="aside scroll" aria-label="Warnings and cluster events">
     ${findings.length > 0 &&
     html`<section>
-      <h2>${verdict.state === "broken" ? "What to do" : "Worth a look"}</h2>
+      <h2>${verdict.state === "broken" ? "Recommended actions" : "Warnings"}</h2>
       <ul class="advice">
         ${findings.map(({ level, title, text }) => html`<li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`)}
       </ul>
     </section>`}
     <section>
-      <h2>What happened</h2>
+      <h2>Cluster events</h2>
       ${happened.length > 0
         ? html`<ol class="story">${happened.map((notice) => html`<${Happened} ...${notice} />`)}</ol>`
-        : html`<p class="dim">Nothing worth telling in this time.</p>`}
+        : html`<p class="dim">No events in this time range.</p>`}
     </section>
     <section>
       <h2>Cluster</h2>

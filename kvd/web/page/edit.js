@@ -18,12 +18,12 @@ async function send(address, options) {
   try {
     reply = await fetch(address, { cache: "no-store", ...options });
   } catch {
-    throw new ApiError(0, "no-answer", "No answer: it may have been written, or not.");
+    throw new ApiError(0, "no-answer", "No response. The change may or may not have been applied.");
   }
   const data = await reply.json().catch(() => ({}));
   if (reply.ok) return data;
   const clash = reply.status === 412 || data.errorCode === 100;
-  const text = [data.message ?? `The member answered ${reply.status}`, data.cause].filter(Boolean).join(": ");
+  const text = [data.message ?? `The member returned HTTP status ${reply.status}`, data.cause].filter(Boolean).join(": ");
   throw new ApiError(reply.status, clash ? CONFLICT : "refused", text, data);
 }
 
@@ -44,7 +44,7 @@ async function v3(name, message) {
 
 async function transact(compare, success) {
   const { succeeded } = await v3("kv/txn", { compare: [compare], success: [success] });
-  if (!succeeded) throw new ApiError(412, CONFLICT, "Somebody changed it meanwhile.");
+  if (!succeeded) throw new ApiError(412, CONFLICT, "Another client modified this key.");
 }
 
 const formed = (bytes) =>
@@ -77,7 +77,7 @@ async function remove({ root, path, dir, count, modified, index }) {
   return transact({ ...range, target: "MOD", ...seen }, { request_delete_range: range });
 }
 
-const NOT_ALLOWED = "This page is read-only again. Allow changes in the bar to go on; nothing here is lost.";
+const NOT_ALLOWED = "Editing is disabled again. Enable it in the top bar to continue; your draft is kept.";
 
 const Button = ({ children, ...rest }) => html`<button type="button" class="button" ...${rest}>${children}</button>`;
 
@@ -86,13 +86,13 @@ const isDos = (text) => text.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(text);
 
 function Meanwhile({ base, now, text, goOn, take }) {
   const told = now
-    ? `Changed meanwhile, at index ${format.number(now.modified)}. Both are here; yours is not saved.`
-    : "Deleted meanwhile. Yours is still here, and not saved.";
+    ? `Another client modified this key at index ${format.number(now.modified)}. Your changes have not been saved.`
+    : "This key was deleted while you were editing it. Your changes have not been saved.";
   const column = (title, value) => html`<section><h3>${title}</h3><${Diff} old=${base?.value} now=${value} around=${2} /></section>`;
   return html`<div class="meanwhile" role="alert">
     <p>${told}</p>
-    <div class="both">${column("In the store, since you began", now?.value)} ${column("Yours, since you began", text)}</div>
-    <p class="tools"><${Button} onClick=${goOn}>Go on with mine</${Button}>${now && html`<${Button} onClick=${take}>Take theirs</${Button}>`}</p>
+    <div class="both">${column("Their changes", now?.value)} ${column("Your changes", text)}</div>
+    <p class="tools"><${Button} onClick=${goOn}>Keep mine</${Button}>${now && html`<${Button} onClick=${take}>Use theirs</${Button}>`}</p>
   </div>`;
 }
 
@@ -131,7 +131,7 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
       done(name);
     } catch (error) {
       setReview(false);
-      setProblem(error.code === CONFLICT && !base ? "There is such a key already." : error.message);
+      setProblem(error.code === CONFLICT && !base ? "This key already exists." : error.message);
       if (error.code === CONFLICT) reload();
     }
   };
@@ -139,13 +139,13 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
     event.preventDefault();
     const parts = name.split("/");
     const bad = name === topOf(root) || name.endsWith("/") || (root === "v2" && (parts[0] || parts.some((part) => /^\.{1,2}$/.test(part))));
-    setProblem(bad ? "This cannot be the path of a key." : "");
+    setProblem(bad ? "This is not a valid key path." : "");
     setReview(!bad);
   };
   const lives = html`<label class="lives">
-    Lives for
-    <input class="input" inputmode="numeric" pattern="[0-9]*" value=${ttl} placeholder=${ends ? "as it is" : "no end"} onInput=${(event) => setTtl(event.target.value)} />
-    seconds${ends && ", 0 for no end"}
+    TTL
+    <input class="input" inputmode="numeric" pattern="[0-9]*" value=${ttl} placeholder=${ends ? "unchanged" : "none"} onInput=${(event) => setTtl(event.target.value)} />
+    seconds${ends && " (0 removes the TTL)"}
   </label>`;
   if (review) {
     return html`<div class="edit">
@@ -153,7 +153,7 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
       ${file
         ? html`<p>${base ? format.bytes(base.size) : "Nothing"} → ${format.bytes(file.size)} of ${file.name}</p>`
         : html`<${Diff} old=${base?.value} now=${stored} around=${3} />`}
-      ${ttl !== "" && html`<p>Lives for ${Number(ttl) ? format.duration(Number(ttl)) : "ever"}.</p>`}
+      ${ttl !== "" && html`<p>TTL: ${Number(ttl) ? format.duration(Number(ttl)) : "none"}.</p>`}
       ${!allowed && html`<p class="problem">${NOT_ALLOWED}</p>`}
       <p class="tools">${allowed && html`<${Button} onClick=${write}>Save</${Button}>`}<${Button} onClick=${() => setReview(false)}>Back</${Button}></p>
     </div>`;
@@ -181,13 +181,13 @@ export function Remove({ root, path, entry, allowed, reload, done }) {
       await remove({ root, path, ...entry });
       done();
     } catch (error) {
-      setProblem(error.code === CONFLICT ? "It was changed meanwhile. Look again before you delete it." : error.message);
+      setProblem(error.code === CONFLICT ? "Another client modified this. Review the change before deleting." : error.message);
       reload();
     }
   };
   return html`<form class="edit" onSubmit=${go}>
-    <p>Deletes <b class="mono">${path}</b>${dir ? ` and all that is in it: ${root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries") + ", and what is below them"}.` : "."}</p>
-    ${dir && html`<label>Its name, to be sure<input class="input mono" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>`}
+    <p>Deletes <b class="mono">${path}</b>${dir ? ` and its contents: ${root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries") + ", including subdirectories"}.` : "."}</p>
+    ${dir && html`<label>Type the directory name to confirm<input class="input mono" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>`}
     <p class="problem" role="alert">${allowed ? problem : NOT_ALLOWED}</p>
     <p class="tools">${sure && html`<button class="button danger">Delete</button>`}<${Button} onClick=${() => done(path)}>Cancel</${Button}></p>
   </form>`;

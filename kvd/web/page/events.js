@@ -206,7 +206,7 @@ function Details({ row, slots, measure }) {
     return () => sizes.disconnect();
   }, []);
   const { root, path, dir, old, new: now, old_size: before, new_size: size } = row;
-  const sizes = [before != null && `${format.bytes(before)} before`, size != null && `${format.bytes(size)} since`];
+  const sizes = [before != null && `${format.bytes(before)} before`, size != null && `${format.bytes(size)} after`];
   return html`<div role="row" style=${{ height: `${slots * ROW}px` }}>
     <div class="more" role="gridcell" ref=${place}>
       ${isUnseen(row)
@@ -217,7 +217,7 @@ function Details({ row, slots, measure }) {
   </div>`;
 }
 
-const namesOf = (root) => ["Time", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "Lives for"];
+const namesOf = (root) => ["Time", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "TTL"];
 
 // Draws the rows in sight. Below the row `open` are its details, which take the place of some rows; below
 // the row `unfolded` are its single changes, as rows. `turn(row)` opens or closes one.
@@ -292,7 +292,7 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
     ...${on}
   >
     <div class="row names" role="row" aria-rowindex="1">
-      ${namesOf(root).map((name) => html`<span role="columnheader" class=${name === "Lives for" && "num"}>${name}</span>`)}
+      ${namesOf(root).map((name) => html`<span role="columnheader" class=${name === "TTL" && "num"}>${name}</span>`)}
     </div>
     <div role="rowgroup" ref=${list} style=${space}>${drawn.flatMap(line)}</div>
   </div>`;
@@ -335,17 +335,17 @@ function Sieve({ params, roots, held, waiting, turn }) {
   return html`<div class="sieve">
     <label class="field">
       <${Icon} name="sieve" />
-      <input value=${text} aria-label="At or below" autocomplete="off" spellcheck=${false} onInput=${type} />
+      <input value=${text} aria-label="Key or prefix" autocomplete="off" spellcheck=${false} onInput=${type} />
     </label>
     ${roots.length > 1 &&
-    html`<nav class="choice" aria-label="Keys of">
+    html`<nav class="choice" aria-label="API version">
       ${roots.map((root) => {
         const here = root === params.root;
         return html`<a href=${address({ root, below: topOf(root), kinds: params.kinds })} aria-current=${here ? "true" : null}>${root}</a>`;
       })}
     </nav>`}
     <fieldset class="kinds">
-      <legend class="hidden-label">Which changes</legend>
+      <legend class="hidden-label">Event types</legend>
       ${KINDS.map(
         (kind) => html`<label>
           <input type="checkbox" checked=${shown.includes(kind)} onChange=${() => pick(kind)} />${capital(kind)}
@@ -354,7 +354,7 @@ function Sieve({ params, roots, held, waiting, turn }) {
     </fieldset>
     <button class="button" onClick=${turn}>
       <${Icon} name=${held ? "twist" : "pause"} />
-      ${held ? `Go on${waiting ? `, ${format.number(waiting)} new` : ""}` : "Pause"}
+      ${held ? `Resume${waiting ? `, ${format.number(waiting)} new` : ""}` : "Pause"}
     </button>
   </div>`;
 }
@@ -386,8 +386,8 @@ function Aside({ params, busiest, back, index }) {
     ${busiest.length > 0 && html`<${Busiest} root=${params.root} busiest=${busiest} />`}
     ${back.length > 0 &&
     html`<section>
-      <h2>How far back</h2>
-      <p class="dim">Where much changes, less of the past is kept.</p>
+      <h2>Retained history</h2>
+      <p class="dim">Busier directories retain a shorter history.</p>
       <dl class="facts">
         ${back.map(({ path, since }) => [
           html`<dt class="mono">${path}</dt>`,
@@ -396,7 +396,7 @@ function Aside({ params, busiest, back, index }) {
       </dl>
     </section>`}
     <section>
-      <h2>Go on in a terminal</h2>
+      <h2>Watch from the command line</h2>
       <${Command} text=${terminal(params, index)} />
     </section>
   </aside>`;
@@ -432,7 +432,7 @@ function Pulse({ rate }) {
   const [bars, mean] = rate.look();
   const highest = Math.max(...bars);
   const usual = bars.filter(Boolean).toSorted((a, b) => a - b);
-  const words = `Events of the last five minutes, at most ${format.number(highest / 2)} a second`;
+  const words = `Events in the last five minutes, peak ${format.number(highest / 2)} per second`;
   return html`<div class="pulse">
     <svg viewBox="0 0 1198 52" preserveAspectRatio="none" role="img" aria-label=${words}>
       ${bars.map((count, at) => {
@@ -441,7 +441,7 @@ function Pulse({ rate }) {
         return html`<rect class=${hot && "hot"} x=${at * 8} y=${52 - height} width="6" height=${height} />`;
       })}
     </svg>
-    <p><b>${mean > 0 && mean < 1 ? "< 1" : format.number(mean)}</b><br /><span class="dim">events a second</span></p>
+    <p><b>${mean > 0 && mean < 1 ? "< 1" : format.number(mean)}</b><br /><span class="dim">events per second</span></p>
   </div>`;
 }
 
@@ -547,7 +547,7 @@ function Events({ route, me, figures }) {
       <${Pulse} rate=${rate} />
       <${ChangeList} ...${list} />
       ${log.problem && Problem(log.problem)}
-      ${log.ready && !rows.length && html`<p class="apart dim">${me.member} remembers no change here. New ones appear as they happen.</p>`}
+      ${log.ready && !rows.length && html`<p class="apart dim">${me.member} has no recorded changes here. New changes appear as they happen.</p>`}
     </div>
     <${Aside} ...${log} params=${params} index=${index} />
   </main>`;
@@ -560,7 +560,7 @@ registerScreen({
   component: Events,
   keys: [
     ["j k", "next and previous event"],
-    ["→ ←", "open and close it"],
-    ["p", "pause, and go on"],
+    ["→ ←", "expand or collapse"],
+    ["p", "pause or resume"],
   ],
 });

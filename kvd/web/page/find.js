@@ -36,8 +36,8 @@ function summary({ hits, searched, of, done, more, problem }) {
   if (problem) return problem;
   if (!done) return `Searching, ${format.number(searched ?? 0)}${of ? ` of ${format.number(of)}` : ""} names so far`;
   const names = format.count(searched ?? 0, "name");
-  if (!hits.length) return `No name has this in it. ${names} searched.`;
-  return `${more ? "The first " : ""}${format.count(hits.length, "hit")} in ${names}`;
+  if (!hits.length) return `No matches in ${names}.`;
+  return `${more ? "First " : ""}${format.count(hits.length, "match", "matches")} in ${names}`;
 }
 
 export function Find({ root, roots }) {
@@ -73,7 +73,7 @@ export function Find({ root, roots }) {
     setOpen(true);
   };
   const shown = open && text !== "";
-  const label = roots.length > 1 ? `Go to a key of ${root}` : "Go to a key";
+  const label = roots.length > 1 ? `Go to a ${root} key` : "Go to a key";
   return html`<div class="find" onFocusOut=${() => setOpen(false)}>
     <label class="field">
       <${Icon} name="find" />

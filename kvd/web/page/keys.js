@@ -90,7 +90,7 @@ function Change({ change, restore }) {
       ${unseen(old, before) || unseen(now, after)
         ? html`<p>${[before, after].filter((size) => size != null).map(format.bytes).join(" → ")}</p>`
         : html`<${Diff} old=${old} now=${now} max=${12} />`}
-      ${restore && now != null && html`<button class="button plain" onClick=${() => restore(now)}>Put back</button>`}
+      ${restore && now != null && html`<button class="button plain" onClick=${() => restore(now)}>Restore</button>`}
     </div>
   </li>`;
 }
@@ -99,8 +99,8 @@ function Change({ change, restore }) {
 function Changes({ changes, since, modified, restore }) {
   const told = since ? ` since ${format.moment(since)}` : "";
   return html`<div class="sheet-head">
-      <h2>Changes</h2>
-      <span class="dim">${changes.length ? format.number(changes.length) + told : `None${told}`}</span>
+      <h2>History</h2>
+      <span class="dim">${changes.length ? format.count(changes.length, "change") + told : `No changes${told}`}</span>
     </div>
     <ol class="changes">
       ${changes.map((change) => html`<${Change} key=${change.index} change=${change} restore=${change.index !== modified && restore} />`)}
@@ -110,11 +110,11 @@ function Changes({ changes, since, modified, restore }) {
 function Content({ root, entry, fresh }) {
   const [view, setView] = useState(VIEWS[0]);
   const { value, head, size, path } = entry;
-  const save = html`<button class="button" onClick=${() => download({ root, path })}>Save as file</button>`;
+  const save = html`<button class="button" onClick=${() => download({ root, path })}>Download</button>`;
   if (value == null) {
     return html`<div class="sheet-head">
         <h2>Value</h2>
-        <span class="dim">${entry.text ? "" : "No text, "}${format.bytes(size)}${head?.length < 2 * size && ", of which this is the beginning"}</span>
+        <span class="dim">${entry.text ? "" : "Binary, "}${format.bytes(size)}${head?.length < 2 * size && " (preview)"}</span>
         <div class="choice">${save}</div>
       </div>
       <${Value} head=${head ?? ""} />`;
@@ -124,7 +124,7 @@ function Content({ root, entry, fresh }) {
   return html`<div class="sheet-head">
       <h2>Value</h2>
       <span class="dim">${describeValue(value, size)}</span>
-      <div class="choice" role="group" aria-label="Shown as">
+      <div class="choice" role="group" aria-label="Display format">
         ${views.map((name) => html`<button aria-pressed=${name === shown} onClick=${() => setView(name)}>${name}</button>`)}
       </div>
     </div>
@@ -146,15 +146,15 @@ function Entries({ tree, directory }) {
   if (problem && !directory.children) return html`<p class="problem">${problem.message}</p>`;
   if (!directory.children) return html`<${Waiting} />`;
   if (!total) {
-    const hidden = root === "v2" && " Names that begin with _ are not listed; their path opens them.";
-    return html`<p class="dim empty">${match ? `No name here has “${match}” in it.` : "Nothing is listed here."}${hidden}</p>`;
+    const hidden = root === "v2" && " Hidden keys (names that start with _) are not listed. Enter the full path to open one.";
+    return html`<p class="dim empty">${match ? `No names contain “${match}”.` : "This directory is empty."}${hidden}</p>`;
   }
   const space = { paddingTop: `${first * ROW_PX}px`, paddingBottom: `${(rows.length - last) * ROW_PX}px` };
   const row = ({ entry, at }) =>
     entry
       ? html`<div role="row" key=${entry.path} aria-rowindex=${at + 2}>
           <span role="cell"><a href=${link.keys(root, entry.path)} class=${entry.dir ? "dir" : ""}>${entry.name || "/"}</a></span>
-          <span role="cell" class="peek">${entry.dir ? inside(entry) : entry.text === false ? "no text" : entry.value}</span>
+          <span role="cell" class="peek">${entry.dir ? inside(entry) : entry.text === false ? "binary" : entry.value}</span>
           <span role="cell" class="num">${format.bytes(entry.size)}</span>
           <span role="cell" class="num">${lifetime(entry, now)}</span>
         </div>`
@@ -162,7 +162,7 @@ function Entries({ tree, directory }) {
   return html`<div class="entries" role="table" aria-label="Entries" aria-rowcount=${total + 1}>
     <div role="row" class="names" aria-rowindex="1">
       <span role="columnheader">Name</span><span role="columnheader">Value</span>
-      <span role="columnheader" class="num">Size</span><span role="columnheader" class="num">Lives for</span>
+      <span role="columnheader" class="num">Size</span><span role="columnheader" class="num">TTL</span>
     </div>
     <div role="rowgroup" ref=${list} style=${space}>${shown.map(row)}</div>
   </div>`;
@@ -175,7 +175,7 @@ const inside = ({ root, count }) =>
 // What the one who asked may read instead; `to` makes a link of a path.
 export function Outside({ user, read = [], to }) {
   const parts = read.map((pattern) => html` <a class="mono" href=${to(pattern.replace(/\/?\*.*$/, "") || "/")}>${pattern}</a>`);
-  return html`<p>${user || "A guest"} may read${parts.length ? parts : " nothing here"}. This is outside.</p>`;
+  return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
 }
 
 export const Waiting = () => html`<div class="waiting" aria-hidden="true"><i /><i /><i /></div>`;
@@ -207,27 +207,27 @@ function About({ root, path, entry, me, figures, reload }) {
     [`Modified ${point}`, format.number(entry.modified)],
     [`Created ${point}`, format.number(entry.created)],
     entry.version != null && ["Version", format.number(entry.version)],
-    ["Time to live", lifetime(entry, now) || (!entry.lease && !entry.dir && "none")],
+    ["TTL", lifetime(entry, now) || (!entry.lease && !entry.dir && "none")],
     entry.lease && ["Lease", html`<span class="mono">${entry.lease}</span>`],
     !entry.dir && ["Size", format.bytes(entry.size)],
   ].filter((fact) => fact && fact[1]);
   const lost = figures?.members && !figures.leader;
   return html`<aside class="aside scroll">
     <section>
-      <h2>${entry.dir ? "This directory" : "This key"}</h2>
+      <h2>${entry.dir ? "Directory details" : "Key details"}</h2>
       <dl class="facts">${facts.map(([name, value]) => [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`])}</dl>
     </section>
     <section>
-      <h2>How fresh this is</h2>
+      <h2>Read consistency</h2>
       <p class="dim">
-        From the memory of ${me.member}, ${lost
-          ? `as of ${format.clock(figures.verdict?.since ?? entry.at)}: there is no majority to ask.`
-          : `which was at ${point} ${format.number(entry.index)} at ${format.clock(entry.at)}. A majority ${entry.asked_majority ? "agreed" : "was not asked"}.`}
+        ${entry.asked_majority && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${lost
+          ? `as of ${format.clock(figures.verdict?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
+          : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.asked_majority ? "Confirmed by a quorum" : "It may be stale"}.`}
       </p>
-      ${!entry.asked_majority && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Ask a majority</button></p>`}
+      ${!entry.asked_majority && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
     </section>
     <section>
-      <h2>The same in a terminal</h2>
+      <h2>Command line</h2>
       ${commands(root, path, entry.dir).map((text) => html`<${Command} text=${text} />`)}
     </section>
   </aside>`;
@@ -236,13 +236,13 @@ function About({ root, path, entry, me, figures, reload }) {
 function Missing({ root, path, problem, restore }) {
   const { code, message, data } = problem;
   if (code === "forbidden") {
-    return html`<div class="empty"><h2>Not yours to read</h2><${Outside} ...${data} to=${(path) => link.keys("v2", path)} /></div>`;
+    return html`<div class="empty"><h2>Permission denied</h2><${Outside} ...${data} to=${(path) => link.keys("v2", path)} /></div>`;
   }
   if (code !== "not-found") return html`<div class="empty"><h2>${message}</h2></div>`;
   const nearest = data.nearest ?? parentOf(root, path);
   return html`<div class="empty">
-      <h2>Not there</h2>
-      <p>The nearest directory that is: <a class="mono" href=${link.keys(root, nearest)}>${nearest || "v3"}</a></p>
+      <h2>Not found</h2>
+      <p>Nearest existing directory: <a class="mono" href=${link.keys(root, nearest)}>${nearest || "v3"}</a></p>
     </div>
     ${data.changes?.length > 0 && html`<${Changes} changes=${data.changes} restore=${restore} />`}`;
 }
@@ -250,8 +250,8 @@ function Missing({ root, path, problem, restore }) {
 function lifeSentence({ changed = {}, modified, ttl, lease }) {
   const { time, before, action } = changed;
   const when = time ? format.ago(time) : before ? `before ${format.moment(before)}` : `at index ${format.number(modified)}`;
-  const end = ttl == null && !lease ? "Stays until somebody deletes it." : `Ends with its ${lease ? "lease" : "time to live"}, unless somebody renews it.`;
-  return `Changed ${when}${action ? ` by ${action}` : ""}. ${end}`;
+  const end = ttl == null && !lease ? "Does not expire." : `Expires with its ${lease ? "lease" : "TTL"} unless renewed.`;
+  return `Modified ${when}${action ? ` (${action})` : ""}. ${end}`;
 }
 
 function Node({ tree, root, path, state, reload, me, allowed }) {
@@ -298,9 +298,9 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
     </header>
     ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : lifeSentence(entry)}</p>`}
     ${isTop && me.hidden && html`<p class="note">${me.hidden}</p>`}
-    ${isTop && me.roots.length > 1 && html`<nav class="choice roots" aria-label="Stores">
+    ${isTop && me.roots.length > 1 && html`<nav class="choice roots" aria-label="API version">
       ${me.roots.map((name) => html`<a href=${link.keys(name, topOf(name))} aria-current=${name === root ? "true" : null}>${name}</a>`)}
-      <span class="dim">Each API has keys of its own.</span>
+      <span class="dim">v2 and v3 have separate key spaces.</span>
     </nav>`}
     ${content}
   </article>`;
@@ -308,7 +308,7 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
 
 const First = () => html`<div class="empty">
   <h2>No keys yet</h2>
-  <p>This makes the first:</p>
+  <p>Create one with this command:</p>
   <${Command} text=${`curl -X PUT ${base}v2/keys/hello -d value=world`} />
 </div>`;
 
@@ -323,7 +323,7 @@ function Sieve({ tree, directory }) {
     return () => clearTimeout(timer);
   }, [text]);
   const { root, path } = directory;
-  const label = path === topOf(root) ? "Show only names with" : `Show only names in ${path} with`;
+  const label = path === topOf(root) ? "Filter by name" : `Filter ${path} by name`;
   return html`<label class="head">
     <span class="field">
       <${Icon} name="sieve" />
@@ -370,11 +370,11 @@ registerScreen({
   component: Keys,
   keys: [
     ["j k", "move in the tree"],
-    ["← →", "close and open"],
-    ["Enter", "go in"],
-    ["u", "up"],
+    ["← →", "collapse or expand"],
+    ["Enter", "open"],
+    ["u", "go to the parent"],
     ["w", "watch"],
     ["y", "copy the path"],
-    ["e", "edit, when allowed"],
+    ["e", "edit (if enabled)"],
   ],
 });

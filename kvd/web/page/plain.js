@@ -4,7 +4,7 @@ import { ApiError, ask, replaceApi } from "./api.js";
 import { encodePath, query } from "./format.js";
 
 const LARGE_BYTES = 4_000_000;
-const NONE = "This cluster is an etcd, which does not tell this.";
+const NONE = "This information is not available from an etcd cluster.";
 
 // Read an answer as a whole, unless it is long and the reader thinks better of it.
 async function textOf(reply, path) {
@@ -17,9 +17,9 @@ async function textOf(reply, path) {
     text += value;
     if (text.length < most) continue;
     most = Infinity;
-    if (confirm(`${path} is large, and an etcd sends it as a whole. Load all of it?`)) continue;
+    if (confirm(`${path} is large, and etcd cannot send it in pages. Load all of it?`)) continue;
     await reader.cancel();
-    throw new ApiError(0, "large", `${path} is too large to be listed.`);
+    throw new ApiError(0, "large", `${path} is too large to list.`);
   }
 }
 
@@ -71,7 +71,7 @@ function kindOf(action, before) {
 
 // A watch in the place of the stream.
 async function follow(name, { below, key }, on, signal) {
-  if (name !== "stream") throw new ApiError(404, "not-found", "An etcd does not search. Type a whole path.");
+  if (name !== "stream") throw new ApiError(404, "not-found", "Search is not available with etcd. Enter a full path.");
   let { index } = await read("/", {}, { signal });
   on.open();
   while (!signal.aborted) {

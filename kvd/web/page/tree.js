@@ -160,7 +160,7 @@ function Row({ row, id, here, active, now, onClick }) {
   >
     ${dir ? html`<${Icon} name="twist" class=${open ? "twist open" : "twist"} />` : html`<span class="leaf" />`}
     <span class=${dir ? "dir" : "name"}>${label(entry)}</span>
-    <span class="peek">${dir || text !== false ? value : "no text"}</span>
+    <span class="peek">${dir || text !== false ? value : "binary"}</span>
     <span class=${dir ? "end" : "end ttl"}>${dir ? format.number(count) : lifetime(entry, now)}</span>
   </li>`;
 }

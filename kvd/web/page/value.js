@@ -114,7 +114,7 @@ export function Diff({ old, now, around = 0, max = 60 }) {
     const indent = indents.reduce((least, size, at) => (chosen[at][1] ? Math.min(least, size) : least), 99);
     return chosen.map(([kind, line]) => [kind, line.slice(indent)]);
   }, [old, now, around]);
-  if (!lines.length) return html`<p class="dim">The same value.</p>`;
+  if (!lines.length) return html`<p class="dim">Value unchanged.</p>`;
   const shown = whole ? lines : lines.slice(0, max);
   const tag = { "-": "del", "+": "ins", " ": "div" };
   return html`<div class="diff">
@@ -164,17 +164,17 @@ function hexLines(bytes) {
 export function Value({ text, head, view = "Formatted", fresh }) {
   const lines = useMemo(() => {
     if (head != null) return hexLines(Uint8Array.from(head.match(/../g) ?? [], (pair) => parseInt(pair, 16)));
-    if (view === "Bytes") return hexLines(new TextEncoder().encode(text).slice(0, HEX_MAX));
+    if (view === "Hex") return hexLines(new TextEncoder().encode(text).slice(0, HEX_MAX));
     return view === "Formatted" ? linesOf(text) : plainLines(text);
   }, [text, head, view]);
-  if (text === "") return html`<p class="dim empty">An empty text.</p>`;
-  const hex = head != null || view === "Bytes";
-  const look = hex ? "hex" : view === "As stored" && lines.length <= WRAPPED_MAX ? "wrap" : "";
+  if (text === "") return html`<p class="dim empty">Empty value.</p>`;
+  const hex = head != null || view === "Hex";
+  const look = hex ? "hex" : view === "Raw" && lines.length <= WRAPPED_MAX ? "wrap" : "";
   return html`<${Lines} lines=${lines} fresh=${fresh} look=${look} />
-    ${hex && text?.length > HEX_MAX && html`<p class="dim">The first ${format.bytes(HEX_MAX)}.</p>`}`;
+    ${hex && text?.length > HEX_MAX && html`<p class="dim">Showing the first ${format.bytes(HEX_MAX)}.</p>`}`;
 }
 
-export const VIEWS = ["Formatted", "As stored", "Bytes"];
+export const VIEWS = ["Formatted", "Raw", "Hex"];
 
 // What a value is, in a few words: "JSON, 209 bytes, stored on one line".
 export function describeValue(text, size) {
