@@ -111,7 +111,8 @@ def test_flags_are_etcdctls(shell, running):
         in shell.err
     )
     assert not os.path.exists(shell.path("b/member/wal"))
-    assert len(os.listdir(shell.path("log/of/b"))) == 2
+    names = sorted(os.listdir(shell.path("log/of/b")))
+    assert [name.partition(".")[2] for name in names] == ["wal", "seal.tmp", ""]
     assert shell.backup("--with-v3=false", to="c") == 0
     assert "v3" not in shell.err
 

@@ -96,6 +96,12 @@ class Persistence(Protocol):
             twentieth of the instructions of a write that is alone.
         """
 
+    def seal_tail(self) -> Deferred[None]:
+        """
+        Record that the completed saves are durable, so that corruption in them is
+        never mistaken for a torn write. Does nothing while the disk is busy.
+        """
+
     def create_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
         """Begin a snapshot of this member's own making; commit makes it the newest."""
 

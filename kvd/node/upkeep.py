@@ -21,6 +21,9 @@ from kvd.timers import Timers
 _log: Final = Logger(__name__)
 PUBLISH_RETRY_SECONDS = 0.5
 
+SEAL_SECONDS: Final = 0.2
+"""The interval at which the tail of the WAL is sealed if there were saves."""
+
 HANDOVER_PAUSE_ELECTIONS = 10
 """Election timeouts between two attempts of a leader to hand over because of its disk."""
 
@@ -79,6 +82,7 @@ class Upkeep:
             self._settings.disk_check_seconds, self._check_disk, now=True
         )
         self._timers.every(self._settings.election_seconds, self._check_leadership)
+        self._timers.every(SEAL_SECONDS, self._context.persistence.seal_tail)
         self._publish()
 
     def stop(self) -> None:

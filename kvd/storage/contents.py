@@ -18,6 +18,7 @@ from kvd.storage.recovery import NOTHING, reconcile
 from kvd.storage.replay import Replay
 from kvd.storage.segments import list_segments
 from kvd.storage.snapshots import READ_BYTES_MAX, SnapshotFile, examine, read_piece
+from kvd.storage.tail import sealed_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
@@ -153,6 +154,7 @@ def _put_together(
         identity,
         segments,
         snapshot_index=newest.meta.index,
+        tail_seal=sealed_position(view.log),
         writable=None,
     )
     yield from replay.run()

@@ -20,7 +20,7 @@ from zlib import crc32
 
 import attrs
 
-from kvd.errors import StorageError, invariant
+from kvd.errors import Damaged, StorageError, invariant
 from kvd.storage.disk import Disk, Lock
 from kvd.storage.etcd_files import refuse_etcd_files
 from kvd.storage.folder import FOLDER_BYTES_MAX, Folder, decode_folder, encode_folder
@@ -168,7 +168,7 @@ class DataDir:
         try:
             return decode_folder(self._disk.read(self.folder_path, 0, FOLDER_BYTES_MAX))
         except ValueError as error:
-            raise StorageError(str(error), path=self.folder_path) from error
+            raise Damaged(str(error), path=self.folder_path) from error
 
     def write_folder(self, folder: Folder) -> None:
         """
@@ -213,7 +213,7 @@ class DataDir:
         try:
             identity, self.backup_of = decode_identity(data)
         except ValueError as error:
-            raise StorageError(str(error), path=self.identity_path) from error
+            raise Damaged(str(error), path=self.identity_path) from error
         return identity
 
 

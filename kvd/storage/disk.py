@@ -128,6 +128,8 @@ class Disk(Readable, Protocol):
     def free_bytes(self, folder: str) -> int: ...
 
 
+DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+
 _ZEROS_MAX: Final = 1 << 20  # written at one time
 
 # Errors of posix_fallocate that mean: there is no room, or the file system cannot do it.

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import errno
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 from zlib_ng.zlib_ng import crc32
 
@@ -25,7 +24,7 @@ from kvd.node.interfaces import SnapshotReader
 from kvd.node.settings import least_free_bytes
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.storage.data_dir import DataDir, Identity, StorageSettings, refused
-from kvd.storage.disk import Disk
+from kvd.storage.disk import DISK_FULL, Disk
 from kvd.storage.folder import Folder
 from kvd.storage.records import Mark, Save
 from kvd.storage.snapshots import (
@@ -39,8 +38,6 @@ from kvd.storage.wal import Wal
 from kvd.storage.worker import Worker, WorkerLoad
 
 T = TypeVar("T")
-
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Storage:
@@ -98,6 +95,10 @@ class Storage:
         what = (hard_state, tuple(entries), snapshot)
         job = partial(self._guarded, self._save, what)
         self._worker.call_for(saved, self._counted(job))
+
+    def seal_tail(self) -> Deferred[None]:
+        wal = self._open_wal()
+        return succeed(None) if wal.is_tail_sealed else self.run(wal.seal_tail)
 
     def create_snapshot(self, meta: SnapshotMeta) -> Writer:
         return Writer(self, meta, own=True)
@@ -399,7 +400,7 @@ class Writer:
             self._discard()
             raise
         except OSError as error:
-            if error.errno not in _FULL:
+            if error.errno not in DISK_FULL:
                 raise
             self._discard()
             raise NoRoom(str(refused(error))) from error

@@ -45,6 +45,8 @@ _MARK: Final = Struct("<QQ")
 _ENTRIES: Final = Struct("<QI")  # index of the first entry, number of entries
 _ENTRY: Final = Struct("<QBI")  # term, kind, length of the data
 
+EMPTY_SAVE_BYTES: Final = 1 + _ENTRIES.size
+
 _HAS_HARD_STATE: Final = 1
 _HAS_MARK: Final = 2
 _RESETS: Final = 4
@@ -220,6 +222,12 @@ def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
     ):
         return None
     return RecordHeader(position, length, type_, previous, body_crc, crc)
+
+
+def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
+    """Return whether an invalid header still has the expected salt or previous CRC."""
+    fields = _RECORD.unpack_from(data)
+    return bool(fields[0] == salt or fields[5] == previous)
 
 
 def salt_bytes(salt: int) -> bytes:

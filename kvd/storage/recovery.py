@@ -19,10 +19,11 @@ from kvd.storage.data_dir import (
     remove_files,
 )
 from kvd.storage.disk import Disk
-from kvd.storage.records import SEGMENT_HEADER_BYTES, Mark, Save
+from kvd.storage.records import EMPTY_SAVE, SEGMENT_HEADER_BYTES, Mark, Save
 from kvd.storage.replay import Replay
 from kvd.storage.segments import BESIDE, list_segments, segment_name
 from kvd.storage.snapshots import RECEIVED_SUFFIX, SnapshotFile, SnapshotFolder
+from kvd.storage.tail import sealed_position
 from kvd.storage.wal import Wal
 
 NOTHING = SnapshotFile(
@@ -83,7 +84,8 @@ def recover(
     # A name that is seen here may not be durable yet, and all below rests on it.
     for folder in (data.member_folder, data.snap_folder, data.wal_folder):
         disk.sync_folder(folder)
-    segments = list_segments(data.wal_folder, disk.list(data.wal_folder))
+    names = disk.list(data.wal_folder)
+    segments = list_segments(data.wal_folder, names)
     if not segments:
         raise Damaged("the log is gone", path=data.wal_folder)
     # The last process may have ended because a sync failed, and left its data in memory only.
@@ -97,6 +99,7 @@ def recover(
         identity,
         segments,
         snapshot_index=newest.meta.index,
+        tail_seal=sealed_position(names),
         writable=disk,
     )
     yield from replay.run()
@@ -113,7 +116,8 @@ def recover(
     wal = Wal(disk, data.wal_folder, identity, settings, random_bytes)
     wal.resume(replay)
     # Proof for the next start that everything up to here was read and is durable.
-    wal.save(Save(None, (), mark))
+    wal.save(EMPTY_SAVE if mark is None else Save(None, (), mark))
+    wal.seal_tail()
     recovered = Recovered(
         identity,
         wal.state.hard_state,

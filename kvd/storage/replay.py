@@ -11,6 +11,7 @@ from kvd.storage.disk import Disk, Readable
 from kvd.storage.log_state import LogState
 from kvd.storage.records import Save
 from kvd.storage.segments import Segment, SegmentReader, segment_name
+from kvd.storage.tail import Position
 
 PROGRESS_BYTES = 32 << 20
 
@@ -19,6 +20,7 @@ class Replay:
     """
     The log after a snapshot, read from its segments.
 
+    :param tail_seal: the WAL was durable up to this position, and must reach it.
     :param writable: the disk on which the segment that a seal promises gets its final name;
         None to change nothing, so that the log ends with the seal.
     :ivar entries: the entries after the snapshot.
@@ -38,8 +40,10 @@ class Replay:
         segments: Sequence[Segment],
         *,
         snapshot_index: int,
+        tail_seal: Position,
         writable: Disk | None,
     ) -> None:
+        self._tail_seal = tail_seal
         self._disk = disk
         self._folder = folder
         self._identity = identity
@@ -71,6 +75,15 @@ class Replay:
                 self._adopt(self._writable)
             first = False
             position += 1
+        end = self.segments[-1]
+        if Position(end.sequence, self.size) < self._tail_seal:
+            sequence, offset = self._tail_seal
+            raise Damaged(
+                "the WAL is corrupt or truncated here; it was durable up to offset"
+                f" {offset} of segment {sequence:x}",
+                path=end.path,
+                offset=self.size,
+            )
 
     def _first_needed(self) -> int:
         wanted = self._snapshot_index + 1

@@ -3,14 +3,15 @@ Reads the segment files of the log record by record, and judges a torn end.
 
 The tail rule (``docs/design/disk-format.rst``): a record is written only after the one
 before it was synced, so that a power cut can spoil the last record and no other. The
-end of the last segment is cut only if nothing says that what is spoiled there was
-ever followed by anything. All other damage is a :class:`kvd.errors.StorageError`.
-Zeros up to the end of the file are space allocated ahead.
+end of the last segment is truncated only if nothing follows the bad record and it
+looks torn (:mod:`kvd.storage.tail`). Anything else is corruption. Zeros up to the end
+of the file are preallocated space.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 import attrs
 from zlib_ng.zlib_ng import crc32
@@ -19,6 +20,7 @@ from kvd.errors import Damaged, StorageError
 from kvd.storage.data_dir import TEMPORARY, Identity, refused
 from kvd.storage.disk import Readable
 from kvd.storage.records import (
+    EMPTY_SAVE_BYTES,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     BadBytes,
@@ -28,13 +30,18 @@ from kvd.storage.records import (
     decode_record_header,
     decode_save,
     decode_segment_header,
+    resembles_record_header,
     salt_bytes,
 )
+from kvd.storage.tail import SECTOR_BYTES, lost_a_sector, zeroed_sectors
 
 WAL_SUFFIX = ".wal"
 # Names that may lie beside the log: our lock, and a file system's own folder.
 BESIDE = frozenset({"lock", "lost+found"})
 _WINDOW_BYTES = 1 << 20
+_CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
+# The CRC-32 of any data that ends with its own CRC, as a record header does.
+_CRC_RESIDUE: Final = 0x2144DF1C
 
 
 @attrs.define
@@ -284,6 +291,8 @@ class SegmentReader:
             end = offset + RECORD_HEADER_BYTES + header.length
             if not is_unused(self.window, end):
                 raise damaged("a damaged record, followed by more data", offset)
+            if not _is_torn_body(self.window, offset, header):
+                raise damaged(_CORRUPT_TAIL, offset)
             return True
         if is_unused(self.window, offset):
             return False
@@ -294,4 +303,30 @@ class SegmentReader:
             raise damaged(
                 f"a damaged record, followed by another at offset {follower}", offset
             )
+        if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):
+            raise damaged(_CORRUPT_TAIL, offset)
         return True
+
+
+def _is_torn_body(window: Window, offset: int, header: RecordHeader) -> bool:
+    """Return whether the last record, whose body is invalid, may be truncated."""
+    start = offset + RECORD_HEADER_BYTES
+    body = window.take(start, header.length)
+    if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
+        return True
+    # The sector that holds the end of the valid header was written.
+    written = -start % SECTOR_BYTES
+    zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
+    return lost_a_sector(zeroed, body, header.body_crc)
+
+
+def _is_torn_header(window: Window, offset: int, *, salt: int, chain: int) -> bool:
+    """Return whether the last record, whose header is invalid, may be truncated."""
+    end = offset + RECORD_HEADER_BYTES
+    if is_unused(window, end):
+        return True  # Only an empty save has a body of zeros.
+    sectors = window.take(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
+    if not resembles_record_header(sectors, salt=salt, previous=chain):
+        return True  # The sector was not written, and shows zeros or stale data.
+    zeroed = zeroed_sectors(sectors, offset)
+    return lost_a_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)

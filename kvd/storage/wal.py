@@ -11,7 +11,7 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.histogram import Histogram, Peak, doubling
 from kvd.raft.messages import HardState
 from kvd.storage.data_dir import TEMPORARY, Identity, StorageSettings
-from kvd.storage.disk import AppendFile, Disk
+from kvd.storage.disk import DISK_FULL, AppendFile, Disk
 from kvd.storage.log_state import LogState
 from kvd.storage.records import (
     EMPTY_SAVE,
@@ -26,6 +26,7 @@ from kvd.storage.records import (
 )
 from kvd.storage.replay import Replay
 from kvd.storage.segments import Segment, segment_name
+from kvd.storage.tail import START, Position, seal_name
 
 FSYNC_SECONDS = doubling(0.001, 14)  # etcd's bounds
 _UNALLOCATED: Final = sys.maxsize
@@ -85,6 +86,10 @@ class Wal:
         self._salt = 0
         self._chain = 0
         self._released_index = 0
+        # The end of the last save that is not empty. No tail seal lies beyond it.
+        self._saved_sequence = 0
+        self._saved_offset = 0
+        self._tail_seal = START
         self.state = LogState(HardState(), last_index=0, last_term=0)
 
     def begin(self) -> None:
@@ -114,6 +119,7 @@ class Wal:
         # That the segment could be read does not mean that it was ever synced, and nothing may be
         # written behind a record that is not synced.
         self._file.sync()
+        self._note_saved()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
@@ -123,9 +129,43 @@ class Wal:
             self.cut()
         self.state.advance(save)
         self._write(RecordType.SAVE, encode_save(save))
+        if save is not EMPTY_SAVE:
+            self._note_saved()
         if save.entries:
             segment = self._segments[-1]
             segment.max_index = max(segment.max_index, save.entries[-1].index)
+
+    @property
+    def is_tail_sealed(self) -> bool:
+        """True if the tail seal covers every save; any thread may read this."""
+        return self._tail_seal == Position(self._saved_sequence, self._saved_offset)
+
+    def seal_tail(self) -> None:
+        """
+        Record that every save so far is durable, so that it is never taken for torn.
+
+        This is one rename without an fsync. A power failure may bring back an earlier
+        seal, which is still true. On a full disk, the earlier seal stays.
+        """
+        if self.is_tail_sealed:
+            return
+        position = Position(self._saved_sequence, self._saved_offset)
+        previous = f"{self._folder}/{seal_name(self._tail_seal)}"
+        path = f"{self._folder}/{seal_name(position)}"
+        try:
+            if self._disk.exists(previous):
+                self._disk.rename(previous, path)
+            else:
+                self._disk.create(path).close()
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            return
+        self._tail_seal = position
+
+    def _note_saved(self) -> None:
+        self._saved_sequence = self._segments[-1].sequence
+        self._saved_offset = self._size
 
     def cut(self) -> None:
         """End this segment and begin the next."""
@@ -167,6 +207,8 @@ class Wal:
         file = self._open_file()
         self._trim(file)
         file.close()
+        self.seal_tail()
+        self._disk.sync_folder(self._folder)
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
         """Encode the next record; gives also its CRC."""

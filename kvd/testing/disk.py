@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random
 
+from kvd.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Folder, Inode, apply
 from kvd.testing.handles import SimulatedFile, SimulatedHeldFile, SimulatedLock
@@ -21,6 +22,11 @@ def _split(path: str) -> tuple[str, str]:
     return folder or "/", name
 
 
+def _whole_sectors(offset: int, size: int) -> int:
+    """Round the size of a write at ``offset`` down to end at a sector boundary."""
+    return max(0, size - (offset + size) % SECTOR_BYTES)
+
+
 class SimulatedDisk:
     """
     Provides :class:`kvd.storage.disk.Disk`, in memory.
@@ -28,6 +34,7 @@ class SimulatedDisk:
     What is appended is seen at once and kept by :meth:`power_cut` only after ``sync``;
     what is created, renamed or removed only after ``sync_folder``. Of the rest a power
     cut keeps some beginning: bytes up to anywhere, steps of a folder up to anywhere.
+    Unless the file ends there, a write is torn only at a sector boundary.
 
     :ivar boot: counts the runs of the machine; handles of an earlier one are dead.
     :ivar crash_after: number of changing calls until the power fails; -1: never.
@@ -189,7 +196,10 @@ class SimulatedDisk:
             self._change()
         except SimulatedCrash:
             # The power goes while the bytes are on their way.
-            inode.append(data[: self._random.randint(0, len(data))])
+            written = self._random.randint(0, len(data))
+            if written < min(len(data), inode.ahead):
+                written = _whole_sectors(len(inode.data), written)
+            inode.append(data[:written])
             raise
         inode.append(data)
 
@@ -279,18 +289,24 @@ class SimulatedDisk:
             kept = unsynced
         else:
             kept = self._random.randint(0, unsynced)
+        if kept < unsynced and inode.synced_size > inode.synced:
+            kept = _whole_sectors(inode.synced, kept)
         del inode.data[inode.synced + kept :]
         if inode.ahead and inode.synced_size == inode.synced:
             # The space ahead was allocated for this write, and may be lost with it.
             inode.ahead = self._random.choice((0, inode.ahead))
+            if inode.ahead and kept < unsynced:
+                del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
         elif inode.synced_size > inode.synced:
             # In allocated space the file keeps its length, and any part may be missing.
             missing = self._random.choice((0, self._random.randint(0, kept)))
+            missing = _whole_sectors(inode.synced, missing)
             inode.data[inode.synced : inode.synced + missing] = bytes(missing)
             inode.ahead = max(0, inode.synced_size - len(inode.data))
         elif kept < unsynced and self._random.randrange(8) < _ZEROS_IN_8:
             # The length reached the disk, the bytes did not.
-            inode.data += bytes(unsynced - kept)
+            del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
+            inode.data += bytes(inode.synced + unsynced - len(inode.data))
         inode.synced = len(inode.data)
         inode.synced_size = inode.size
         return 0 < kept < unsynced

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
@@ -79,6 +79,7 @@ class MemoryDisk:
         self.write_seconds = 0.0
         self.broken: StorageError | None = None
         self.saves = 0
+        self.sealed_saves = 0
         self.aborted = 0
         self.compacted: list[int] = []
 
@@ -114,6 +115,10 @@ class MemoryDisk:
 
     def _received(self, meta, content):
         self.received[meta.index] = (meta, content)
+
+    def seal_tail(self):
+        self.sealed_saves = self.saves
+        return succeed(None)
 
     def create_snapshot(self, meta):
         self.writers += 1

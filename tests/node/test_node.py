@@ -828,6 +828,14 @@ def test_a_follower_far_behind_gets_a_snapshot():
     assert follower.node.status().raft.configuration.voters == {1, 2, 3}
 
 
+def test_every_member_seals_its_wal_shortly_after_a_save():
+    world = World(3).start()
+    put(world.leader, "/k", "v")
+    world.run(0.5)
+    for member in (world.leader, *world.followers):
+        assert member.disk.sealed_saves == member.disk.saves > 0
+
+
 def test_what_can_be_read_of_a_running_node():
     world = World(3, snapshot_count=20, catchup_entries=5)
     before = world[1].start().node

@@ -784,7 +784,7 @@ def test_damaged_data_are_kept_and_the_member_is_replaced(house):
     house.start()
     house.run()
     house.stop()
-    (segment,) = house.disk.list("/data/member/wal")
+    segment, _seal = house.disk.list("/data/member/wal")
     house.disk.remove(f"/data/member/wal/{segment}")
     house.start()
     house.run(0.1)
@@ -1197,7 +1197,7 @@ def test_what_recovery_found_odd_is_said(house):
     house.start()
     house.run()
     house.stop()
-    (name,) = house.disk.list("/data/member/wal")
+    name, _seal = house.disk.list("/data/member/wal")
     file = house.disk.append_to(f"/data/member/wal/{name}")
     file.append(b"\x01\x02\x03")  # a write that was cut short
     file.close()

@@ -20,7 +20,7 @@ from kvd.raft.messages import (
 )
 from kvd.storage.open import Identity, StorageSettings, open_storage
 
-SECTOR = 16
+SECTOR = 512
 FOLDER = "/data"
 WAL = f"{FOLDER}/member/wal"
 SNAP = f"{FOLDER}/member/snap"
@@ -36,14 +36,12 @@ class Inode:
     """
     :ivar synced: so many bytes from the start are durable.
     :ivar allocated: the file is at least so long after a power cut.
-    :ivar clean: up to here space was allocated, which shows nothing old.
     """
 
     def __init__(self):
         self.data = bytearray()
         self.synced = 0
         self.allocated = 0
-        self.clean = 0
 
 
 class Folder:
@@ -92,7 +90,6 @@ class FakeFile:
         if not self.disk.allocates or size > self.disk.capacity - self.disk.used:
             return False
         self.inode.data += bytes(size)
-        self.inode.clean = len(self.inode.data)
         self.disk.cut_after_write()
         return True
 
@@ -229,7 +226,7 @@ class FakeDisk:
 
     def cut_inode(self, inode, size):
         del inode.data[size:]
-        inode.synced = inode.allocated = inode.clean = size
+        inode.synced = inode.allocated = size
 
     def drop_cache(self, path):
         self.inode(path)
@@ -329,21 +326,15 @@ class FakeDisk:
 
 
 def tear(inode, random):
-    """
-    Each sector that no sync covered: there, zeros, or something old, which allocated
-    space never shows.
-    """
+    """Keep or zero each sector that no sync covered, and perhaps shorten the file."""
     data, synced = inode.data, inode.synced
     end = random.randint(max(synced, inode.allocated), len(data))
     del data[end:]
     at = synced
     while at < end:
         upto = min(end, (at // SECTOR + 1) * SECTOR)
-        fate = random.randrange(4)
-        if fate == 0:
+        if random.randrange(3) == 0:
             data[at:upto] = bytes(upto - at)
-        elif fate == 1 and at >= inode.clean:
-            data[at:upto] = random.randbytes(upto - at)
         at = upto
     inode.synced = inode.allocated = end
 

@@ -106,7 +106,7 @@ def test_zeros_that_are_taken_for_the_end_at_once_are_noticed(monkeypatch):
         check_damage_is_no_end()
 
 
-def test_behind_a_record_with_a_bad_body_is_nothing_but_zeros():
+def test_a_corrupt_body_is_rejected_whatever_follows_it():
     machine, path, starts = written()
     whole = bytearray(machine.bytes_of(path))
     whole[starts[-1] - 1] ^= 1
@@ -116,7 +116,7 @@ def test_behind_a_record_with_a_bad_body_is_nothing_but_zeros():
         machine.set_bytes(path, data)
         check_refused(machine, path, starts[-2])
     machine.set_bytes(path, whole)
-    check_kept(machine, 2)
+    check_refused(machine, path, starts[-2])
 
 
 def test_zeros_are_looked_through_to_the_end_of_a_long_file():

@@ -71,6 +71,8 @@ class Life:
         choice = self.random.randrange(10)
         if choice < 6:
             self.save()
+            if choice < 2:
+                self.machine.do(self.machine.persistence.seal_tail())
         elif choice == 6 and model.hard_state.commit > model.base:
             self.own_snapshot()
         elif choice == 7:

@@ -491,8 +491,8 @@ def test_a_torn_end_of_a_real_file_is_cut(tmp_path):
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(), entries(1, 5), None))
     worker.finish(persistence.close())
-    (name,) = os.listdir(tmp_path / "d/member/wal")
-    with open(tmp_path / "d/member/wal" / name, "ab") as file:
+    (path,) = (tmp_path / "d/member/wal").glob("*.wal")
+    with open(path, "ab") as file:
         file.write(b"\x17" * 777)
     persistence, recovered, worker = opened(tmp_path)
     assert recovered.entries == entries(1, 5)

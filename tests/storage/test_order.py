@@ -147,7 +147,8 @@ def test_names_that_a_process_left_unsynced_are_synced_at_the_next_start():
         ("sync_folder", SNAP),
         ("sync_folder", WAL),
     ]
-    assert synced[4:] == [("sync", path), ("append", path), ("sync", path)]
+    assert synced[4:-1] == [("sync", path), ("append", path), ("sync", path)]
+    assert synced[-1] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
 
 
 # -- S10 ----------------------------------------------------------------------------

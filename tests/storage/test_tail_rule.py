@@ -134,23 +134,6 @@ def test_torn_tail_every_offset():
     check_torn_tail_at_record_ends()
 
 
-@pytest.mark.parametrize("fill", ["zeros", "garbage"])
-def test_sectors_of_the_last_record_that_never_arrived_are_a_torn_write(fill):
-    _, path, starts = written()
-    start, end = starts[-2], starts[-1]
-    random = seeded(7)
-    for sector in (8, 16, 64):
-        for first in range(start, end, sector):
-            for last in range(first + sector, end + sector, sector):
-                machine, _, _ = written()
-                data = machine.bytes_of(path)
-                upto = min(last, end)
-                size = upto - first
-                new = bytes(size) if fill == "zeros" else random.randbytes(size)
-                data[first:upto] = new
-                check_cut(machine, path, 7, start)
-
-
 def test_torn_tail_taken_as_valid_is_noticed(monkeypatch):
     def any_body(self, offset, header):
         return self.window.take(offset + RECORD_HEADER_BYTES, header.length)
@@ -175,14 +158,23 @@ def check_mid_log_corruption():
             check_refused(machine, path, start)
 
 
+def check_lost_header_before_the_end():
+    machine, path, starts = written()
+    start = starts[-3]
+    zeros = bytes(RECORD_HEADER_BYTES)
+    machine.bytes_of(path)[start : start + RECORD_HEADER_BYTES] = zeros
+    check_refused(machine, path, start)
+
+
 def test_mid_log_corruption_refuses_to_start():
     check_mid_log_corruption()
+    check_lost_header_before_the_end()
 
 
 def test_a_tail_rule_that_does_not_look_behind_the_bad_record_is_noticed(monkeypatch):
     monkeypatch.setattr(segments, "find_record", lambda *_, **__: -1)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
-        check_mid_log_corruption()
+        check_lost_header_before_the_end()
 
 
 def test_damage_before_the_mark_of_a_start_refuses_to_start():
@@ -370,13 +362,12 @@ def tails(machine, data, starts):
     yield from (random.randbytes(size) for size in (1, 31, 32, 33, 512, 4096))
     yield from (old[:512], old[512:1024], old[-700:])  # sectors that were another's
     yield from (whole[:size] for size in (1, 12, 31, 32, 33, 1031))
-    yield whole[:512] + bytes(520)
+    yield whole[: -end % SECTOR].ljust(len(whole), b"\0")
     yield bytes(512) + whole[512:]
     yield from (head(length) for length in (1, 2**31, 2**32 - 1))
     yield head(2**31) + random.randbytes(3000)
     yield head(100) + b"y" * 99
     yield struct.pack("<I", salt) + bytes(600)
-    yield struct.pack("<I", salt) * 300
 
 
 def check_zero_and_garbage_tail():

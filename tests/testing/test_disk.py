@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from kvd.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
 from tests.simulator.disks import FaultyDisk, take_over
 
@@ -18,6 +19,11 @@ def disk():
 
 def content(disk, path):
     return disk.read(path, 0, 1 << 20)
+
+
+def sectors(text):
+    """Return one full sector for each byte of the text."""
+    return b"".join(bytes([byte]) * SECTOR_BYTES for byte in text)
 
 
 def fresh(seed):
@@ -107,13 +113,13 @@ def test_a_file_keeps_its_allocated_length_and_may_miss_any_part_of_a_write():
         disk = fresh(seed)
         file = disk.create("/d/a")
         disk.sync_folder("/d")
-        assert file.allocate(10)
+        assert file.allocate(10 * SECTOR_BYTES)
         file.sync()
-        file.append(b"abc")
+        file.append(sectors(b"abc"))
         disk.power_cut()
         seen.add(content(disk, "/d/a"))
     texts = (b"abc", b"ab", b"a", b"", b"\0bc", b"\0\0c", b"\0b")
-    assert seen == {text.ljust(10, b"\0") for text in texts}
+    assert seen == {sectors(text.ljust(10, b"\0")) for text in texts}
 
 
 def test_an_allocation_that_was_not_synced_may_be_lost():
@@ -127,7 +133,7 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
         disk.power_cut()
         assert b"abc".startswith(content(disk, "/d/a").rstrip(b"\0"))
         sizes.add(disk.size("/d/a"))
-    assert sizes == {0, 1, 2, 3, 7, 8, 9, 10}
+    assert sizes == {0, 1, 2, 3, 7, 10}
 
 
 def test_trimming_gives_unused_space_back(disk):
