@@ -26,10 +26,12 @@ class LogState:
         self.base_index = 0
         self.mark_index = 0
 
-    def advance(self, save: Save) -> None:
+    def advance(self, save: Save, *, is_complete: bool = True) -> None:
         """
         Check a save and take it in.
 
+        :param is_complete: false if earlier saves were unreadable, so that the hard
+            state and the last entry need not agree yet.
         :raises InvariantViolated: it takes back a promise: a term, a vote, an entry
             that is committed, or leaves a gap.
         """
@@ -39,6 +41,8 @@ class LogState:
             self._advance_entries(save)
         if save.hard_state is not None:
             self._advance_hard_state(save.hard_state)
+        if not is_complete:
+            return
         state = self.hard_state
         invariant(state.commit <= self.last_index, "commit is beyond the log's end")
         invariant(self.last_term <= state.term, "an entry's term is beyond our own")

@@ -98,7 +98,10 @@ class Storage:
 
     def seal_tail(self) -> Deferred[None]:
         wal = self._open_wal()
-        return succeed(None) if wal.is_tail_sealed else self.run(wal.seal_tail)
+        # A busy worker is left to its saves; the caller tries again soon.
+        if wal.is_tail_sealed or self.busyness.jobs:
+            return succeed(None)
+        return self.run(wal.seal_tail)
 
     def create_snapshot(self, meta: SnapshotMeta) -> Writer:
         return Writer(self, meta, own=True)
@@ -193,7 +196,10 @@ class Storage:
 
     def mark(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the log; on the worker."""
-        self._open_wal().save(Save(None, (), Mark(meta.index, meta.term, resets=False)))
+        wal = self._open_wal()
+        mark = Mark(meta.index, meta.term, resets=False)
+        # Restating these makes the records that the snapshot covers unnecessary.
+        wal.save(Save(wal.state.hard_state, (), mark, wal.state.last_index + 1))
 
     def check_room(self, size: int) -> None:
         """

@@ -78,13 +78,23 @@ class Mark(NamedTuple):
 
 
 class Save(ValueClass):
-    """The content of one call of ``save``: a mark, then entries, then a hard state."""
+    """
+    The content of one call of ``save``: a mark, then entries, then a hard state.
 
-    __slots__ = ("hard_state", "entries", "mark")
+    :ivar next_index: the index after the end of the log, in a save without entries;
+        0 if it is not stated.
+    """
+
+    __slots__ = ("hard_state", "entries", "mark", "next_index")
 
     def __init__(
-        self, hard_state: HardState | None, entries: Sequence[Entry], mark: Mark | None
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        mark: Mark | None,
+        next_index: int = 0,
     ) -> None:
+        self.next_index: Final = next_index
         self.hard_state: Final = hard_state
         self.entries: Final = entries
         self.mark: Final = mark
@@ -230,6 +240,16 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
     return bool(fields[0] == salt or fields[5] == previous)
 
 
+def find_salt(data: bytes) -> int:
+    """Return the salt of the first valid record in a segment's data, or -1."""
+    for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
+        salt, position = _RECORD.unpack_from(data, offset)[:2]
+        head = data[offset : offset + RECORD_HEADER_BYTES]
+        if position == offset and decode_record_header(head, salt) is not None:
+            return int(salt)
+    return -1
+
+
 def salt_bytes(salt: int) -> bytes:
     """The bytes with which every record of the segment begins."""
     return _CRC.pack(salt)
@@ -249,7 +269,7 @@ def encode_save(save: Save) -> bytes:
         flags |= _HAS_MARK | (_RESETS if mark.resets else 0)
         parts.append(_MARK.pack(mark.index, mark.term))
     parts[0] = flags.to_bytes(1, "big")
-    expected = entries[0].index if entries else 0
+    expected = entries[0].index if entries else save.next_index
     parts.append(_ENTRIES.pack(expected, len(entries)))
     pack, datas = _ENTRY.pack, []
     for index, term, kind, data in entries:
@@ -303,4 +323,4 @@ def _decode_save(body: bytes) -> Save:
         data_at = end
     if data_at != len(body):
         raise BadBytes("a save record's body is not as long as its entries")
-    return Save(hard_state, tuple(entries), mark)
+    return Save(hard_state, tuple(entries), mark, 0 if entries else first)

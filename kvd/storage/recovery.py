@@ -20,7 +20,7 @@ from kvd.storage.data_dir import (
 )
 from kvd.storage.disk import Disk
 from kvd.storage.records import EMPTY_SAVE, SEGMENT_HEADER_BYTES, Mark, Save
-from kvd.storage.replay import Replay
+from kvd.storage.replay import UNREADABLE, Replay
 from kvd.storage.segments import BESIDE, list_segments, segment_name
 from kvd.storage.snapshots import RECEIVED_SUFFIX, SnapshotFile, SnapshotFolder
 from kvd.storage.tail import sealed_position
@@ -172,7 +172,17 @@ def reconcile(
             f"{snap_folder}: the snapshot at index {state.mark_index} is missing"
             " or damaged; the log still has everything since the one before"
         )
-    if replay.term_at_snapshot == meta.term:
+    notes.extend(
+        f"{error}; skipped it because it is no longer needed, but check the disk"
+        for error in replay.skipped
+    )
+    if replay.term_at_snapshot == UNREADABLE:
+        # A received snapshot may not have replaced a conflicting log yet.
+        if not newest.own and state.hard_state.commit < meta.index:
+            raise replay.skipped[-1]
+        if state.last_index == meta.index:
+            state.last_term = meta.term
+    if replay.term_at_snapshot in {meta.term, UNREADABLE}:
         state.raise_commit(meta.index)
         return None
     if newest.own or state.hard_state.commit >= meta.index:

@@ -17,19 +17,23 @@ import attrs
 from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import Damaged, StorageError
+from kvd.raft.messages import HardState
 from kvd.storage.data_dir import TEMPORARY, Identity, refused
 from kvd.storage.disk import Readable
 from kvd.storage.records import (
     EMPTY_SAVE_BYTES,
+    RANDOM_BYTES,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     BadBytes,
     RecordHeader,
     RecordType,
     Save,
+    SegmentHeader,
     decode_record_header,
     decode_save,
     decode_segment_header,
+    find_salt,
     resembles_record_header,
     salt_bytes,
 )
@@ -39,6 +43,7 @@ WAL_SUFFIX = ".wal"
 # Names that may lie beside the log: our lock, and a file system's own folder.
 BESIDE = frozenset({"lock", "lost+found"})
 _WINDOW_BYTES = 1 << 20
+_SALT_SEARCH_BYTES: Final = 16 << 20
 _CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
 # The CRC-32 of any data that ends with its own CRC, as a record header does.
 _CRC_RESIDUE: Final = 0x2144DF1C
@@ -202,14 +207,21 @@ class SegmentReader:
         identity: Identity,
         *,
         may_shrink: bool = False,
+        salvage: bool = False,
     ) -> None:
-        """:param may_shrink: see :class:`Window`."""
+        """
+        :param may_shrink: see :class:`Window`.
+        :param salvage: read the records even if the segment's header is corrupt.
+        """
         self.window = Window(disk, segment.path, may_shrink=may_shrink)
         try:
             start = self.window.take(0, SEGMENT_HEADER_BYTES)
             self.header, self.salt = decode_segment_header(start)
         except BadBytes as error:
-            raise self.window.damaged(str(error), 0) from error
+            salt = find_salt(self.window.take(0, _SALT_SEARCH_BYTES)) if salvage else -1
+            if salt < 0:
+                raise self.window.damaged(str(error), 0) from error
+            self.header, self.salt = _assumed_header(segment, identity), salt
         header = self.header
         if (header.cluster_id, header.member_id) != (
             identity.cluster_id,
@@ -230,10 +242,13 @@ class SegmentReader:
         self.torn = False
         self.sealed = False
 
-    def saves(self, *, last: bool) -> Iterator[tuple[int, Save]]:
+    def saves(self, *, last: bool) -> Iterator[tuple[int, Save | Damaged]]:
         """
         Yield each save with its offset; afterwards :attr:`end` is the offset of the
         end.
+
+        A corrupt record is yielded as an error, and reading resumes at the next valid
+        header. The caller decides whether it can do without what was skipped.
 
         :param last: true for the last of all segments, whose end may be torn.
         """
@@ -242,7 +257,12 @@ class SegmentReader:
             header = self._next_header(offset)
             body = None if header is None else self._whole_body(offset, header)
             if header is None or body is None:
-                self.torn = self._judge_tail(offset, header, last=last)
+                try:
+                    self.torn = self._judge_tail(offset, header, last=last)
+                except Damaged as corruption:
+                    yield offset, corruption
+                    if self._skip(offset, header):
+                        continue
                 return
             self.end = offset + RECORD_HEADER_BYTES + header.length
             self.chain = header.crc
@@ -259,6 +279,19 @@ class SegmentReader:
                 raise self.window.damaged(f"unknown record type {header.type}", offset)
         if not last and not self.sealed:
             raise self.window.damaged("the segment's end is missing", self.end)
+
+    def _skip(self, offset: int, header: RecordHeader | None) -> bool:
+        """Move to the record after a corrupt one; return whether there is one."""
+        after = offset + (1 if header is None else RECORD_HEADER_BYTES + header.length)
+        found = find_record(self.window, after, salt=self.salt, chain=self.chain)
+        if found < 0:
+            return False
+        head = self.window.take(found, RECORD_HEADER_BYTES)
+        follower = decode_record_header(head, self.salt)
+        if follower is None or follower.position != found:
+            return False
+        self.end, self.chain = found, follower.previous
+        return True
 
     def _next_header(self, offset: int) -> RecordHeader | None:
         head = self.window.take(offset, RECORD_HEADER_BYTES)
@@ -306,6 +339,19 @@ class SegmentReader:
         if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):
             raise damaged(_CORRUPT_TAIL, offset)
         return True
+
+
+def _assumed_header(segment: Segment, identity: Identity) -> SegmentHeader:
+    return SegmentHeader(
+        member_id=identity.member_id,
+        cluster_id=identity.cluster_id,
+        sequence=segment.sequence,
+        first_index=segment.first_index,
+        last_term=0,
+        hard_state=HardState(),
+        previous=0,
+        random=bytes(RANDOM_BYTES),
+    )
 
 
 def _is_torn_body(window: Window, offset: int, header: RecordHeader) -> bool:

@@ -82,17 +82,21 @@ def encode_header(meta: SnapshotMeta, identity: Identity, *, own: bool) -> bytes
     return head + ids + _CRC.pack(crc32(head + ids))
 
 
+def _check_header_crc(data: bytes) -> None:
+    if (
+        len(data) < _HEADER.size
+        or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
+    ):
+        raise BadBytes("the snapshot's header does not agree with its checksum")
+
+
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     """
     Decode what :func:`encode_header` was given.
 
     :raises BadBytes: for anything else.
     """
-    if (
-        len(data) < _HEADER.size
-        or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
-    ):
-        raise BadBytes("the snapshot's header does not agree with its checksum")
+    _check_header_crc(data)
     (_, _, _, member, cluster, index, term, origin, voters, learners) = (
         _HEADER.unpack_from(data)
     )
@@ -119,12 +123,14 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
     start = window.take(0, _LENGTH_END)
     if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
         raise BadBytes("it does not begin as a snapshot does")
+    content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
+    header = window.take(0, content_at)
+    # The checksum comes first: a flipped bit in the version is not a newer format.
+    _check_header_crc(header)
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
     except BadBytes as reason:
         raise window.damaged(str(reason), 0) from reason
-    content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
-    header = window.take(0, content_at)
     meta, owner, own = decode_header(header)
     if owner != identity:
         raise window.damaged(

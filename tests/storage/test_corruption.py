@@ -214,6 +214,112 @@ def test_a_bit_flip_after_the_last_save_does_not_block_a_start():
             assert started(other) == expected
 
 
+def flip_value(machine, index):
+    """Flip a bit in the last copy of an entry's data; return the segment's path."""
+    for path in reversed(machine.segments()):
+        at = machine.bytes_of(path).rfind(b"entry %d of" % index)
+        if at >= 0:
+            machine.bytes_of(path)[at] ^= 1
+            return path
+    raise AssertionError(f"entry {index} is not in the WAL")
+
+
+def with_snapshot(index, *, last):
+    """Return a stopped member whose only vote precedes the snapshot."""
+    machine = Machine().open()
+    machine.save(state(4, vote=9))
+    for number in range(1, last + 1):
+        machine.save(None, entries(number, number, term=4))
+    (path,) = machine.segments()
+    starts = offsets(machine.bytes_of(path))
+    machine.write_snapshot(meta_at(index, 4), history(entries(1, index, term=4)))
+    machine.close()
+    return machine, path, starts
+
+
+@pytest.mark.parametrize("last", [3, 5])
+def test_no_bit_flip_in_a_record_that_a_snapshot_covers_blocks_a_start(last):
+    machine, path, starts = with_snapshot(3, last=last)
+    expected = started(clone(machine))
+    for at in range(SEGMENT_HEADER_BYTES, starts[4]):
+        other = clone(machine)
+        other.bytes_of(path)[at] ^= 1 << at % 7
+        assert backed_up(other) == expected[0]
+        assert started(other) == expected
+        (note,) = other.recovered.notes
+        assert "skipped it because it is no longer needed" in note
+        other.persistence.log.cut()
+        other.save(None, entries(last + 1, last + 1, term=4))
+        assert other.reopen().recovered.entries == entries(4, last + 1, term=4)
+
+
+def test_zeros_over_all_covered_records_do_not_block_a_start():
+    machine, path, starts = with_snapshot(3, last=5)
+    expected = started(clone(machine))
+    machine.bytes_of(path)[starts[0] : starts[4]] = bytes(starts[4] - starts[0])
+    assert started(machine) == expected
+
+
+@pytest.mark.parametrize("index", [4, 5])
+def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
+    machine, path, starts = with_snapshot(3, last=5)
+    flip_value(machine, index)
+    with pytest.raises(Damaged) as caught:
+        machine.look()
+    assert (caught.value.path, caught.value.offset) == (path, starts[index])
+
+
+def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
+    """kvd 1.0 did not restate the hard state after a snapshot."""
+    machine = Machine().open()
+    machine.save(state(4, vote=9), entries(1, 1, term=4))
+    machine.save(None, entries(2, 3, term=4))
+    machine.persistence.mark = lambda meta: None
+    machine.write_snapshot(meta_at(2, 4))
+    flip_value(machine, 1)
+    with pytest.raises(Damaged):
+        machine.reopen()
+
+
+@pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
+def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
+    machine = Machine(segment_bytes=segment_bytes).open()
+    machine.save(state(1), entries(1, 3))
+    machine.save(state(2), entries(3, 3, term=2))
+    machine.save(state(2, commit=3), entries(4, 4, term=2))
+    flip_value(machine, 3)
+    with pytest.raises(Damaged):
+        machine.reopen()
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted):
+    machine = Machine().open()
+    for index in (1, 2, 3):
+        machine.save(state(), entries(index, index))
+    meta = meta_at(2, term=2)
+    machine.write_snapshot(meta, received=True)
+    flip_value(machine, 2)
+    if is_adopted:
+        flip_value(machine, 3)
+        machine.save(state(2, commit=2), (), meta)
+        assert machine.reopen().recovered.entries == ()
+    else:
+        machine.persistence._snapshots.adopt(meta)
+        with pytest.raises(Damaged):
+            machine.reopen()
+
+
+def test_no_bit_flip_in_an_older_snapshot_blocks_a_start():
+    machine = member(LAST_SAVES["entry"])
+    expected = started(clone(machine))
+    older = min(path for path in files(machine) if path.endswith(".snap"))
+    for at in range(len(machine.bytes_of(older))):
+        other = clone(machine)
+        other.bytes_of(older)[at] ^= 2
+        assert started(other) == expected
+
+
 def seals(machine):
     return [name for name in machine.disk.list(WAL) if ".seal" in name]
 
@@ -226,6 +332,13 @@ def test_sealing_is_one_rename_and_only_after_a_save():
     (name,) = seals(machine)
     assert machine.disk.calls == [("rename", f"{WAL}/{name}")]
     assert name.endswith(".tmp"), "kvd 1.0 rejects other unknown names"
+
+
+def test_sealing_does_not_queue_behind_a_save():
+    machine = member(LAST_SAVES["entry"])
+    machine.persistence.save(state(3), (), None)
+    assert machine.persistence.seal_tail().called
+    assert len(machine.worker.jobs) == 1
 
 
 def test_a_seal_that_was_removed_is_created_again():

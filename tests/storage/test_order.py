@@ -266,6 +266,7 @@ def check_trim():
     # Whole segments only, and none with an entry that is still needed.
     machine.reopen()
     assert [each.index for each in machine.recovered.entries] == [3, 4, 5, 6]
+    kept = machine.segments()  # The start may have added one.
     with pytest.raises(InvariantViolated):
         machine.do(machine.persistence.compact(3))
     assert machine.segments() == kept

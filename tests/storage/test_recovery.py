@@ -627,12 +627,13 @@ def test_a_snapshot_of_another_format_or_member_is_refused():
     machine = with_log(4)
     machine.write_snapshot(meta_at(3), b"three")
     good = bytes(machine.bytes_of(snap(3)))
-    future = good[:8] + struct.pack("<I", 9) + good[12:]
+    length = struct.unpack_from("<I", good, 12)[0]
+    future = good[:8] + struct.pack("<I", 9) + good[12 : length - 4]
+    future += struct.pack("<I", crc32(future)) + good[length:]
     machine.set_bytes(snap(3), future)
     error = refused(machine)
     assert error.path == snap(3)
     assert "format version 9" in str(error)
-    length = struct.unpack_from("<I", good, 12)[0]
     head = bytearray(good[: length - 4])
     head[16] ^= 1
     other = bytes(head) + struct.pack("<I", crc32(bytes(head))) + good[length:]

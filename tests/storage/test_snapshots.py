@@ -103,9 +103,7 @@ def test_every_damaged_byte_and_every_cut_is_found():
         bad = bytearray(good)
         bad[at] ^= 8
         machine.set_bytes(snap(4), bad)
-        # The version is looked at before all sums.
-        expected = StorageError if 8 <= at < 12 else BadBytes
-        with pytest.raises(expected):
+        with pytest.raises(BadBytes):
             check()
         machine.set_bytes(snap(4), good[:at])
         with pytest.raises(BadBytes):

@@ -233,8 +233,11 @@ def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
     machine.save(state(), entries(2, 2))
     first, _ = machine.segments()
     data = machine.bytes_of(first)
-    # The seal, and the record before it: the tail rule is for the last segment alone.
-    for at in (len(data) - 1, SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES):
+    # The tail rule is for the last segment alone.
+    for at in (
+        len(data) - RECORD_HEADER_BYTES - 1,
+        SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES,
+    ):
         other = Machine(segment_bytes=1).open()
         other.save(state(), entries(1, 1))
         other.save(state(), entries(2, 2))
