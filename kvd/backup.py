@@ -13,13 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 from types import FrameType
 from typing import Final, NoReturn
 
-from kvd.errors import StorageError
+from kvd.errors import Damaged, StorageError
 from kvd.kvctl.context import Context
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.program import run_alone
 from kvd.kvctl.streams import Streams
 from kvd.kvctl.table import PROGRAM
-from kvd.storage.backup import UNFINISHED, BackedUp, back_up
+from kvd.storage.backup import UNFINISHED, BackedUp, ContentsReader, back_up
 from kvd.storage.data_dir import Identity, StorageSettings
 from kvd.storage.disk import Disk, RealDisk
 
@@ -42,14 +42,9 @@ def run(
 
     :raises Failed: with a line for each problem.
     """
-    context.arguments(0, "kvd: backup takes only flags, no positional arguments")
-    given = {name: context.text(name) for name in _FOLDERS}
-    folders = {name: os.path.abspath(path) for name, path in given.items() if path}
     keep = context.number("keep")
-    problems = _problems(folders, keep)
-    if problems:
-        raise _failed(*problems)
-    series = given["backup-dir"] if keep else ""
+    folders = checked_directories(context, keep=keep)
+    series = context.text("backup-dir") if keep else ""
     if series:
         os.makedirs(series, mode=0o700, exist_ok=True)
         date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
@@ -58,6 +53,43 @@ def run(
         context.warn(
             "kvd: with-v3 is not needed: a backup always includes both v2 and v3 data"
         )
+    done = write_backup(context, folders, disk=disk)
+    for note in done.notes:
+        context.warn(f"kvd: {note}")
+    context.say(report(done, folders["backup-dir"]))
+    if series:
+        for old in _outdated(series, date, keep=keep):
+            shutil.rmtree(old)
+            context.warn(f"kvd: removed {old}")
+
+
+def checked_directories(context: Context, *, keep: int = 0) -> dict[str, str]:
+    """
+    Return the absolute directories, by the flags that name them.
+
+    :raises Failed: with a line for each problem.
+    """
+    context.arguments(0, "kvd: this command takes only flags, no positional arguments")
+    given = {name: context.text(name) for name in _FOLDERS}
+    folders = {name: os.path.abspath(path) for name, path in given.items() if path}
+    problems = _problems(folders, keep)
+    if problems:
+        raise _failed(*problems)
+    return folders
+
+
+def write_backup(
+    context: Context,
+    folders: Mapping[str, str],
+    *,
+    disk: Disk | None = None,
+    read: ContentsReader | None = None,
+) -> BackedUp:
+    """
+    Write a backup, showing progress; see :func:`kvd.storage.backup.back_up`.
+
+    :raises Failed: no backup was made.
+    """
     member, backup = (
         StorageSettings(data_folder=folders[data], wal_folder=folders.get(wal, ""))
         for data, wal in (("data-dir", "wal-dir"), ("backup-dir", "backup-wal-dir"))
@@ -69,6 +101,7 @@ def run(
         identity=Identity(_new_id(), _new_id()),
         random_bytes=secrets.token_bytes,
         pause=time.sleep,
+        read=read,
     )
     # SIGTERM ends it like Ctrl-C, so that the unfinished backup is removed.
     before = signal.signal(signal.SIGTERM, _terminated)
@@ -83,13 +116,7 @@ def run(
         raise _failed("interrupted; the partial backup was removed") from None
     finally:
         signal.signal(signal.SIGTERM, before)
-    for note in done.notes:
-        context.warn(f"kvd: {note}")
-    context.say(report(done, folders["backup-dir"]))
-    if series:
-        for old in _outdated(series, date, keep=keep):
-            shutil.rmtree(old)
-            context.warn(f"kvd: removed {old}")
+    return done
 
 
 def _outdated(series: str, newest: str, *, keep: int) -> list[str]:
@@ -168,6 +195,8 @@ def explain(error: StorageError, folders: Mapping[str, str]) -> str:
         line += "; expected a member's data directory"
     if error.offset >= 0:
         line += "; back up another member instead, and replace this one"
+    if isinstance(error, Damaged):
+        line += "; if no healthy member is left, use kvd salvage"
     if error.path in {folders["backup-dir"], folders.get("backup-wal-dir")}:
         line += "; use a directory that is empty or does not exist yet"
     return line

@@ -131,6 +131,7 @@ class Options(usage.Options):
             "",
             "To back up a member's data, see kvd backup --help.",
             "To restore from an etcd snapshot, see kvd restore --help.",
+            "To recover from a corrupt data directory, see kvd salvage --help.",
         ]
         return "\n".join(lines) + "\n"
 

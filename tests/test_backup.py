@@ -142,7 +142,7 @@ def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
         ),
         (["--bogus", "x"], ["flag provided but not defined: -bogus"]),
         (["--data-dir"], ["flag needs an argument: -data-dir"]),
-        (["one"], ["kvd: backup takes only flags, no positional arguments"]),
+        (["one"], ["kvd: this command takes only flags, no positional arguments"]),
     ],
 )
 def test_a_mistake_is_a_line(shell, arguments, lines):
@@ -218,7 +218,8 @@ def test_damage_is_one_line_with_file_and_offset(shell, running):
     assert shell.backup() == 1
     (line,) = shell.err.splitlines()
     assert line.startswith(f"kvd: data-dir: {path} at offset 88: a damaged record")
-    assert line.endswith("back up another member instead, and replace this one")
+    assert "back up another member instead, and replace this one" in line
+    assert line.endswith("if no healthy member is left, use kvd salvage")
     assert sorted(os.listdir(shell.folder)) == ["d"]
 
 

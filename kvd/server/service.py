@@ -52,7 +52,8 @@ from kvd.v2.expiry import EARLIEST_NS, SECOND_NS
 _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
 _DAMAGED: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
-    "cluster from a backup if the other members have no quorum (docs/recovery.rst)"
+    "cluster from a backup if the other members have no quorum; without a recent "
+    "backup, kvd salvage builds one from the intact data (docs/recovery.rst)"
 )
 
 

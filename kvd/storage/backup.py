@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from functools import partial
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -37,6 +38,10 @@ from kvd.storage.wal import Wal
 UNFINISHED: Final = ".unfinished"
 SAVE_BYTES: Final = 1 << 20
 _PROGRESS_PIECES: Final = 32  # pieces of 1 MiB between two lines of progress
+
+ContentsReader: TypeAlias = Callable[
+    [Disk, StorageSettings], Generator[str, None, Contents]
+]
 
 
 @attrs.frozen
@@ -69,6 +74,7 @@ def back_up(
     identity: Identity,
     random_bytes: Callable[[int], bytes],
     pause: Callable[[float], None],
+    read: ContentsReader | None = None,
 ) -> Generator[str, None, BackedUp]:
     """
     Copy the newest good snapshot of a member and the log after it, under a new
@@ -78,12 +84,13 @@ def back_up(
     meanwhile, folders with unfinished names stay, and the next backup clears them.
 
     :param random_bytes: returns the given number of bytes, which no client can guess.
+    :param read: reads the member's data in place of :func:`read_contents`.
     :raises StorageError: a damaged member, or a folder that is not free or not
         writable; says which file and offset.
     """
     target = _Target(disk, backup, random_bytes)
     target.check_free()
-    contents = yield from read_contents(disk, member, pause=pause)
+    contents = yield from (read or partial(read_contents, pause=pause))(disk, member)
     try:
         if not contents.last_index:
             raise StorageError("this member has not begun yet", path=member.data_folder)

@@ -1,0 +1,114 @@
+"""Real members whose files are corrupted while they are stopped."""
+
+import base64
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.integration.conftest import SUBJECT, run
+from tests.integration.test_lost_data import start_that_ends
+from tests.patience import until
+from tests.servers import Make
+
+pytestmark = pytest.mark.skipif(SUBJECT is not Make.KVD, reason="needs kvd's files")
+
+KVD = str(Path(sys.executable).with_name("kvd"))
+
+
+def call(server, method, **fields):
+    body = {name: base64.b64encode(data).decode() for name, data in fields.items()}
+    status, _, response = server.ask(f"/v3/kv/{method}", "POST", json.dumps(body))
+    assert status == 200, response
+    return json.loads(response)
+
+
+def put(server, numbers):
+    for number in numbers:
+        call(server, "put", key=b"k%03d" % number, value=b"value-%03d" % number)
+
+
+def stored(server):
+    found = call(server, "range", key=b"k", range_end=b"l").get("kvs", [])
+    return [int(base64.b64decode(item["value"])[-3:]) for item in found]
+
+
+def member_directory(server):
+    return Path(server.options["data-dir"]) / "member"
+
+
+def flip_value(server, number):
+    (path,) = member_directory(server).glob("wal/*.wal")
+    data = bytearray(path.read_bytes())
+    data[data.rindex(b"value-%03d" % number)] ^= 1
+    path.write_bytes(data)
+
+
+def copy_with(command, server, target, *flags):
+    source = server.options["data-dir"]
+    return run(KVD, command, "--data-dir", source, "--backup-dir", str(target), *flags)
+
+
+def start_new_cluster(server, directory):
+    server.options |= {"data-dir": str(directory), "force-new-cluster": True}
+    server.start()
+    server.wait_ready()
+
+
+def test_a_bit_flip_in_the_last_record_is_rejected_and_salvaged(make_cluster, tmp_path):
+    (server,) = make_cluster(1)
+    put(server, range(5))
+    server.kill()
+    flip_value(server, 4)
+    status, log = start_that_ends(server)
+    assert status == 1
+    assert "replace this member" in log
+    assert "kvd salvage" in log
+    backup = copy_with("backup", server, tmp_path / "backup")
+    assert backup.returncode == 1
+    assert "kvd salvage" in backup.stderr
+    salvage = copy_with("salvage", server, tmp_path / "salvaged")
+    assert salvage.returncode == 0, salvage.stderr
+    assert "left out any log entries after" in salvage.stdout
+    start_new_cluster(server, tmp_path / "salvaged")
+    assert stored(server) == [0, 1, 2, 3]
+
+
+def test_a_zeroed_last_record_is_rejected_once_it_is_sealed(make_cluster):
+    (server,) = make_cluster(1)
+    put(server, [0])
+    (path,) = member_directory(server).glob("wal/*.wal")
+    at = path.read_bytes().rindex(b"value-000")
+
+    def is_sealed():
+        seals = path.parent.glob("*.seal.tmp")
+        return any(int(seal.name[17:33], 16) > at for seal in seals)
+
+    until(is_sealed, "the tail seal")
+    server.kill()
+    data = path.read_bytes()
+    path.write_bytes(data[:88].ljust(len(data), b"\0"))
+    status, log = start_that_ends(server)
+    assert status == 1
+    assert "the WAL is corrupt or truncated" in log
+
+
+def test_only_records_after_the_snapshot_block_a_start(make_cluster, tmp_path):
+    (server,) = make_cluster(1, **{"snapshot-count": 30})
+    put(server, range(40))
+    until(lambda: any(member_directory(server).glob("snap/*.snap")), "a snapshot")
+    server.kill()
+    flip_value(server, 3)
+    assert copy_with("backup", server, tmp_path / "backup").returncode == 0
+    corrupt = shutil.copytree(server.options["data-dir"], tmp_path / "corrupt")
+    start_new_cluster(server, server.options["data-dir"])
+    assert stored(server) == list(range(40))
+    server.kill()
+    server.options["data-dir"] = str(corrupt)
+    flip_value(server, 37)
+    salvage = copy_with("salvage", server, tmp_path / "salvaged", "--skip-lost-entries")
+    assert "left out log entries" in salvage.stdout, salvage.stderr
+    start_new_cluster(server, tmp_path / "salvaged")
+    assert stored(server) == [*range(37), 38, 39]
