@@ -182,7 +182,8 @@ def test_slow_fsync_does_not_stop_heartbeats(whose):
 
 def slow_fsync(whose, parts=None):
     """A sync takes 2 s, four election timeouts."""
-    world = World(3, parts=parts)
+    # A save that waits behind another job must not count as stuck.
+    world = World(3, parts=parts, request_timeout_seconds=6.0)
     leader = world.lead()
     term = leader.raft.term
     slow = {
