@@ -19,7 +19,7 @@ from kvd.api_v3.calls import Rpcs
 from kvd.cluster.machine import ClusterMachine
 from kvd.cluster.members import MemberRecord
 from kvd.config import Config
-from kvd.errors import KvdError
+from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.machine import Applying
 from kvd.node.interfaces import Applied, MemberStatus
 from kvd.node.raft_traffic import RaftTraffic
@@ -70,23 +70,27 @@ class FakeMember:
             progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True, False),),
         )
         self.proposals: list[tuple[Deferred, str, bytes]] = []
+        self.observers: dict[Deferred, Callable | None] = {}
         self.reads: list[Deferred] = []
         self.changes: list[tuple[Deferred, ConfigChange]] = []
         self.cluster = ClusterMachine()  # what changes are applied to
         self.cancelled = 0
         self.refusal: KvdError | None = None  # at once
 
-    def propose(self, machine: str, body: bytes) -> Deferred:
+    def propose(self, machine: str, body: bytes, observer=None) -> Deferred:
         if self.refusal is not None:
             return fail(self.refusal)
         waiting: Deferred = Deferred(self._cancelled)
+        self.observers[waiting] = observer
         self.proposals.append((waiting, machine, body))
         return waiting
 
-    def propose_for(self, listener, machine: str, body: bytes) -> Deferred:
+    def propose_for(
+        self, listener, machine: str, body: bytes, observer=None
+    ) -> Deferred:
         if self.refusal is not None:
             raise self.refusal
-        return self.propose(machine, body).addCallbacks(
+        return self.propose(machine, body, observer).addCallbacks(
             listener.applied, lambda failure: listener.failed(failure.value)
         )
 
@@ -98,10 +102,11 @@ class FakeMember:
         self.reads.append(waiting)
         return waiting
 
-    def reconfigure(self, change: ConfigChange) -> Deferred:
+    def reconfigure(self, change: ConfigChange, observer=None) -> Deferred:
         if self.refusal is not None:
             return fail(self.refusal)
         waiting: Deferred = Deferred(self._cancelled)
+        self.observers[waiting] = observer
         self.changes.append((waiting, change))
         return waiting
 
@@ -141,6 +146,8 @@ class FakeMember:
             answers.append((waiting, Applied(self.commit_index, 2, changed)))
         self.applied_index = self.commit_index
         for waiting, applied in answers:
+            if observer := self.observers.pop(waiting, None):
+                observer(applied.value)
             if not waiting.called:
                 waiting.callback(applied)
         for waiting in reads:
@@ -148,6 +155,12 @@ class FakeMember:
                 waiting.callback(self.applied_index)
         while self.v2.publish():
             pass
+
+    def time_out(self) -> None:
+        """Fail all proposals with a timeout; the next turn still applies them."""
+        for waiting, *_ in [*self.proposals, *self.changes]:
+            reason = UnavailableReason.TIMED_OUT
+            waiting.errback(Unavailable(reason, may_take_effect=True))
 
     def fail(self, error: KvdError) -> None:
         """Everything that waits fails so."""

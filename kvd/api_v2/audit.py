@@ -14,15 +14,14 @@ from twisted.python.failure import Failure
 
 from kvd.api_v2.authentication import read_credentials
 from kvd.api_v2.keys import PREFIX
+from kvd.cluster.members import MemberRecord
 from kvd.http.exchange import Answer, Handler, PendingAnswer, Request
 from kvd.operations.audit_log import AuditLog, Result, names, quoted
+from kvd.v2.auth import Done
 from kvd.v2.events import Event
 from kvd.v2.machine import V2
 
 _READS: Final = frozenset(("GET", "HEAD"))
-_INDEX: Final = b"X-Etcd-Index: "
-_INDEX_AT: Final = len(_INDEX)
-_CR: Final = 13
 _KEY_AT: Final = len(PREFIX)
 _PUT: Final = f'"api":"v2","what":"PUT {PREFIX}","key":'
 _POST: Final = f'"api":"v2","what":"POST {PREFIX}","key":'
@@ -34,7 +33,6 @@ class Audit:
 
     def __init__(self, log: AuditLog) -> None:
         self._log: Final = log
-        self._index_at = _INDEX_AT  # in the headers of the last answer
 
     def wrap(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
         """
@@ -42,12 +40,12 @@ class Audit:
 
         :param is_for_keys: whether it handles what is below ``/v2/keys``.
         """
+        on_applied = self._key_applied if is_for_keys else self._other_applied
 
         def answer(request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
+            request.on_applied = on_applied
             given = handler(request)
             if isinstance(given, PendingAnswer):
-                # A pending write. Its body was parsed already and may be large, so it is dropped.
-                request.body = b""
                 given.observe(self.note, request)
                 return given
             if isinstance(given, Deferred):
@@ -56,6 +54,29 @@ class Audit:
             return given
 
         return answer
+
+    def _key_applied(self, request: Request, result: object) -> None:
+        """Record the change of a key, whether or not its client still waits."""
+        if not isinstance(result, Event):
+            return
+        request.on_applied = None
+        method, key, index = request.method, _key_of(request), result.etcd_index
+        if method == "PUT":
+            facts = f'{_PUT}{quoted(key)},"index":{index}'
+        elif method == "DELETE":
+            facts = f'{_DELETE}[{quoted(key)}],"index":{index}'
+        else:  # a key that is named by its index
+            key = f"{key.removesuffix('/')}/{index:020d}"
+            facts = f'{_POST}{quoted(key)},"index":{index}'
+        self._log.write(facts, request.user, request.client.address, "ok")
+
+    def _other_applied(self, request: Request, result: object) -> None:
+        """Record an import, or a change of accounts or members, likewise."""
+        if isinstance(result, (Event, Done, MemberRecord)):
+            request.on_applied = None
+            what = quoted(f"{request.method} {request.path}")
+            facts = f'"api":"v2","what":{what}'
+            self._log.write(facts, request.user, request.client.address, "ok")
 
     def _answered(
         self, result: Answer | Failure, request: Request, *, is_for_keys: bool
@@ -84,38 +105,19 @@ class Audit:
         self, request: Request, answer: Answer | None, *, is_for_keys: bool = True
     ) -> None:
         """
-        Write a request that changes something, or is refused.
+        Record the response to a write or a denied request, unless it was applied.
 
         :param answer: None: its client has left.
         """
+        if request.on_applied is None:
+            return
         method, path = request.method, request.path
         status = 0 if answer is None else answer.status
         if status != 401 and method in _READS:
             return
-        key = path[_KEY_AT:]
-        if key.endswith("/") or not key:
-            key = key[:-1] or "/"
-        if answer is not None and status < 300 and is_for_keys:
-            headers, begin = answer.headers, self._index_at
-            # The index header is mostly at the same offset as in the last answer.
-            if headers[begin - _INDEX_AT : begin] != _INDEX:
-                begin = self._index_at = headers.find(_INDEX) + _INDEX_AT
-            end = begin
-            while headers[end] != _CR:
-                end += 1
-            index = headers[begin:end].decode("ascii")
-            if method == "PUT":
-                facts = f'{_PUT}{quoted(key)},"index":{index}'
-            elif method == "DELETE":
-                facts = f'{_DELETE}[{quoted(key)}],"index":{index}'
-            else:  # a key that is named by its index
-                key = f"{key.removesuffix('/')}/{index:0>20}"
-                facts = f'{_POST}{quoted(key)},"index":{index}'
-            self._log.write(facts, request.user, request.client.address, "ok")
-            return
         if is_for_keys:
             what = quoted(f"{method} {PREFIX}")
-            facts = f'"api":"v2","what":{what},"key":{quoted(key)}'
+            facts = f'"api":"v2","what":{what},"key":{quoted(_key_of(request))}'
         else:
             facts = f'"api":"v2","what":{quoted(f"{method} {path}")}'
         result: Result = "ok"
@@ -129,3 +131,7 @@ class Audit:
             if claimed is not None and not request.user:
                 facts += f',"name":{quoted(claimed.user)}'
         self._log.write(facts, request.user, request.client.address, result)
+
+
+def _key_of(request: Request) -> str:
+    return request.path[_KEY_AT:].removesuffix("/") or "/"

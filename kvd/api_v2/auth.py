@@ -86,7 +86,7 @@ class AuthApi:
             if method == "GET":
                 return self._shown_switch()
             return self._authorization.as_root(
-                request, lambda by: self._turn(by, on=method == "PUT")
+                request, lambda by: self._turn(request, by, on=method == "PUT")
             )
         if not names:
             return self._authorization.as_root(
@@ -128,7 +128,7 @@ class AuthApi:
             return self._put_user(by, name, request)
         # etcd reads its auth switch here, to see whether root may be removed.
         self._count_get(self._member.auth.written)
-        return self._change(by, RemoveUser(name))
+        return self._change(request, by, RemoveUser(name))
 
     def _shown_user(self, name: str, request: Request) -> Reply:
         user = self._get_user(name)
@@ -160,7 +160,7 @@ class AuthApi:
 
         def put(password_hash: str) -> Deferred[Answer]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
-            return self._change(by, change)
+            return self._change(request, by, change)
 
         hashed = self._authentication.hash(form.password, request.client.address)
         answer: Deferred[Answer] = hashed.addCallbacks(put, self._failed)
@@ -176,7 +176,7 @@ class AuthApi:
             return self._json(account_json.role_texts(role))
         if request.method == "PUT":
             return self._put_role(by, name, request)
-        return self._change(by, RemoveRole(name))
+        return self._change(request, by, RemoveRole(name))
 
     def _put_role(self, by: Principal, name: str, request: Request) -> Reply:
         role = self._read(request, account_json.read_role)
@@ -192,7 +192,7 @@ class AuthApi:
                     400, "Role JSON contains both permissions and grant/revoke"
                 )
             self._get_role(name)
-        return self._change(by, role)
+        return self._change(request, by, role)
 
     # -- the switch --
 
@@ -201,23 +201,25 @@ class AuthApi:
         enabled = "true" if self._member.auth.enabled else "false"
         return self._json(iter((f'{{"enabled":{enabled}}}',)))
 
-    def _turn(self, by: Principal, *, on: bool) -> Deferred[Answer]:
+    def _turn(self, request: Request, by: Principal, *, on: bool) -> Deferred[Answer]:
         auth = self._member.auth
         # etcd reads its auth switch twice: in the handler, then in the store.
         for _ in range(2):
             self._count_get(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
-        return self._change(by, Switch(on))
+        return self._change(request, by, Switch(on))
 
     # -- the log --
 
-    def _change(self, by: Principal, change: Change) -> Deferred[Answer]:
+    def _change(
+        self, request: Request, by: Principal, change: Change
+    ) -> Deferred[Answer]:
         if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._adds(change):
             full = self._message(403, "auth: Users and roles have reached 1 MiB.")
             return succeed(full)
         body = encode_auth_request(AuthRequest(by, change))
-        applied = self._member.node.propose("auth", body)
+        applied = self._member.node.propose("auth", body, request.apply_observer())
         return applied.addCallbacks(
             self._applied, self._failed, callbackArgs=(by, change)
         )

@@ -59,7 +59,8 @@ class Imports:
             request = await read_long_form(self._slices, request)
         try:
             body = encode_command(self._command(request, by))
-            result = (await self._member.node.propose("v2", body)).value
+            observer = request.apply_observer()
+            result = (await self._member.node.propose("v2", body, observer)).value
         except RequestError as error:
             result = error
         except Unavailable as error:

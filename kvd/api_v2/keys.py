@@ -138,7 +138,9 @@ class Keys:
             return self._refused(method, error)
         write = _PendingWrite(self, parsed)
         try:
-            proposal = self._member.propose_for(write, "v2", body)
+            proposal = self._member.propose_for(
+                write, "v2", body, request.apply_observer()
+            )
         except (RequestError, Unavailable) as error:
             return self._unanswered(error, method)
         write.answer = PendingAnswer(partial(self._member.forget, proposal))

@@ -103,19 +103,20 @@ class Members:
             urls = () if method == "DELETE" else read_peer_urls(request, depth_max)
         except BadFormError as error:
             return self._message(error.status, error.text)
+        membership = self._membership.observed_by(request.apply_observer())
         try:
             if method == "POST":
                 what = f"request from {who} to add a member at {','.join(urls)}"
-                changed = await self._membership.add(urls)
+                changed = await membership.add(urls)
             elif method == "PUT":
                 what = (
                     f"request from {who} to change the peer URLs of member "
                     f"{member_id:x} to {','.join(urls)}"
                 )
-                changed = await self._membership.move(member_id, urls)
+                changed = await membership.move(member_id, urls)
             else:
                 what = f"request from {who} to remove member {member_id:x}"
-                changed = await self._membership.remove(member_id)
+                changed = await membership.remove(member_id)
         except (ReconfigurationRefused, Unavailable) as error:
             return self._internal_error(what, _why(error))
         if isinstance(changed, RefusedChange):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import Final
+from typing import Final, cast
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -28,16 +28,23 @@ from kvd.api_v3.calls import (
     lists_alarms,
 )
 from kvd.api_v3.failures import refusal_of
+from kvd.cluster.members import MemberRecord
 from kvd.operations.audit_log import NAMES_BYTES_MAX, AuditLog, Result, names, quoted
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
+from kvd.v3.change_log import ChangeMap
 from kvd.v3.machine import V3
 from kvd.v3.messages import Message, Method
 from kvd.v3.records import is_deletion
 from kvd.v3.refusals import Refusal, Status
+from kvd.v3.results import Deleted, Done, Put, TxnResult
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
-_GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
+_REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
+_IMPORT: Final = "/kvdpb.Migration/ImportKeys"
+_CHANGE_BYTES: Final = (
+    200  # memory of a change that waits to be written, besides its key
+)
 # Traits of methods whose calls are written only if they are refused.
 _UNWRITTEN: Final = frozenset(("reads", "of-others"))
 _FORBIDDEN: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
@@ -101,7 +108,7 @@ class Audit:
         def expired(lease_id: int, time_ns: int, revision: int) -> None:
             if is_ours(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
-                self.log.write(lease + self.changes_at(revision), "", "", "ok")
+                self.write_change(lease, revision, "", "")
                 self.log.remember(revision, f"the expiry of lease {lease_id:x}", "")
 
         self._machine.lease_expired = expired
@@ -142,18 +149,40 @@ class Audit:
             return call.answered(later)
         return later.addCallbacks(call.answered, call.failed_later)
 
-    def changes_at(self, revision: int) -> str:
-        """Name the keys that a revision has changed; 0: nothing."""
+    def write_change(self, facts: str, revision: int, user: str, address: str) -> None:
+        """
+        Record an applied request with all keys that it changed, in as many lines as needed.
+
+        :param revision: the revision that the request created; 0: none.
+        """
         if not revision:
-            return ""
-        put: list[bytes] = []
-        deleted: list[bytes] = []
+            self.log.write(facts, user, address, "ok")
+            return
         changes = self._machine.changes_at(revision)
-        # A revision may have a million changes, but a line has no room for more than this.
-        for key, record in islice(changes, NAMES_BYTES_MAX):
-            (deleted if is_deletion(record) else put).append(key)
-        shown = names("put", put) + names("deleted", deleted)
-        return f'{shown},"revision":{revision}'
+        lines = _change_lines(facts, changes, revision)
+        self.log.write(next(lines), user, address, "ok", revision)
+        size = 2 * changes.key_bytes() + _CHANGE_BYTES * len(changes)
+        self.log.write_remaining(lines, size, user, address)
+
+
+def _change_lines(facts: str, changes: ChangeMap, revision: int) -> Iterator[str]:
+    """Yield the fields of each line for a revision; all but the last have ``more``."""
+    put: list[str] = []
+    deleted: list[str] = []
+    size = 0
+    for key, record in changes.items():
+        if size >= NAMES_BYTES_MAX:
+            yield f'{facts}{_lists(put, deleted)},"more":true,"revision":{revision}'
+            put, deleted, size = [], [], 0
+        name = quoted(key)
+        (deleted if is_deletion(record) else put).append(name)
+        size += len(name.encode()) + 1
+    yield f'{facts}{_lists(put, deleted)},"revision":{revision}'
+
+
+def _lists(put: list[str], deleted: list[str]) -> str:
+    fields = f',"put":[{",".join(put)}]' if put else ""
+    return f'{fields},"deleted":[{",".join(deleted)}]' if deleted else fields
 
 
 class AuditedCall(Caller):
@@ -163,11 +192,10 @@ class AuditedCall(Caller):
     It is a copy, since all calls of a connection may share their caller; and its own ``notes``
     until its line is written, since a second object would make each put dearer.
 
-    :ivar is_followed: whether the proposal of a put tells how it ends.
+    :ivar is_followed: whether the proposal of a put reports a failure itself.
     :ivar asked: fields with what it asks for.
     :ivar changes: whether it may change something; other calls are written if they are refused.
     :ivar user: name of the user who was found for it; empty: none.
-    :ivar changed: the revision that it has made; 0: none.
     """
 
     def __init__(self, audit: Audit, method: Method, caller: Caller) -> None:
@@ -182,29 +210,48 @@ class AuditedCall(Caller):
         self.asked = ""
         self.is_followed = False
         self.changes = False
-        self.changed = 0
         self.user = "" if principal is None else principal.user
 
-    def put(self, revision: int) -> None:
-        """Write a put that was applied, and made a revision."""
+    def describe(self, request: Message) -> None:
+        """Record this request instead of the client's, which the member has completed."""
+        self.asked = _asked(request)
+
+    def applied(self, result: object) -> None:
+        """
+        Record the call's proposal if it took effect; see ``ApplyObserver``.
+
+        If the client left or timed out, this follows a line with the result ``unknown``.
+        """
+        if not (self.changes and isinstance(result, (Done, MemberRecord))):
+            return
         self.notes = None
-        facts = f'"api":"v3","what":"KV/Put"{self.asked},"revision":{revision}'
-        self._log.write(facts, self.user, self.client.address, "ok", revision)
+        address = self.client.address
+        if isinstance(result, Done) and isinstance(result.value, Put):
+            revision = result.revision
+            facts = f'"api":"v3","what":"KV/Put"{self.asked},"revision":{revision}'
+            self._log.write(facts, self.user, address, "ok", revision)
+            return
+        revision = self._created_revision(result) if isinstance(result, Done) else 0
+        # The line of a transaction names the keys that it changed, not all that it has.
+        facts = self._what() + ("" if self._path == _TXN else self.asked)
+        self._audit.write_change(facts, revision, self.user, address)
+
+    def _created_revision(self, done: Done) -> int:
+        """Return the revision that the call created; 0 if it changed no key."""
+        value = done.value
+        if isinstance(value, TxnResult):
+            return done.revision if value.has_changes else 0
+        if isinstance(value, Deleted):
+            return done.revision if value.count else 0
+        if self._path == _REVOKE:
+            return cast(int, value)
+        return done.revision if self._path == _IMPORT else 0
 
     def answered(self, response: Encoded) -> Encoded:
-        if self.notes is None:  # a put, which has written its line
-            return response
+        """Record a successful call that had no proposal of its own, such as a login."""
+        if self.notes is not None and self.changes:
+            self._write(self.asked, "ok")
         self.notes = None
-        if not self.changes:
-            return response
-        facts = self.asked
-        if self._path == _TXN:
-            # The line names the keys that the transaction changed, not those that it asked for.
-            facts = ""
-        elif self._path == _GRANT and isinstance(response, bytes):
-            facts = _asked(pb.LeaseGrantResponse.FromString(response))
-        facts += self._audit.changes_at(self.changed)
-        self._write(facts, "ok", self.changed)
         return response
 
     def failed_later(self, failure: Failure) -> Failure:
@@ -231,10 +278,11 @@ class AuditedCall(Caller):
             result = "unknown" if refusal.status in _UNDECIDED else "failed"
         self._write(f'{self.asked},"status":"{Status(refusal.status).name}"', result)
 
-    def _write(self, facts: str, result: Result, revision: int = 0) -> None:
-        what = self._path[1:].removeprefix("etcdserverpb.")
-        facts = f'"api":"v3","what":"{what}"{facts}'
-        self._log.write(facts, self.user, self.client.address, result, revision)
+    def _write(self, facts: str, result: Result) -> None:
+        self._log.write(self._what() + facts, self.user, self.client.address, result)
+
+    def _what(self) -> str:
+        return f'"api":"v3","what":"{self._path[1:].removeprefix("etcdserverpb.")}"'
 
 
 def _asked(request: pb.Message) -> str:

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from kvd.http.exchange import NO_CLIENT, Client
+from kvd.node.interfaces import ApplyObserver
 from kvd.v3.accounts import Principal
 from kvd.v3.messages import METHODS, AlarmRequest, Message, Method
 from kvd.v3.refusals import Refusal, Refused, Status
@@ -91,10 +92,9 @@ class Caller:
         self.principal: Principal | None = None
         self.notes: AuditedCall | None = None
 
-    def note_change(self, revision: int) -> None:
-        """Note the revision that the call has made; 0: it has changed no key."""
-        if self.notes is not None:
-            self.notes.changed = revision
+    def apply_observer(self) -> ApplyObserver | None:
+        """Return the observer that records this call's proposal in the audit log."""
+        return None if self.notes is None else self.notes.applied
 
     def entry_field(self) -> bytes:
         """Encode who asks, to follow a request into the log."""

@@ -43,13 +43,13 @@ class Cluster:
     _cluster: ClusterMachine
     _membership: Membership
 
-    async def member_add(self, _: Caller, request: pb.MemberAddRequest) -> Encoded:
+    async def member_add(self, caller: Caller, request: pb.MemberAddRequest) -> Encoded:
         peer_urls = _peer_urls(request.peerURLs)
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
             raise Refused(refusals.NOT_CAPABLE)
         added = _checked(
-            await self._membership.add(peer_urls, stays_learner=stays_learner)
+            await self._changes(caller).add(peer_urls, stays_learner=stays_learner)
         )
         if stays_learner:
             _log.info(
@@ -61,16 +61,16 @@ class Cluster:
         return self._respond(pb.MemberAddResponse, member=_shown(added))
 
     async def member_remove(
-        self, _: Caller, request: pb.MemberRemoveRequest
+        self, caller: Caller, request: pb.MemberRemoveRequest
     ) -> Encoded:
-        _checked(await self._membership.remove(request.ID))
+        _checked(await self._changes(caller).remove(request.ID))
         return self._respond(pb.MemberRemoveResponse)
 
     async def member_update(
-        self, _: Caller, request: pb.MemberUpdateRequest
+        self, caller: Caller, request: pb.MemberUpdateRequest
     ) -> Encoded:
         peer_urls = _peer_urls(request.peerURLs)
-        _checked(await self._membership.move(request.ID, peer_urls))
+        _checked(await self._changes(caller).move(request.ID, peer_urls))
         return self._respond(pb.MemberUpdateResponse)
 
     async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
@@ -79,7 +79,7 @@ class Cluster:
         return self._respond(pb.MemberListResponse)
 
     async def member_promote(
-        self, _: Caller, request: pb.MemberPromoteRequest
+        self, caller: Caller, request: pb.MemberPromoteRequest
     ) -> Encoded:
         await self._context.member.read_index()
         record = self._cluster.member(request.ID)
@@ -87,8 +87,11 @@ class Cluster:
             raise Refused(refusals.MEMBER_NOT_FOUND)
         if not record.learner:
             raise Refused(refusals.MEMBER_NOT_LEARNER)
-        _checked(await self._membership.promote(request.ID))
+        _checked(await self._changes(caller).promote(request.ID))
         return self._respond(pb.MemberPromoteResponse)
+
+    def _changes(self, caller: Caller) -> Membership:
+        return self._membership.observed_by(caller.apply_observer())
 
     def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
         """Encode a response, with all members beside its other fields."""

@@ -41,7 +41,7 @@ async def propose(member: Node, caller: Caller, request: Request) -> Done:
     # Fields that this release does not know could mean something to another member.
     request.DiscardUnknownFields()
     body = request.SerializeToString() + caller.entry_field()
-    applied = await member.propose("v3", body)
+    applied = await member.propose("v3", body, caller.apply_observer())
     if isinstance(applied.value, Done):
         return applied.value
     raise Refused(cast(Refusal, applied.value))

@@ -246,7 +246,7 @@ class Keys:
         if len(body) > self._request_bytes_max:
             raise Refused(refusals.REQUEST_TOO_LARGE)
         try:
-            self._member.propose_for(proposal, "v3", body)
+            self._member.propose_for(proposal, "v3", body, caller.apply_observer())
         except (RequestError, Unavailable) as error:
             raise _refused(error) from None
         self._quota.reserve(proposal.cost)
@@ -257,7 +257,6 @@ class Keys:
 
     def _deleted(self, caller: Caller, result: Done) -> Response:
         deleted = cast(Deleted, result.value)
-        caller.note_change(result.revision if deleted.count else 0)
         header = self._headers.field(result.revision)
         steps = delete_response(header, deleted)
         return self._responses.make(caller, 0, lambda: steps)
@@ -301,7 +300,6 @@ class Keys:
 
     def _txn_done(self, caller: Caller, result: Done) -> Response:
         txn = cast(TxnResult, result.value)
-        caller.note_change(result.revision if txn.has_changes else 0)
         if txn.succeeded and all(_is_plain_put(each) for each in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
@@ -461,7 +459,7 @@ class _Proposal(PendingResponse):
 
     :param cost: bytes that are taken of the quota while the request is on its way, whether its
         client waits or not; as long it keeps the ``permit``.
-    :param notes: the notes on a put for the audit log, which are told how it ends; None: there
+    :param notes: the notes on a put for the audit log, which are told if it fails; None: there
         are none, or they hear it from the response.
     """
 
@@ -492,8 +490,6 @@ class _Proposal(PendingResponse):
             return
         try:
             response = self._done(cast(Done, result))
-            if self._notes is not None:
-                self._notes.put(cast(Done, result).revision)
         except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
             self._fail(listener, error)
             return

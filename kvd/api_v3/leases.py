@@ -7,7 +7,7 @@ from collections.abc import Generator
 from functools import partial
 from itertools import chain
 from math import ceil
-from typing import Final, cast
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -110,6 +110,8 @@ class Leases:
             lease_id = 1 + self._randbelow(_IDS)
         ttl = max(request.TTL, self._ttl_min)
         grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        if caller.notes is not None:
+            caller.notes.describe(grant)
         done = await propose(self._member, caller, pb.Request(lease_grant=grant))
         response = pb.LeaseGrantResponse(ID=lease_id, TTL=ttl)
         return self.headers.encode(done.revision, response)
@@ -119,7 +121,6 @@ class Leases:
     ) -> Encoded:
         revoke = pb.LeaseRevokeRequest(ID=request.ID)
         done = await propose(self._member, caller, pb.Request(lease_revoke=revoke))
-        caller.note_change(cast(int, done.value))
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
 
     # -- local, or the leader's -----------------------------------------------------

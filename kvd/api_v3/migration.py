@@ -40,5 +40,4 @@ class Migration:
             done = await propose(self._context.member, caller, entry)
         finally:
             self._quota.release(cost)
-        caller.note_change(done.revision)
         return self._context.headers.encode(done.revision, pb.ImportKeysResponse())

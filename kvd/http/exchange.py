@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -44,6 +45,8 @@ class Request:
     :ivar user: name of the user who was found for it; empty: none, or nobody has looked.
     :ivar is_open_ended: true if its answer may take for ever, as that of a lock: it is
         cancelled once the client sends no more, and when the server stops.
+    :ivar on_applied: records the request in the audit log, given the state machine's
+        result; None if it needs no such record, or has one already.
     """
 
     def __init__(
@@ -67,6 +70,15 @@ class Request:
         self.user = ""
         self.form: dict[bytes, bytes] | None = None
         self.is_open_ended = False
+        self.on_applied: Callable[[Request, object], None] | None = None
+
+    def apply_observer(self) -> Callable[[object], None] | None:
+        """Return the observer for this request's proposal; the body must be parsed by now."""
+        if self.on_applied is None:
+            return None
+        # The observer may outlive the connection, and the body may be large.
+        self.body, self.form = b"", None
+        return partial(self.on_applied, self)
 
 
 class Response(ValueClass):

@@ -5,7 +5,7 @@ The interfaces that a member needs for disk and network, and the answers that it
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -221,3 +221,10 @@ class ProposalListener(Protocol):
 
     def failed(self, error: KvdError) -> None:
         """Take the reason why there is none; see ``Node.propose``. Must not raise."""
+
+
+ApplyObserver: TypeAlias = Callable[[object], None]
+"""
+Receives the state machine's result when this member applies a proposal, before the
+proposer does. It is also called after a cancellation or a timeout. Must not raise.
+"""

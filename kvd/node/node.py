@@ -40,7 +40,7 @@ from kvd.node.disk_room import MEMBERSHIP, DiskRoom
 from kvd.node.driver import Driver, DriverCallbacks
 from kvd.node.forwarded_requests import ForwardedRequests
 from kvd.node.handover import hand_over, successor_of
-from kvd.node.interfaces import Applied, MemberStatus, ProposalListener
+from kvd.node.interfaces import Applied, ApplyObserver, MemberStatus, ProposalListener
 from kvd.node.leader_requests import LeaderRequests
 from kvd.node.linearizable_reads import Reads
 from kvd.node.membership import Membership
@@ -284,7 +284,9 @@ class Node:
         """Term of the last applied entry."""
         return self.driver.applied_term
 
-    def propose(self, machine: str, body: bytes) -> Deferred[Applied]:
+    def propose(
+        self, machine: str, body: bytes, observer: ApplyObserver | None = None
+    ) -> Deferred[Applied]:
         """
         Put a request into the replicated log; fires once *this* member has applied it.
 
@@ -300,10 +302,18 @@ class Node:
             answer = self.proposals.wait(request_id, now=self._clock.seconds())
         except (RequestError, Unavailable) as error:
             return fail(error)
+        if observer is not None:
+            self.proposals.observe(request_id, observer)
         self._put(request_id, machine, body)
         return answer
 
-    def propose_for(self, listener: ProposalListener, machine: str, body: bytes) -> int:
+    def propose_for(
+        self,
+        listener: ProposalListener,
+        machine: str,
+        body: bytes,
+        observer: ApplyObserver | None = None,
+    ) -> int:
         """
         Propose as :meth:`propose`, for the busiest requests: a Deferred costs ten times
         as much as a listener.
@@ -314,6 +324,8 @@ class Node:
         self._check(machine, body)
         request_id = self.proposals.next_id()
         self.proposals.listen(request_id, listener, now=self._clock.seconds())
+        if observer is not None:
+            self.proposals.observe(request_id, observer)
         self._put(request_id, machine, body)
         return request_id.sequence
 
@@ -423,7 +435,9 @@ class Node:
             return []
         return select_requests(log.slice(first, log.last), machine, first_bytes)
 
-    def reconfigure(self, change: ConfigChange) -> Deferred[Applied]:
+    def reconfigure(
+        self, change: ConfigChange, observer: ApplyObserver | None = None
+    ) -> Deferred[Applied]:
         """
         Propose a membership change, as :meth:`propose`; refused with
         ``ReconfigurationRefused`` while another is in flight.
@@ -447,6 +461,8 @@ class Node:
             answer = self.proposals.wait(request_id, now=now)
         except Unavailable as error:
             return fail(error)
+        if observer is not None:
+            self.proposals.observe(request_id, observer)
         self.driver.guarded(partial(self._propose_change, change, request_id))
         self.driver.wake()
         return answer

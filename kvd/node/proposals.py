@@ -12,11 +12,14 @@ from twisted.internet.defer import Deferred
 
 from kvd.apply.request import RequestId
 from kvd.errors import KvdError, Unavailable, UnavailableReason
-from kvd.node.interfaces import Applied, ProposalListener
+from kvd.node.interfaces import Applied, ApplyObserver, ProposalListener
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.value_class import ValueClass
 
 BATCH_BYTES_MAX: Final = 1 << 20
+
+OBSERVERS_MAX: Final = 50_000
+"""Number of observers above which the oldest is dropped: its proposal was probably lost."""
 
 
 class Waiter(ValueClass):
@@ -69,6 +72,7 @@ class Proposals:
         self._sequence = sequence_start
         self._pending_max = pending_max
         self._waiters: dict[int, Waiter] = {}
+        self._observers: dict[int, ApplyObserver] = {}
         self._bytes_max = bytes_max
         # Sequence number -> time at which the request came, and its data; oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
@@ -146,6 +150,13 @@ class Proposals:
             )
         self._waiters[request_id.sequence] = Waiter(listener, now)
 
+    def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
+        """Register an observer, which outlives the waiter of its request."""
+        observers = self._observers
+        if len(observers) >= OBSERVERS_MAX:
+            del observers[next(iter(observers))]
+        observers[request_id.sequence] = observer
+
     def forget(self, sequence: int) -> None:
         """Forget a waiter, if it is still there."""
         self._waiters.pop(sequence, None)
@@ -174,6 +185,10 @@ class Proposals:
     def resolve(self, request_id: RequestId, applied: Applied) -> None:
         """Answer the waiter, if the request was ours and was not cancelled."""
         if request_id.member_id == self._member_id:
+            if self._observers:
+                observer = self._observers.pop(request_id.sequence, None)
+                if observer is not None:
+                    observer(applied.value)
             waiter = self._waiters.pop(request_id.sequence, None)
             if waiter is not None:
                 waiter.listener.applied(applied)
@@ -183,6 +198,7 @@ class Proposals:
         Fail the waiter of a request that was not taken and never was in the outbox.
         """
         if request_id.member_id == self._member_id:
+            self._observers.pop(request_id.sequence, None)
             waiter = self._waiters.pop(request_id.sequence, None)
             if waiter is not None:
                 waiter.listener.failed(error)
@@ -207,7 +223,7 @@ class Proposals:
             late.append(sequence)
         for sequence in late:
             found = self._waiters.pop(sequence, None)
-            kept = self._take_out(sequence)
+            kept = self._withdraw(sequence)
             if found is not None:
                 self.expired += 1
                 found.listener.failed(
@@ -217,7 +233,14 @@ class Proposals:
             sequence, (came, _) = next(iter(self._outbox.items()))
             if came > before:
                 break
-            self._take_out(sequence)
+            self._withdraw(sequence)
+
+    def _withdraw(self, sequence: int) -> bool:
+        """Remove a request so that it is never applied; false if it has left the outbox."""
+        if not self._take_out(sequence):
+            return False
+        self._observers.pop(sequence, None)
+        return True
 
     def stop(self) -> None:
         """Fail all waiting requests, because the member stops."""

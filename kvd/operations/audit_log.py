@@ -8,6 +8,9 @@ The audit log: a line of JSON for each request that changes something, or is ref
                v  there is no room: the disk is full, or hangs
              lost, and counted
 
+Lines of unsuccessful requests have a buffer of their own and a rate limit per client, so they
+never displace the record of a change. Those above the limit are counted in summary lines.
+
 No request ever waits for the disk. :mod:`kvd.api_v2.audit` and :mod:`kvd.api_v3.audit` make
 the lines.
 """
@@ -16,9 +19,11 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from json.encoder import encode_basestring
 from typing import Final, Literal, TypeAlias
 
@@ -33,7 +38,21 @@ from kvd.storage.worker import Worker
 
 _log: Final = Logger(__name__)
 WAITING_BYTES_MAX: Final = 16 << 20
-"""Maximum size of all lines that wait to be written; after that, lines are lost."""
+"""Maximum size of the buffered lines of successful requests; further ones are lost."""
+
+BACKLOG_BYTES_MAX: Final = 256 << 20
+"""Memory for large changes whose keys are not all in lines yet; one is always accepted."""
+
+ERROR_BYTES_MAX: Final = 1 << 20
+"""Size of the buffered lines of unsuccessful requests from which on they are only counted."""
+
+ERROR_BYTES_PER_SECOND: Final = 8 << 10
+"""Rate limit for the lines of one user and address with one result other than ``ok``."""
+
+ERROR_CLIENTS_MAX: Final = 64
+"""Number of clients per second that have a rate limit and a summary of their own."""
+
+SUMMARY_SECONDS: Final = 1.0
 
 TEXT_MAX: Final = 1000
 """Characters of a key or a name that are written; a longer one ends with ``...``."""
@@ -51,6 +70,9 @@ LINE_BYTES_MAX: Final = 48 << 10
 """Maximum size of a line, which follows from the other limits; the journal takes no longer one."""
 
 _LINE_BYTES: Final = 49  # memory of a line beside its characters
+_OTHER_FIELDS_BYTES: Final = 100  # of a line, besides its facts and its user
+_FLUSH_BYTES: Final = 1 << 20
+_DRAIN_SECONDS: Final = 0.005
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 2.0
@@ -99,6 +121,17 @@ def _shortened(user: str, address: str) -> tuple[str, str]:
     return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
 
 
+_ErrorKey: TypeAlias = tuple[str, str, Result]  # user, address and result
+
+
+class _Errors:
+    """The unsuccessful requests of one client since the last summary."""
+
+    def __init__(self) -> None:
+        self.size = 0  # of the lines that were written
+        self.suppressed = 0
+
+
 class AuditLog:
     """
     Writes lines to a file, or to a stream of the process, and remembers whose the last ones were.
@@ -123,10 +156,18 @@ class AuditLog:
         self._wall_time_ns = wall_time_ns
         self._waiting_bytes_max = waiting_bytes_max
         self._descriptor = _STREAMS.get(output, -1)
-        self._lines: list[str] = []
-        self._batch = ""  # what is being written
-        self._batch_bytes = 0
-        self._waiting_bytes = 0  # of the batch and all lines
+        self._lines: list[bytes] = []
+        self._new_bytes = 0  # of these lines
+        self._batch = b""  # what is being written
+        # Bytes of successful and of unsuccessful requests: in the batch, and in total.
+        self._batch_bytes = self._batch_error_bytes = 0
+        self._waiting_bytes = self._error_bytes = 0
+        self._errors: dict[_ErrorKey, _Errors] = {}
+        self._summary_call: IDelayedCall | None = None
+        # The arguments of write_remaining, oldest first.
+        self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
+        self._backlog_bytes = 0
+        self._drain_call: IDelayedCall | None = None
         self._call: IDelayedCall | None = None
         self._is_writing = False
         self._is_in_trouble = self._is_closed = False
@@ -171,6 +212,14 @@ class AuditLog:
         :param revision: the revision of v3 that the request has made, whose client is
             remembered; 0: none.
         """
+        if result == "ok" or self._admits_error(
+            (user, address, result), len(facts) + len(user) + _OTHER_FIELDS_BYTES
+        ):
+            self._add(facts, user, address, result, revision)
+
+    def _add(
+        self, facts: str, user: str, address: str, result: Result, revision: int
+    ) -> None:
         now_ms = self._wall_time_ns() // 1_000_000
         if now_ms != self._now_ms:
             self._now_ms = now_ms
@@ -188,18 +237,98 @@ class AuditLog:
             self._client = _shortened(user, address)
         if revision:
             self._remember(revision, self._client)
-        line = f"{self._now}{facts}{self._end}"
-        size = len(line) if line.isascii() else 4 * len(line)
-        waiting_bytes = self._waiting_bytes + _LINE_BYTES + size
-        if waiting_bytes > self._waiting_bytes_max:
+        line = f"{self._now}{facts}{self._end}".encode("utf-8", "backslashreplace")
+        size = _LINE_BYTES + len(line)
+        if result != "ok":
+            self._error_bytes += size
+        elif self._waiting_bytes + size > self._waiting_bytes_max:
             self.lost += 1
             self._complain("writes to it are too slow")
             return
+        else:
+            self._waiting_bytes += size
         self._lines.append(line)
-        self._waiting_bytes = waiting_bytes
+        self._new_bytes += size
         if not self._is_writing:
             self._is_writing = True
             self._write_in(WRITE_SECONDS)
+        if self._new_bytes - size < _FLUSH_BYTES <= self._new_bytes:
+            self._write_early()
+
+    def _write_early(self) -> None:
+        """Write a burst without the usual delay, so that it does not fill the buffer."""
+        if self._call is not None and not (self._is_in_trouble or self._is_closed):
+            self._call.reset(0)
+
+    def _admits_error(self, client: _ErrorKey, size: int) -> bool:
+        """True if an unsuccessful request gets a line; otherwise it is only counted."""
+        if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
+            client = ("", "", client[2])  # all further clients share one allowance
+        if self._summary_call is None and not self._is_closed:
+            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
+        errors = self._errors.setdefault(client, _Errors())
+        if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_errors():
+            errors.size += size
+            return True
+        errors.suppressed += 1
+        return False
+
+    def _has_space_for_errors(self) -> bool:
+        return self._error_bytes < ERROR_BYTES_MAX
+
+    def _summarize(self) -> None:
+        """Write the counts of suppressed lines, and renew the clients' allowances."""
+        self._summary_call = None
+        if not (self._has_space_for_errors() or self._is_closed):
+            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
+            return
+        counted, self._errors = self._errors, {}
+        for (user, address, result), errors in counted.items():
+            if errors.suppressed:
+                facts = f'"what":"suppressed","count":{errors.suppressed}'
+                self._add(facts, user, address, result, 0)
+
+    def write_remaining(
+        self, lines: Iterator[str], size: int, user: str, address: str
+    ) -> None:
+        """
+        Write the further lines of a large change, as fast as the disk takes them.
+
+        :param lines: yields the ``facts`` of each line; see :meth:`write`.
+        :param size: bytes of memory that ``lines`` holds.
+        """
+        facts = next(lines, None)
+        if facts is None:
+            return
+        if self._backlog and self._backlog_bytes + size > BACKLOG_BYTES_MAX:
+            self.lost += 1
+            self._complain("writes to it are too slow")
+            return
+        self._backlog.append((chain((facts,), lines), size, user, address))
+        self._backlog_bytes += size
+        self._drain_backlog()
+
+    def _drain_backlog(self) -> None:
+        """Buffer lines of the backlog for a short time, leaving space for other changes."""
+        deadline = self._clock.seconds() + _DRAIN_SECONDS
+        delay = WRITE_SECONDS
+        while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:
+            lines, size, user, address = self._backlog[0]
+            facts = next(lines, None)
+            if facts is None:
+                self._backlog.popleft()
+                self._backlog_bytes -= size
+            else:
+                self._add(facts, user, address, "ok", 0)
+            if self._clock.seconds() >= deadline and not self._is_closed:
+                delay = 0.0
+                break
+        if self._backlog and self._drain_call is None and not self._is_closed:
+            self._drain_call = self._clock.callLater(delay, self._continue_draining)
+
+    def _continue_draining(self) -> None:
+        self._drain_call = None
+        self._drain_backlog()
 
     def remember(self, revision: int, user: str, address: str) -> None:
         """Remember who has made a revision of v3 that no request has made."""
@@ -218,7 +347,13 @@ class AuditLog:
     async def close(self) -> None:
         """Write what waits, unless the disk hangs."""
         self._is_closed = True
-        last = "".join(self._lines)
+        for timer in (self._summary_call, self._drain_call):
+            if timer is not None:
+                timer.cancel()
+        self._summarize()
+        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX  # this is the last chance
+        self._drain_backlog()
+        last = b"".join(self._lines)
         if self._call is not None:  # else a thread has the batch
             self._call.cancel()
             last = self._batch + last
@@ -237,15 +372,18 @@ class AuditLog:
 
     def _write_some(self) -> None:
         self._call = None
-        self._batch += "".join(self._lines)
+        self._batch += b"".join(self._lines)
         self._batch_bytes = self._waiting_bytes
+        self._batch_error_bytes = self._error_bytes
+        self._new_bytes = 0
         self._lines.clear()
         written = self._worker.call(partial(self._append, self._batch))
         written.addCallbacks(self._written, self._not_written)
 
     def _written(self, _: None) -> None:
         self._waiting_bytes -= self._batch_bytes
-        self._batch = ""
+        self._error_bytes -= self._batch_error_bytes
+        self._batch = b""
         if self._is_in_trouble:
             self._is_in_trouble = False
             _log.warn(
@@ -256,7 +394,7 @@ class AuditLog:
             )
         self._is_writing = bool(self._lines)
         if self._is_writing:
-            self._write_in(WRITE_SECONDS)
+            self._write_in(WRITE_SECONDS if self._new_bytes < _FLUSH_BYTES else 0.0)
 
     def _not_written(self, failure: Failure) -> None:
         """Keep the lines, and try again: a disk may have room in a while."""
@@ -292,10 +430,10 @@ class AuditLog:
         os.dup2(new, self._descriptor, inheritable=False)
         os.close(new)
 
-    def _append(self, lines: str) -> None:
+    def _append(self, lines: bytes) -> None:
         """Append all or nothing: half a line would make the next one unreadable, too."""
         before = os.fstat(self._descriptor).st_size
-        left = memoryview(lines.encode("utf-8", "backslashreplace"))
+        left = memoryview(lines)
         try:
             left = left[self._taken_bytes :]
             while left:

@@ -12,7 +12,7 @@ from kvd.cluster.codec import encode_record
 from kvd.cluster.ids import member_id_of
 from kvd.cluster.members import MemberRecord, RefusalReason, RefusedChange
 from kvd.errors import invariant
-from kvd.node.interfaces import Applied
+from kvd.node.interfaces import Applied, ApplyObserver
 from kvd.node.node import Node
 from kvd.raft.messages import ChangeKind, ConfigChange
 
@@ -31,11 +31,17 @@ class Membership:
     ``ReconfigurationRefused`` or ``Unavailable``.
 
     :param join_as_voter: true if a new member votes at once; else it is a learner first.
+    :param observer: observes the changes; see :meth:`observed_by`.
     """
 
     _member: Node
     _wall_time_ns: Callable[[], int]
     _join_as_voter: bool
+    _observer: ApplyObserver | None = None
+
+    def observed_by(self, observer: ApplyObserver | None) -> Membership:
+        """Return a copy whose changes are reported to an observer when they are applied."""
+        return attrs.evolve(self, observer=observer)
 
     def add(
         self, peer_urls: tuple[str, ...], *, stays_learner: bool = False
@@ -73,7 +79,7 @@ class Membership:
             return succeed(RefusedChange(RefusalReason.NOT_FOUND, 0))
         context = encode_record(record) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)
-        return self._member.reconfigure(change).addCallback(_value)
+        return self._member.reconfigure(change, self._observer).addCallback(_value)
 
 
 def _value(applied: Applied) -> Changed:

@@ -87,6 +87,17 @@ class ChangeMap:
             for change in part.values():  # noqa: UP028 -- native code needs no iterator for this
                 yield change
 
+    def copy(self) -> ChangeMap:
+        """Return a copy, which stays intact when a compaction frees this map."""
+        other = ChangeMap()
+        other._parts = [part.copy() for part in self._parts]
+        other._size = self._size
+        return other
+
+    def key_bytes(self) -> int:
+        """Return the total length of all keys."""
+        return sum([sum(map(len, part)) for part in self._parts])
+
     def shortest(self) -> Changes:
         """The form in which a log keeps these changes: the only one, or this map."""
         return next(iter(self._parts[0].values())) if self._size == 1 else self

@@ -19,7 +19,7 @@ from kvd.machine import (
 )
 from kvd.v3 import checksums, refusals, snapshot
 from kvd.v3.accounts import Accounts, Principal
-from kvd.v3.change_log import NOTED_MAX, PastRevision, each_item
+from kvd.v3.change_log import NOTED_MAX, ChangeMap, PastRevision, each_item
 from kvd.v3.hold import Hold
 from kvd.v3.importing import check_import, import_keys
 from kvd.v3.intervals import Interval, interval
@@ -501,14 +501,15 @@ class V3:
         """See :meth:`kvd.v3.store.Store.history`."""
         return self._store.history(key, most)
 
-    def changes_at(self, revision: int) -> Iterator[tuple[bytes, bytes]]:
-        """
-        Iterate in this turn over the keys that a revision changed, each with its new record;
-        over none if a compaction has forgotten it, or it is 0.
-        """
-        log = self._store.log
-        is_kept = log.first <= revision < log.end
-        return each_item(log.at(revision)) if is_kept else iter(())
+    def changes_at(self, revision: int) -> ChangeMap:
+        """Return a copy of a revision's changes; empty if it is 0 or was compacted."""
+        log, found = self._store.log, ChangeMap()
+        if log.first <= revision < log.end:
+            changes = log.at(revision)
+            if not isinstance(changes, bytes):
+                return changes.copy()
+            found[key_of(changes)] = changes
+        return found
 
     def note_changes(self, note: Callable[[PastRevision | Missed], object]) -> None:
         """

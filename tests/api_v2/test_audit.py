@@ -84,7 +84,40 @@ def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(
     port.settle()
     user = "ann" if has_users else ""
     left = line("PUT /v2/keys", "unknown", user, key="/a/x", status="CANCELLED")
-    assert lines.take() == [left | {"address": "10.0.0.7"}]
+    applied = line("PUT /v2/keys", user=user, key="/a/x", index=1)
+    address = {"address": "10.0.0.7"}
+    assert lines.take() == [left | address, applied | address]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("DELETE", "/v2/keys/a", ""),
+        ("POST", "/v2/keys/queue", ""),
+        ("PUT", "/v2/auth/roles/web", '{"role":"web"}'),
+        ("POST", "/v2/members", '{"peerURLs":["http://10.0.0.9:2380"]}'),
+        ("PUT", "/v2/import/b?createdIndex=5&modifiedIndex=5&value=1", ""),
+    ],
+)
+@pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
+def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+    port, lines, method, path, body, interruption
+):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    lines.take()
+    client = port.connect().send(
+        f"{method} {path} HTTP/1.1\r\nHost: k\r\nContent-Type: application/json\r\n"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
+    )
+    port.clock.advance(0)
+    if interruption == "disconnect":
+        client.lose()
+    else:
+        port.member.time_out()
+    port.settle()
+    unknown, applied = lines.take()
+    assert (unknown["result"], applied["result"]) == ("unknown", "ok")
+    assert applied["what"] == unknown["what"]
 
 
 def test_writes_by_other_paths_and_of_other_sites_are_written(tmp_path):

@@ -116,7 +116,7 @@ class FakeMember:
         for answer, applied in answers:
             answer.callback(applied)
 
-    def propose(self, machine, body):
+    def propose(self, machine, body, _observer=None):
         assert machine == "v3"
         if not self.quorum:
             timed_out = UnavailableReason.TIMED_OUT

@@ -286,3 +286,92 @@ def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(aud
     assert error["code"] == Status.UNKNOWN
     assert "was applied at revision 3" in error["message"]
     assert audited.lines.take()[-1] == line("KV/Txn", put=["b"], revision=3)
+
+
+def send(audited, path, request):
+    """Send a request, and return its connection before anything is applied."""
+    body = json.dumps(request)
+    head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
+    client = audited.port.connect().send(head + body)
+    audited.port.clock.advance(0)
+    return client
+
+
+DELETE_A = {"request_delete_range": {"key": base64("a")}}
+DECOYS = [{"request_put": put(f"{number}" + "x" * 999)} for number in range(9)]
+NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
+
+
+@pytest.mark.parametrize(
+    ("path", "request_", "facts"),
+    [
+        ("kv/put", put("b"), {"key": "b", "revision": 3}),
+        ("kv/put", {"key": base64("a"), "ignore_value": True}, {"revision": 3}),
+        ("kv/deleterange", {"key": base64("a")}, {"deleted": ["a"]}),
+        ("kv/txn", {"success": [{"request_put": put("b")}]}, {"put": ["b"]}),
+        (
+            "kv/txn",
+            {"compare": [NEVER], "success": DECOYS, "failure": [DELETE_A]},
+            {"deleted": ["a"]},
+        ),
+        ("kv/compaction", {"revision": 2}, {"compacted": 2}),
+        ("lease/revoke", {"ID": 5}, {"deleted": ["a"]}),
+        ("lease/grant", {"TTL": 60}, {"id": "2"}),
+        ("lock/unlock", {"key": base64("a")}, {"deleted": ["a"]}),
+        ("auth/role/add", {"name": "web"}, {"name": "web"}),
+        ("maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}, {}),
+        ("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]}, {}),
+    ],
+)
+@pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
+def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+    audited, path, request_, facts, interruption
+):
+    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
+    audited.ask("kv/put", put("a", lease=5))
+    audited.lines.take()
+    client = send(audited, path, request_)
+    if interruption == "disconnect":
+        client.lose()
+    else:
+        audited.port.member.time_out()
+    audited.port.settle()
+    unknown, applied = audited.lines.take()
+    assert (unknown["result"], applied["result"]) == ("unknown", "ok")
+    assert facts.items() <= applied.items()
+
+
+def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
+    audited, monkeypatch
+):
+    audited.ask("kv/put", put("a"))
+    monkeypatch.setattr("kvd.api_v3.keys.TXN_BYTES_MAX", 1)
+    assert audited.ask("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
+    assert audited.lines.take()[1:] == [line("KV/Txn", deleted=["a"], revision=3)]
+
+
+@pytest.mark.parametrize(
+    ("path", "request_"),
+    [
+        ("kv/deleterange", {"key": "AA==", "range_end": "AA=="}),
+        (
+            "kv/txn",
+            {
+                "success": [
+                    {"request_delete_range": {"key": "AA==", "range_end": "AA=="}}
+                ]
+            },
+        ),
+        ("lease/revoke", {"ID": 5}),
+    ],
+)
+def test_long_keys_do_not_hide_the_other_keys_of_a_change(audited, path, request_):
+    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
+    keys = [f"{number:02}" + "x" * 900 for number in range(30)] + ["target"]
+    audited.ask("kv/txn", {"success": [{"request_put": put(k, lease=5)} for k in keys]})
+    assert [key for part in audited.lines.take()[1:] for key in part["put"]] == keys
+    audited.ask(path, request_)
+    parts = audited.lines.take()
+    assert [key for part in parts for key in part["deleted"]] == keys
+    assert [part.get("more", False) for part in parts] == [True, True, True, False]
+    assert {part["revision"] for part in parts} == {3}

@@ -1441,3 +1441,19 @@ def test_a_listener_hears_that_the_log_does_not_answer_or_the_member_stops():
     with pytest.raises(Unavailable):
         propose_for(one, stopped, "1")
     assert stopped.told == []
+
+
+def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
+    world = World(3).start()
+    node, results = world.followers[0].node, []
+    body = encode_command(Command(Op.SET, "/a", "1"))
+    node.forget(node.propose_for(Listener(), "v2", body, results.append))
+    removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
+    for waiter in (
+        node.propose("v2", body, results.append),
+        node.reconfigure(removal, results.append),
+    ):
+        waiter.addErrback(lambda _: None).cancel()
+    world.run(2.0)
+    kinds = sorted(type(result).__name__ for result in results)
+    assert kinds == ["Event", "Event", "MemberRecord"]

@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvd.apply.request import RequestId
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.node.interfaces import Applied
-from kvd.node.proposals import BATCH_BYTES_MAX, Proposals
+from kvd.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, Proposals
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 
@@ -206,3 +206,53 @@ def test_a_request_refused_at_once_tells_its_waiter():
     proposals.refuse(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
+
+
+def observed(proposals, results):
+    """Propose a request whose observer appends to a list; returns its ID and waiter."""
+    request_id = proposals.next_id()
+    waiter = proposals.wait(request_id, now=0.0).addErrback(lambda _: None)
+    proposals.observe(request_id, results.append)
+    proposals.put(request_id, b"a", now=0.0)
+    return request_id, waiter
+
+
+def time_out(proposals):
+    proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+
+
+@pytest.mark.parametrize("interruption", ["none", "cancel", "timeout"])
+def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interruption):
+    proposals, results = make(), []
+    request_id, waiter = observed(proposals, results)
+    observed(proposals, results)
+    proposals.drop_batch(2)
+    waiter.addCallback(lambda applied: applied and results.append("waiter"))
+    if interruption == "cancel":
+        waiter.cancel()
+    elif interruption == "timeout":
+        time_out(proposals)
+    proposals.resolve(RequestId(8, request_id.sequence), Applied(1, 1, "foreign"))
+    for _ in range(2):
+        proposals.resolve(request_id, Applied(2, 1, "result"))
+    assert results == (["result", "waiter"] if interruption == "none" else ["result"])
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
+    proposals = make()
+    _, waiter = observed(proposals, [])
+    if is_cancelled:
+        waiter.cancel()
+    time_out(proposals)
+    assert not proposals._observers
+
+
+def test_observers_of_lost_proposals_do_not_accumulate():
+    proposals, results = make(), []
+    request_ids = [proposals.next_id() for _ in range(OBSERVERS_MAX + 1)]
+    for request_id in request_ids:
+        proposals.observe(request_id, results.append)
+    for value, request_id in enumerate(request_ids[:2]):
+        proposals.resolve(request_id, Applied(1, 1, value))
+    assert results == [1]

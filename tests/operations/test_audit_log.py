@@ -13,8 +13,12 @@ from kvd.operations.audit_log import (
     CLIENT_CHARACTERS_MAX,
     CLIENTS_MIN,
     CLOSE_SECONDS,
+    ERROR_BYTES_MAX,
+    ERROR_BYTES_PER_SECOND,
+    ERROR_CLIENTS_MAX,
     LINE_BYTES_MAX,
     RETRY_SECONDS,
+    SUMMARY_SECONDS,
     TEXT_MAX,
     WRITE_SECONDS,
     AuditLog,
@@ -183,3 +187,111 @@ def test_the_clients_behind_the_last_revisions_are_remembered(lines):
     assert log.client_of(CLIENTS_MIN + 1) == log.client_of(revision) == "ann from ::1"
     log.remember(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
     assert log.client_of(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
+
+
+def reject(lines, count, address="::2", result="refused"):
+    for _ in range(count):
+        lines.log.write(f'"what":{quoted("x" * 900)}', "", address, result)
+
+
+def requests_in(records):
+    return sum(record.get("count", 1) for record in records)
+
+
+@pytest.mark.parametrize("result", ["refused", "failed", "unknown"])
+def test_a_flood_of_errors_is_summarized_and_displaces_no_change(lines, result):
+    reject(lines, 5000, result=result)
+    write(lines, "change")
+    reject(lines, 1, "::3", result)
+    lines.clock.advance(SUMMARY_SECONDS)
+    *flood, change, other_client, summary = lines.take()
+    assert (change["what"], other_client["address"]) == ("change", "::3")
+    assert summary == {
+        "what": "suppressed",
+        "count": 5000 - len(flood),
+        "user": "",
+        "address": "::2",
+        "result": result,
+    }
+    assert len(lines.text) < 2 * ERROR_BYTES_PER_SECOND
+    assert lines.log.lost == 0
+    reject(lines, 1, result=result)
+    assert written(lines) == ["x" * 900]
+
+
+def test_errors_from_many_addresses_share_a_limit(lines):
+    for number in range(5000):
+        reject(lines, 1, f"::{number}")
+    lines.clock.advance(SUMMARY_SECONDS)
+    records = lines.take()
+    assert len(records) < 2 * ERROR_CLIENTS_MAX
+    assert requests_in(records) == 5000
+
+
+def test_errors_are_only_counted_while_the_disk_hangs(lines):
+    lines.worker.hangs = True
+    for _ in range(10):
+        for number in range(50):
+            reject(lines, 10, f"::{number}")
+        lines.clock.advance(SUMMARY_SECONDS)
+    write(lines, "change")
+    lines.worker.go_on()
+    lines.clock.pump([SUMMARY_SECONDS] * 2)
+    records = lines.take()
+    assert requests_in(records) == 5001
+    assert "change" in [record["what"] for record in records]
+    assert len(lines.text) < 1.1 * ERROR_BYTES_MAX
+
+
+def test_a_burst_of_changes_is_written_without_the_usual_delay(tmp_path):
+    lines = AuditLines(tmp_path, waiting_bytes_max=2 << 20)
+    for _ in range(40):
+        for _ in range(100):
+            write(lines, "x" * 900)
+        lines.clock.advance(0)
+    assert len(lines.take()) == 4000
+
+
+def write_large_change(lines, count, size=1):
+    facts = (f'"what":"{number}"' for number in range(count))
+    lines.log.write_remaining(facts, size, "ann", "::1")
+
+
+def test_a_change_larger_than_the_buffer_is_complete_and_displaces_no_other(lines):
+    write_large_change(lines, 50)
+    write(lines, "other")
+    lines.clock.pump([WRITE_SECONDS] * 50)
+    found = written(lines)
+    found.remove("other")
+    assert found == [str(number) for number in range(50)]
+
+
+def test_a_large_change_is_written_over_several_reactor_iterations(tmp_path):
+    lines, made = AuditLines(tmp_path), []
+
+    def slow_lines():
+        for number in range(100):
+            lines.clock.rightNow += 0.001
+            made.append(number)
+            yield f'"what":"{number}"'
+
+    lines.log.write_remaining(slow_lines(), 1, "ann", "::1")
+    assert len(made) < 10
+    lines.clock.advance(0)
+    assert len(lines.take()) == 100
+
+
+def test_large_changes_take_bounded_memory_while_the_disk_hangs(lines, log_lines):
+    lines.worker.hangs = True
+    for _ in range(3):
+        write_large_change(lines, 50, size=100 << 20)
+    assert lines.log.lost == 1
+    assert len(log_lines) == 1
+
+
+def test_closing_writes_the_summaries_and_the_rest_of_large_changes(lines):
+    reject(lines, 100)
+    write_large_change(lines, 50)
+    Deferred.fromCoroutine(lines.log.close())
+    assert not lines.clock.getDelayedCalls()
+    assert requests_in(lines.take()) == 150

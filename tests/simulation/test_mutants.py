@@ -586,8 +586,8 @@ def test_r26_a_forwarded_write_that_is_proposed_twice():
 
 def test_r27_an_unknown_outcome_that_is_called_a_failure():
     class Sure(Node):
-        def propose(self, machine, body):
-            answer = super().propose(machine, body)
+        def propose(self, machine, body, observer=None):
+            answer = super().propose(machine, body, observer)
 
             def lie(failure):
                 failure.value.may_take_effect = False

@@ -47,11 +47,13 @@ def test_the_keys_of_a_revision_can_be_asked_for_until_it_is_compacted(subject):
     for key in (b"a", b"b"):
         subject.put(key)
     subject.delete(b"a", range_end=b"c")
-    deleted = [(key, is_deletion(change)) for key, change in subject.v3.changes_at(4)]
+    deleted = [
+        (key, is_deletion(change)) for key, change in subject.v3.changes_at(4).items()
+    ]
     assert deleted == [(b"a", True), (b"b", True)]
-    assert [key for key, _ in subject.v3.changes_at(3)] == [b"b"]
+    assert [key for key, _ in subject.v3.changes_at(3).items()] == [b"b"]
     for revision in (0, 5):
-        assert not list(subject.v3.changes_at(revision))
+        assert not subject.v3.changes_at(revision)
 
 
 def test_leases_that_a_leader_ends_are_noted_by_themselves(subject):
