@@ -48,7 +48,7 @@ def test_gaps_and_falling_terms_are_refused():
     with pytest.raises(InvariantViolated):
         log.slice(0, 2)
     log.stable = 1
-    with pytest.raises(InvariantViolated, match="durable"):
+    with pytest.raises(InvariantViolated, match="not yet persisted"):
         log.compact(2)
 
 

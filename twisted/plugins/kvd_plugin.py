@@ -5,7 +5,7 @@ from twisted.application.service import ServiceMaker
 kvd = ServiceMaker(
     "kvd",
     "kvd.tap",
-    "A key-value server for clients of etcd's v2 and v3 APIs.",
+    "A distributed, etcd-compatible key-value store.",
     "kvd",
 )
 
