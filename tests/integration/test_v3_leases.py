@@ -6,7 +6,7 @@ import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import contextmanager
 
 import pytest
 
@@ -62,44 +62,61 @@ def test_t22_a_lease_that_is_kept_alive_outlives_the_leader(
     assert "already expired" in etcdctl3(others, "lease", "timetolive", lease_id)
 
 
+@contextmanager
+def background(*command):
+    with subprocess.Popen(
+        command,
+        env={**os.environ, "ETCDCTL_API": "3"},
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@contextmanager
+def slow_disk(server, milliseconds):
+    inject = f"inject=fdatasync:delay_exit={milliseconds * 1000}"
+    with background(
+        "strace", "-f", "-p", str(server.pid), "-e", "trace=fdatasync", "-e", inject
+    ) as tracer:
+        yield
+        require(tracer.poll() is None, "permission to trace a process")
+
+
 def test_a_lease_that_is_kept_alive_survives_a_leader_with_a_slow_disk(
     make_cluster, etcdctl3
 ):
-    """One follower is down, so that the leader cannot escape by a transfer."""
     require(shutil.which("strace") is not None, "strace")
     servers = make_cluster(3)
     leader_name = servers[0].leader_name()
     (leader,) = [server for server in servers if server.name == leader_name]
-    follower, absent = [server for server in servers if server is not leader]
-    absent.kill()
-    kept, abandoned = [
-        etcdctl3([follower], "lease", "grant", str(TTL)).split()[1] for _ in range(2)
-    ]
-    etcdctl3([follower], "put", "kept", "alive", f"--lease={kept}")
-    etcdctl3([follower], "put", "abandoned", "alive", f"--lease={abandoned}")
-    keep_alive = ["etcdctl", "--endpoints", follower.url, "lease", "keep-alive", kept]
-    slow_down = ["strace", "-f", "-p", str(leader.pid), "-o", os.devnull]
-    slow_down += ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_exit=700000"]
-    with ExitStack() as stack:
-        client, tracer = [
-            stack.enter_context(
-                subprocess.Popen(
-                    command,
-                    env={**os.environ, "ETCDCTL_API": "3"},
-                    stdout=subprocess.DEVNULL,
-                    stderr=subprocess.DEVNULL,
-                )
-            )
-            for command in (keep_alive, slow_down)
-        ]
-        stack.callback(client.kill)
-        stack.callback(tracer.terminate)
-        # More writes than the disk can keep up with, so that apply always lags.
-        with ThreadPoolExecutor(20) as writers:
+    followers = [server for server in servers if server is not leader]
+    follower = followers[0]
+    lease_id = etcdctl3(followers, "lease", "grant", str(TTL)).split()[1]
+    etcdctl3(followers, "put", "kept", "alive", f"--lease={lease_id}")
+    keep_alive = ("--endpoints", follower.url, "lease", "keep-alive", lease_id)
+
+    def write():
+        follower.ask("/v2/keys/load", "PUT", "value=1")
+
+    with background("etcdctl", *keep_alive) as client, slow_disk(leader, 1200):
+        # The followers commit without the leader's disk, so its apply always lags. They
+        # are not so much faster that it would transfer leadership.
+        with (
+            slow_disk(followers[0], 310),
+            slow_disk(followers[1], 310),
+            ThreadPoolExecutor(20) as writers,
+        ):
             for _ in range(15 * TTL):
-                writers.submit(leader.ask, "/v2/keys/load", "PUT", "value=1")
+                writers.submit(write)
                 time.sleep(0.1)
-        require(tracer.poll() is None, "permission to trace a process")
-        assert "alive" in etcdctl3([follower], "get", "kept")
+        assert "alive" in etcdctl3(followers, "get", "kept")
         assert client.poll() is None, "the client gave up on its lease"
-        until(lambda: etcdctl3([follower], "get", "abandoned") == "", "the expiry")
+        until(
+            lambda: write() or follower.leader_name() not in {None, "", leader_name},
+            "a leadership transfer",
+        )
+        assert "alive" in etcdctl3(followers, "get", "kept")
