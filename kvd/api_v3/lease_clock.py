@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.lease_deadlines import LeaseDeadlines, Spread
+from kvd.api_v3.lease_handover import HANDOVER_KIND, FinalDeadlines, fetch_seconds_left
 from kvd.api_v3.unapplied_leases import UnappliedLeases
 from kvd.errors import PeerError, Unavailable
 from kvd.node.interfaces import Applied
@@ -78,8 +79,8 @@ class LeaseClock:
               +-- deposed, or another term ---+----------------------------------+
 
     A renewal or revocation waits until a quorum has confirmed, after the request arrived,
-    that this member still leads. The next leader restarts every lease at its full TTL,
-    so a renewal holds there too. Neither waits for this member's disk or state machine,
+    that this member still leads. The next leader restarts every lease at its full TTL, or
+    fetches our deadlines, so a renewal holds there too. Neither waits for this member's disk or state machine,
     except for a lease that an unapplied entry grants or revokes.
 
     :ivar renewed, expired: number of such leases while this member led.
@@ -99,6 +100,10 @@ class LeaseClock:
         self._arrivals: list[float] = []  # of the renewals in flight, oldest first
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
+        self._final: FinalDeadlines | None = None  # for our successor
+        self._former_leader = 0  # 0 if it has no deadlines for us
+        # Leases whose deadlines are being fetched, and that we have not renewed since.
+        self._inheriting: set[int] = set()
         # The term in which the deadlines were set; 0: another member leads.
         self._term = 0
         self._began = 0.0
@@ -115,8 +120,9 @@ class LeaseClock:
     def start(self) -> None:
         """Begin to count whenever this member leads."""
         self._ticked_at = self._clock.seconds()
-        self._member.on_leader_changed(lambda _: self._follow_leadership())
-        self._follow_leadership()
+        self._member.on_leader_changed(self._leader_changed)
+        self._member.answer_members(HANDOVER_KIND, self._hand_over)
+        self._leader_changed(self._member.leader_id)
         self._run()
 
     def _run(self) -> None:
@@ -223,6 +229,7 @@ class LeaseClock:
             return LATER
         # The deadline moves even if the client has to retry.
         self._deadlines.set(lease_id, now + lease.ttl)
+        self._inheriting.discard(lease_id)
         checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
         if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
             return LATER
@@ -246,6 +253,11 @@ class LeaseClock:
         member = self._member
         return self._term != 0 and member.is_leader and member.term == self._term
 
+    def _leader_changed(self, leader: int) -> None:
+        if leader and leader != self._member.member_id:
+            self._former_leader = leader
+        self._follow_leadership()
+
     def _follow_leadership(self) -> None:
         if self._counts():
             return
@@ -266,14 +278,59 @@ class LeaseClock:
     def _end(self) -> None:
         if not self._term:
             return
+        self._discard_final()
+        if self._member.is_transferring_leadership:
+            self._take_changes()
+            self._final = FinalDeadlines(
+                self._term, self._deadlines, self._unapplied, self._now
+            )
+        else:
+            # After an outage, clients need a full TTL to find the next leader.
+            self._freed.append(self._deadlines)
         self._term = 0
         self._machine.lease_changes = None
-        self._freed.append(self._deadlines)
+        self._inheriting = set()
         self._deadlines = LeaseDeadlines()
         self._unplaced = self._spread = None
         self._revoking = set()
         self._unapplied = UnappliedLeases(self._member, self._machine)
         self._cursor = 0
+
+    def _discard_final(self) -> None:
+        if self._final is not None:
+            self._freed.append(self._final.deadlines)
+            self._final = None
+
+    def _hand_over(self, body: bytes) -> Deferred[bytes]:
+        if self._final is None:
+            raise PeerError("this member has no lease deadlines to hand over")
+        return self._final.respond(body)
+
+    async def _inherit(self, lease_ids: list[int]) -> None:
+        """Shorten restarted leases to the time they had left at the former leader."""
+        term, inheriting = self._term, self._inheriting
+        inheriting.update(lease_ids)
+        left: dict[int, float] = {}
+        try:
+            # Only the term right before ours: any other leader may have renewed leases.
+            left = await fetch_seconds_left(
+                self._member,
+                lease_ids,
+                former_leader=self._former_leader,
+                term=term - 1,
+            )
+        except PeerError:
+            if term == self._term:
+                self._former_leader = 0
+        if term != self._term:
+            return
+        self._take_changes()
+        start = self._now() + self._election_seconds
+        for lease_id, seconds in left.items():
+            restarted = self._deadlines.get(lease_id)
+            if lease_id in inheriting and restarted is not None:
+                self._deadlines.set(lease_id, min(restarted, start + seconds))
+        inheriting.difference_update(lease_ids)
 
     async def _confirm_leadership(self) -> int:
         """
@@ -312,6 +369,8 @@ class LeaseClock:
     def _tick(self) -> None:
         self._now()  # notices a pause since the last tick
         self._ticked_at = self._clock.seconds()
+        if self._final is not None and self._now() > self._final.retain_until:
+            self._discard_final()
         if self._freed and not self._freed[-1].free(PLACED_MAX):
             self._freed.pop()
         if not self._counts():
@@ -340,6 +399,7 @@ class LeaseClock:
         now, leases = self._now(), self._machine.leases
         for lease_id in changes:
             self._revoking.discard(lease_id)
+            self._inheriting.discard(lease_id)
             lease = leases.get(lease_id)
             if lease is None:
                 self._deadlines.forget(lease_id)
@@ -352,6 +412,7 @@ class LeaseClock:
             return
         some = list(islice(self._unplaced, PLACED_MAX))
         deadlines, spread = self._deadlines, self._spread
+        placed: list[int] = []
         for lease_id in some:
             lease = self._machine.leases.get(lease_id)
             if lease is not None and lease_id not in deadlines:
@@ -359,6 +420,10 @@ class LeaseClock:
                 if spread is not None:
                     deadline = spread.place(deadline)
                 deadlines.set(lease_id, deadline)
+                placed.append(lease_id)
+        if placed and self._former_leader:
+            inheriting = Deferred.fromCoroutine(self._inherit(placed))
+            inheriting.addErrback(partial(_log.failure, "fetching lease deadlines"))
         if len(some) < PLACED_MAX:
             self._unplaced = self._spread = None
 

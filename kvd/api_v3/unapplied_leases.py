@@ -49,6 +49,9 @@ class UnappliedLeases:
     def __len__(self) -> int:
         return len(self._order)
 
+    def __contains__(self, lease_id: int) -> bool:
+        return lease_id in self._changes
+
     def update(self) -> None:
         """Forget the entries that were applied, and scan those that were appended."""
         member, order = self._member, self._order

@@ -113,6 +113,7 @@ class Node:
         self._leader_callbacks: list[Callable[[int], None]] = []
         self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
+        self._transfers = 0  # in progress
         self._disowned_since: float | None = None
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
@@ -260,6 +261,11 @@ class Node:
     def is_leader(self) -> bool:
         """True while the member takes itself for the leader; it may be deposed already."""
         return self._raft.role is Role.LEADER
+
+    @property
+    def leader_id(self) -> int:
+        """ID of the member that this one takes for the leader; 0 if there is none."""
+        return self._raft.leader
 
     @property
     def term(self) -> int:
@@ -480,13 +486,23 @@ class Node:
         """
         if not self.is_leader or self._stopping:
             return succeed(False)
+        self._transfers += 1
         return hand_over(
             target,
             driver=self.driver,
             clock=self._clock,
             seconds=self._settings.election_seconds,
             callbacks=self._leader_callbacks,
-        )
+        ).addCallback(self._transfer_completed)
+
+    def _transfer_completed(self, succeeded: bool) -> bool:
+        self._transfers -= 1
+        return succeeded
+
+    @property
+    def is_transferring_leadership(self) -> bool:
+        """True from :meth:`transfer_leadership` until it has a result."""
+        return self._transfers > 0
 
     def ask_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
         """

@@ -34,7 +34,7 @@ class SlowDiskDetector:
     The leader applies an entry only once its own copy is durable, so its clients wait for
     its disk even though the followers commit without it.
 
-    A transfer restarts the TTL of every lease, so it has to be rare. One save counts for
+    A transfer delays writes and extends leases, so it has to be rare. One save counts for
     at most one election timeout, which keeps a single stall from causing a transfer, and
     one fast save resets the evidence.
 

@@ -1,6 +1,6 @@
 """A member with leases, without Raft: its log is applied at once, unless it is held."""
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
@@ -71,7 +71,9 @@ class FakeMember:
         self.machine = machine or FakeMachine()
         self.clock = clock or Clock()
         self.term = 1
-        self.is_leader = False
+        self.is_leader = self.is_transferring_leadership = False
+        self.leader_id = 0
+        self.peer = None  # the member that ask_member reaches
         self.held = self.lagging = False
         self.committed = True
         self.quorum = True
@@ -154,6 +156,13 @@ class FakeMember:
 
     def answer_as_leader(self, kind, answer):
         self.functions[kind] = answer
+
+    answer_members = answer_as_leader
+
+    def ask_member(self, _member_id, kind, body):
+        if self.peer is None:
+            return fail(PeerError("there is no connection to the member"))
+        return maybeDeferred(self.peer.functions[kind], body)
 
     def ask_leader(self, kind, body):
         if not self.is_leader:

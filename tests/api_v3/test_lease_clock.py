@@ -14,6 +14,7 @@ from kvd.api_v3.lease_clock import (
     LeaseClock,
 )
 from kvd.api_v3.lease_deadlines import ENDS_A_SECOND_MAX, LeaseDeadlines, Spread, id_at
+from kvd.api_v3.lease_handover import RETAIN_SECONDS
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.v3.messages import Request
 from tests.api_v3.lease_fakes import FakeMember
@@ -315,6 +316,69 @@ def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
     member.run(0.1)
     member.apply_all()
     assert left(member, 7) == 1000
+
+
+def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
+    """Two members have lease 7 with 20 of its 60 seconds left; the second takes over."""
+    old = counting()
+    new = counting(FakeMember(clock=old.clock), leads=False)
+    new.lead(is_leader=False)
+    for member in (old, new):
+        member.grant(7, 60)
+    old.run(40.1)
+    prepare(old)
+    new.peer, new.term = old, old.term + terms - 1
+    old.is_transferring_leadership = transfer
+    old.lead(is_leader=False)
+    new.lead()
+    return old, new
+
+
+def test_a_transfer_extends_a_lease_by_one_election_timeout_only():
+    _, new = change_leader()
+    new.run(20.9)
+    assert 7 in new.machine.leases
+    new.run(0.4)
+    assert 7 not in new.machine.leases
+
+
+def grant_again_without_applying(old):
+    old.lagging = True
+    old.revoke(7)
+    old.grant(7, 60)
+
+
+@pytest.mark.parametrize(
+    "how",
+    [
+        {"transfer": False},
+        {"terms": 2},
+        {"prepare": grant_again_without_applying},
+        {"prepare": lambda old: (old.revoke(7), old.grant(7, 60))},
+        {"prepare": lambda old: renew(old, 7)},
+    ],
+)
+def test_a_lease_keeps_its_full_ttl_unless_the_former_leader_knows_better(how):
+    _, new = change_leader(**how)
+    new.run(0.2)
+    assert left(new, 7) == 60
+
+
+def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
+    _, new = change_leader()
+    ask = new.ask_member
+    new.ask_member = lambda *request: deferLater(new.clock, 0.5, ask, *request)
+    new.run(0.2)
+    assert renew(new, 7) == [60]
+    new.run(1)
+    assert left(new, 7) in {58, 59}
+
+
+def test_a_former_leader_frees_its_deadlines_eventually():
+    old, _ = change_leader()
+    old.run(RETAIN_SECONDS + 1)
+    assert old.times._final is None
+    assert old.times._freed == []
 
 
 def test_another_term_is_another_leadership_even_if_nobody_tells():

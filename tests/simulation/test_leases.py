@@ -168,7 +168,14 @@ class Hasty(LeaseClock):
         return self._began + lease.ttl / 2
 
 
-@pytest.mark.parametrize("planted", [Certain, Forgetful, Hasty])
+class Overtaken(LeaseClock):
+    """Hands over deadlines that miss the last renewals."""
+
+    def _hand_over(self, body):
+        return super()._hand_over(body).addCallback(lambda left: bytes(len(left)))
+
+
+@pytest.mark.parametrize("planted", [Certain, Forgetful, Hasty, Overtaken])
 def test_a_planted_bug_is_found(planted):
     class Service(Leases):
         def __init__(self, context, *parts):

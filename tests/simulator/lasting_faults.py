@@ -30,7 +30,7 @@ PAUSE_SECONDS: Final = 2.0  # long enough for peers to drop their connections
 _LEASE: Final = 1 << 40
 _TTL: Final = 60
 _ABANDONED: Final = _LEASE + 1
-_SHORT_TTL: Final = 2
+_SHORT_TTL: Final = 3  # outlasts the transfer by a leader with a slow disk
 _LEVEL: Final = 4  # of the cluster, from which on there are users of v3
 _LEADER_CHANGES: Final = {
     ChangeRefusal.TRANSFERRING,
@@ -157,11 +157,9 @@ class LastingFaults:
         sync_seconds = election * (0.7 if slow is runs else 1.5)
         for run in slow:
             run.machine.disk.sync_seconds = sync_seconds
-        term, since = leader.raft.term, cluster.timeline.now
+        since = cluster.timeline.now
         while not any(_is_revoked(run, _ABANDONED) for run in runs):
             run, sent = self._random.choice(runs), cluster.timeline.now
-            if run.raft.term > term:  # a new leader restarts the TTL
-                term, since = run.raft.term, sent
             if sent > since + _SHORT_TTL + 2 * election:
                 raise Violated("slow disks: an abandoned lease does not expire")
             self._begin(run, _PUT)
