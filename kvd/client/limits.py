@@ -26,8 +26,8 @@ class Limits:
     :ivar idle_max: unused connections kept for each endpoint.
     :ivar idle_seconds: time for which they are kept.
     :ivar endpoints_max: given and discovered.
-    :ivar release_seconds: how long releasing a lock, lease, claim or registration, or
-        closing the client, waits for an unreachable cluster.
+    :ivar release_seconds: timeout for releasing a lock, lease, claim or registration,
+        and for closing the client, while the cluster is unreachable.
 
     .. versionadded:: 1.0
     """
