@@ -404,6 +404,11 @@ ui-streams-max: 100
 # request: stdout, stderr or a file path; empty disables it
 audit-log: ""
 
+# how force-new-cluster raises the v3 revision and the v2 index, marking older
+# ones as compacted: auto continues above any that clients may hold, a number
+# adds that many, and 0 keeps the revisions and their history
+bump-revision: auto
+
 # etcd version reported to clients, for tools that require a minimum version.
 # It does not change how kvd behaves
 reported-etcd-version: 3.5.27

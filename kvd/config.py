@@ -194,6 +194,7 @@ class Config:
     ui_changes_bytes_max: int = 16 << 20  # of changes remembered for the page
     ui_streams_max: int = 100  # open pages
     audit_log: str = ""  # stdout, stderr or a file; empty: none
+    bump_revision: int | None = None  # None: up to the wall clock in microseconds
     # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
     # authentication for the member list and the status.
     reported_etcd_version: str = "3.5.27"

@@ -239,6 +239,21 @@ class Checked(Protocol):
         """Begin a checksum of the present state, in a time that does not depend on it."""
 
 
+class Revisioned(Protocol):
+    """A state machine that numbers its changes for watchers and fencing tokens."""
+
+    @property
+    def revision(self) -> int:
+        """The number of the latest change: the v3 revision or the v2 index."""
+
+    def bump_revision(self, revision: int) -> Generator[None, None, None]:
+        """
+        Continue at a higher revision with the same keys, and discard all history.
+
+        Watchers that wait for this revision or an earlier one are cancelled.
+        """
+
+
 # Protocols that can be checked at run time do not compile.
 
 
@@ -252,3 +267,7 @@ def is_growing(machine: object) -> TypeGuard[Growing]:
 
 def is_checked(machine: object) -> TypeGuard[Checked]:
     return hasattr(machine, "checking")
+
+
+def is_revisioned(machine: object) -> TypeGuard[Revisioned]:
+    return hasattr(machine, "bump_revision")

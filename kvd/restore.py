@@ -48,8 +48,8 @@ restore <snapshot>            create a data directory from an etcd v3 snapshot
     The snapshot is a file from etcdctl snapshot save, or member/snap/db of an etcd
     that was shut down cleanly. (If etcd was killed, its last writes are only in its
     WAL.) Start the restored member with --force-new-cluster, then add the other
-    members. With --bump-revision, clients that have seen later revisions notice the
-    restore and read their keys again.
+    members. That start raises the revision above any that clients may hold, and
+    compacts the history, unless you also pass --bump-revision 0 to it.
 """
 
 

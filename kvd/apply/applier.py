@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from kvd.apply import checksums
+from kvd.apply import checksums, revision_bump
 from kvd.apply.request import RequestId, decode_request
 from kvd.apply.sections import SectionReader, encode_sections
+from kvd.cluster.feature_level import REVISION_BUMP
 from kvd.cluster.machine import ClusterMachine
 from kvd.errors import InvariantViolated, RequestError, StorageError, invariant
-from kvd.machine import Bookkeeper, Restoring, StateMachine, is_bookkeeper, is_growing
+from kvd.machine import (
+    Applying,
+    Bookkeeper,
+    Restoring,
+    StateMachine,
+    is_bookkeeper,
+    is_growing,
+)
 from kvd.raft.messages import ConfigChange, Entry, EntryKind
 from kvd.value_class import ValueClass
 
@@ -141,6 +149,9 @@ class Applier:
                     machines=self._machines.values(),
                 )
                 return Outcome(request_id, None)
+            if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
+                steps = revision_bump.apply_bump(body, list(self._machines.values()))
+                return Outcome(request_id, Applying(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return Outcome(request_id, unknown)
         growing = self._growing.get(name)

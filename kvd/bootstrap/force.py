@@ -8,15 +8,18 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from kvd.apply.request import Request
+from kvd.apply.revision_bump import encode_bump
 from kvd.bootstrap.folders import storage_settings
 from kvd.bootstrap.forced_log import (
+    bump_requests,
     follow,
     forced_changes,
     forced_save,
     restore_cluster,
 )
 from kvd.bootstrap.identity import Log
-from kvd.cluster.feature_level import NEWEST
+from kvd.cluster.feature_level import NEWEST, REVISION_BUMP
 from kvd.cluster.machine import ClusterMachine
 from kvd.cluster.members import MemberRecord
 from kvd.config import Config
@@ -25,10 +28,13 @@ from kvd.raft.dispatch import TERM_FIRST_MAX
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.storage.data_dir import Identity
 from kvd.storage.open import Opened
+from kvd.v2.expiry import EARLIEST_NS
 
 FORCED: Final = "force-new-cluster"
 """Name that a forced start registers in the data folder; it stays until a start without force."""
 
+_FALLBACK_INCREMENT: Final = 1_000_000_000  # for a store that is ahead of the clock
+_CLOCK_MICROSECONDS_MAX: Final = 1 << 52  # year 2112; JSON numbers are exact to 2**53
 _READ_BYTES: Final = 1 << 20
 _WAY_OUT: Final = (
     "; back up its data directory with kvd backup and start from the backup instead "
@@ -52,10 +58,11 @@ async def force(
     identity: Identity,
     config: Config,
     *,
+    time_ns: int,
     feature_level_max: int = NEWEST,
 ) -> Log:
     """
-    Make this member the only one of its cluster; adds nothing to the log if it is already.
+    Make this member the only one of its cluster, and bump the revisions.
 
     All changes are in one save, so that a power cut does no harm at any moment. The
     whole log is kept: all acknowledged entries are in it, and no other member is left
@@ -65,6 +72,7 @@ async def force(
     one, so that members which the others add later are strangers to this one: it would take
     a leader among them for its own, and be counted for entries that it does not have.
 
+    :param time_ns: the wall clock, in nanoseconds since the epoch.
     :param feature_level_max: the highest that this member can apply.
     :raises ConfigError: the cluster has removed this member, or no other member could join it.
     :raises UpgradeRequired: the cluster's feature level is higher; nothing was written.
@@ -91,14 +99,16 @@ async def force(
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
     changes = forced_changes(cluster, own)
+    requests = _revision_bump(cluster, config.bump_revision, time_ns)
     hard_state, entries = found.hard_state, found.entries
     at = found.snapshot.index if found.snapshot is not None else 0
     last_index = entries[-1].index if entries else at
     # The removal of the other members may be in the log already, but uncommitted for lack of their
     # votes.
-    if changes or hard_state.commit < last_index:
+    if changes or requests or hard_state.commit < last_index:
         hard_state, added = forced_save(
             changes,
+            requests,
             last_index=last_index,
             member_id=identity.member_id,
             term=hard_state.term,
@@ -109,8 +119,45 @@ async def force(
         await opened.persistence.claim()
     await opened.persistence.new_folder()
     await opened.persistence.register(FORCED)
+    _log_bump(bool(requests))
     _log_result(found.backup_of, changes, names, cluster)
     return Log(hard_state=hard_state, snapshot=found.snapshot, entries=entries)
+
+
+def _revision_bump(
+    cluster: ClusterMachine, increment: int | None, time_ns: int
+) -> list[Request]:
+    """
+    Return the requests for the ``bump-revision`` option.
+
+    :raises ConfigError: the option is ``auto`` and the clock is not plausible.
+    """
+    if increment == 0 or cluster.feature_level_max < REVISION_BUMP:
+        return []
+    minimum = 0
+    if increment is None:
+        minimum, increment = time_ns // 1000, _FALLBACK_INCREMENT
+        if time_ns < EARLIEST_NS or minimum > _CLOCK_MICROSECONDS_MAX:
+            raise ConfigError(
+                "force-new-cluster: the system clock is not set correctly, and the new "
+                "revision is derived from it; set the clock, or pass --bump-revision "
+                "with the number of revisions to skip"
+            )
+    body = encode_bump(minimum=minimum, increment=increment)
+    return bump_requests(cluster, body, time_ns)
+
+
+def _log_bump(is_bumped: bool) -> None:
+    if is_bumped:
+        _log.info(
+            "force-new-cluster: raising the v3 revision and the v2 index; older ones "
+            "count as compacted, so watchers will relist"
+        )
+    else:
+        _log.warn(
+            "force-new-cluster: revisions are not raised; restart any client that has "
+            "seen a later revision, and reset stored fencing tokens"
+        )
 
 
 async def _restore(opened: Opened, cluster: ClusterMachine) -> None:

@@ -11,10 +11,18 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from kvd.apply.request import decode_request, untag_change
+from kvd.apply import revision_bump
+from kvd.apply.request import (
+    NO_REQUEST,
+    Request,
+    decode_request,
+    encode_request,
+    untag_change,
+)
 from kvd.apply.sections import SectionReader
 from kvd.bootstrap.identity import committed_changes
-from kvd.cluster.codec import encode_record
+from kvd.cluster.codec import encode_level, encode_publish, encode_record
+from kvd.cluster.feature_level import REVISION_BUMP
 from kvd.cluster.machine import ClusterMachine
 from kvd.cluster.members import MemberRecord
 from kvd.errors import RequestError, StorageError, invariant
@@ -115,16 +123,46 @@ def _last_other(cluster: ClusterMachine, own: MemberRecord) -> MemberRecord | No
     )
 
 
+def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Request]:
+    """
+    Return the requests that bump the revisions of a single-member cluster.
+
+    Data of an older release first needs a higher feature level. The only member
+    publishes that level and raises the cluster to it, as it would after starting.
+    """
+    requests = []
+    if cluster.feature_level < REVISION_BUMP:
+        (own,) = cluster.members()
+        publish = encode_publish(
+            own.member_id, own.name, own.client_urls, own.folder_id, REVISION_BUMP
+        )
+        requests += [
+            Request(cluster.name, NO_REQUEST, time_ns, publish),
+            Request(cluster.name, NO_REQUEST, time_ns, encode_level(REVISION_BUMP)),
+        ]
+    return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]
+
+
 def forced_save(
-    changes: Sequence[ConfigChange], *, last_index: int, member_id: int, term: int
+    changes: Sequence[ConfigChange],
+    requests: Sequence[Request] = (),
+    *,
+    last_index: int,
+    member_id: int,
+    term: int,
 ) -> tuple[HardState, tuple[Entry, ...]]:
     """
     Make entries of the changes, and a hard state by which all of the log is committed.
 
+    :param requests: appended after the changes.
     :param term: the newest one known here; a new one is begun, in which this member is the
         only one to have entries, unless the others go on.
     """
     entries = committed_changes(changes, term=term + 1, after_index=last_index)
+    entries += tuple(
+        Entry(index, term + 1, EntryKind.NORMAL, encode_request(request))
+        for index, request in enumerate(requests, last_index + len(entries) + 1)
+    )
     commit = last_index + len(entries)
     return HardState(term=term + 1, vote=member_id, commit=commit), entries
 

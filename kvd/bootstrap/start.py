@@ -75,6 +75,7 @@ class Bootstrap:
     _reactor: Reactor
     _connect: Connect
     _peer_ports: Ports
+    _wall_time_ns: Callable[[], int]
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST
     _waiting: Callable[[str], None] = lambda _: None
@@ -150,6 +151,7 @@ class Bootstrap:
                 opened,
                 identity,
                 self._config,
+                time_ns=self._wall_time_ns(),
                 feature_level_max=self._feature_level_max,
             )
         if found.backup_of is not None:

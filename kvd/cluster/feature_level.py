@@ -9,6 +9,7 @@ level  what takes part from it on
 3      members that stay learners until they are promoted
 4      users and roles of the v3 API
 5      imports of keys with their revisions; owners of leases
+       the revision bump after a restore
 =====  ==================================================================================
 
 A cluster has the level that all of its members can apply
@@ -29,6 +30,8 @@ V3_USERS: Final = 4
 IMPORTS: Final = 5
 
 LEASE_OWNERS: Final = 5
+
+REVISION_BUMP: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release can apply."""

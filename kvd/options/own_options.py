@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.options.discovery_types import NameServers
 from kvd.options.option import in_bytes, in_milliseconds, own
-from kvd.options.values import Boolean, Choice, Text, Version, Whole
+from kvd.options.values import AutoOrWhole, Boolean, Choice, Text, Version, Whole
 
 _HOUR: Final = 3_600_000
 _GIBIBYTE: Final = 1 << 30
@@ -247,6 +247,13 @@ OWN: Final = (
         Text("FILE", path=True),
         "where to write the audit log, which has one line for each write or denied "
         "request: stdout, stderr or a file path; empty disables it",
+    ),
+    own(
+        "bump-revision",
+        AutoOrWhole(0, 1 << 52),
+        "how force-new-cluster raises the v3 revision and the v2 index, marking older "
+        "ones as compacted: auto continues above any that clients may hold, a number "
+        "adds that many, and 0 keeps the revisions and their history",
     ),
     own(
         "reported-etcd-version",

@@ -149,6 +149,26 @@ class Whole(ValueType):
         return value or self.zero
 
 
+@attrs.frozen
+class AutoOrWhole(ValueType):
+    """A whole number within bounds, or ``auto``, which is read as None."""
+
+    minimum: int
+    maximum: int
+    metavar: str = "auto|NUMBER"
+
+    def read(self, text: str) -> int | None:
+        if text == "auto":
+            return None
+        try:
+            return Whole(self.minimum, self.maximum).read(text)
+        except ValueError as error:
+            raise ValueError(f"{error}, or auto") from None
+
+    def show(self, value: object) -> str:
+        return "auto" if value is None else str(value)
+
+
 class Version(ValueType):
     """An etcd release number. Patroni fails on anything but three integers."""
 

@@ -131,6 +131,7 @@ class KvdService(PortService):
             reactor=reactor,
             connect=tls.connect,
             peer_ports=self._peer_ports,
+            wall_time_ns=lambda: self._environment().wall_time_ns(),
             waiting=process.waiting,
         )
         self._late_imports = LateImports(reactor.callFromThread)

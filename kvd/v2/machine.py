@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
 from kvd.errors import RequestError, StorageError
@@ -73,6 +73,11 @@ class V2:
         return self._store.index
 
     @property
+    def revision(self) -> int:
+        """See ``Revisioned``: the etcd index."""
+        return self._store.index
+
+    @property
     def stats(self) -> StoreStats:
         return self._store.stats
 
@@ -118,6 +123,11 @@ class V2:
                 by, command.asked_path, write=True, recursive=command.recursive
             ).allowed
         )
+
+    def bump_revision(self, revision: int) -> Generator[None, None, None]:
+        """See ``Revisioned``."""
+        yield
+        self._store.skip_to(revision)
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
         """

@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from kvd.errors import Cause, ErrorCode, RequestError
-from kvd.machine import Missed
 from kvd.v2.commands import Command
 from kvd.v2.events import Event, NodeView
 from kvd.v2.expiry import created_expiration
-from kvd.v2.history import EventHistory, PastEvent, weight_of
+from kvd.v2.history import PastEvent, weight_of
 from kvd.v2.store import Store, expiration_of, file_view, view_of
 from kvd.v2.text import Value, as_bytes
 from kvd.v2.tree import (
@@ -275,12 +274,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> Answer:
             value, created=created, modified=modified, expiration_ns=expiration
         )
     parent.put(name, node)
-    first = store.index + 1
-    store.index = max(first, modified)
-    store.history = EventHistory(store.history.events_max)
-    store.hub.drop_before(store.index + 1)
-    if store.note is not None:
-        store.note(Missed("v2", first, store.index))
+    store.skip_to(max(store.index + 1, modified))
     view = NodeView(path, None, command.dir, expiration, None, modified, created)
     return Event("import", view, None, store.index, False, time_ns)
 

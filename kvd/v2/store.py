@@ -85,6 +85,14 @@ class Store:
             view = file_view(key, node)
         return Event("get", view, None, self.index, False)
 
+    def skip_to(self, index: int) -> None:
+        """Continue at a higher index, clear the history, and drop older watchers."""
+        first, self.index = self.index + 1, index
+        self.history = EventHistory(self.history.events_max)
+        self.hub.drop_before(index + 1)
+        if self.note is not None:
+            self.note(Missed("v2", first, index))
+
     def freeze(self) -> None:
         """
         Keep the nodes that were read in this turn unchanged for as long as they are

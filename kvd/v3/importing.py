@@ -43,16 +43,21 @@ def check_import(kvs: list[KeyValue]) -> Refusal | None:
 
 
 def import_keys(
-    old: Store, kvs: list[KeyValue], leases: Mapping[int, Lease], *, has_readers: bool
+    old: Store,
+    kvs: list[KeyValue],
+    leases: Mapping[int, Lease],
+    *,
+    revision: int,
+    has_readers: bool,
 ) -> Generator[None, None, Store]:
     """
     Build the store that replaces ``old``: its live keys and ``kvs``, without history.
 
     Nothing changes before the last step, in which the caller must switch stores.
 
+    :param revision: the revision of the new store, which is compacted there.
     :param has_readers: True if ``old`` must stay readable. Otherwise it loses its keys.
     """
-    revision = max([old.revision + 1] + [kv.mod_revision for kv in kvs])
     store = Store(revision, revision)
     if has_readers:
         store.live = yield from old.live.copy()

@@ -304,13 +304,26 @@ class V3:
             return refusal
         if any(kv.lease and kv.lease not in self.leases for kv in kvs):
             return refusals.LEASE_NOT_FOUND
+        revision = max([self._store.revision + 1] + [kv.mod_revision for kv in kvs])
+        yield from self._discard_history(revision, kvs)
+        return Done(revision)
+
+    def bump_revision(self, revision: int) -> Generator[None, None, None]:
+        """See ``Revisioned``."""
+        return self._discard_history(revision, [])
+
+    def _discard_history(
+        self, revision: int, kvs: list[KeyValue]
+    ) -> Generator[None, None, None]:
+        """Continue at ``revision`` with only the live keys and ``kvs``."""
         old = self._store
         has_readers = old.is_held or old in self._unanswered
-        store = yield from import_keys(old, kvs, self.leases, has_readers=has_readers)
+        store = yield from import_keys(
+            old, kvs, self.leases, revision=revision, has_readers=has_readers
+        )
         self._replace(
             State(store, self.leases, self._alarms, self.accounts, self._lease_sum)
         )
-        return Done(store.revision)
 
     def _grant(self, request: LeaseGrantRequest, user: str) -> Done | Refusal:
         if request.ID in self.leases:

@@ -39,7 +39,7 @@ from kvd.raft.messages import (
 from kvd.storage.backup import back_up
 from kvd.storage.data_dir import Identity, StorageSettings
 from kvd.storage.open import Opened
-from tests.apply.conftest import Machines
+from tests.apply.conftest import NOW, Machines
 from tests.server.test_service import CONFIG, GET, PUT, THREE, House, Transport, found
 from tests.storage.fakes import IDENTITY, Machine, PowerCut, entry, seeded
 
@@ -287,7 +287,7 @@ def test_a_term_that_no_election_made_is_left_behind_by_a_backup(house, snapshot
     house.stop()
 
 
-def test_a_backup_with_a_snapshot_keeps_every_index(house):
+def test_a_backup_restored_without_a_bump_keeps_every_index(house):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
     house.start(config)
     house.run()
@@ -300,8 +300,9 @@ def test_a_backup_with_a_snapshot_keeps_every_index(house):
     before = [house.ask(each).split(b"\r\n\r\n")[1] for each in (every, watch)]
     back_up_house(house)
     house.stop()
-    house.start(RESTORED)
+    house.start(attrs.evolve(RESTORED, bump_revision=0))
     house.run()
+    house.line(level="warn", text="revisions are not raised")
     house.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
     after = [house.ask(each).split(b"\r\n\r\n")[1] for each in (every, watch)]
     assert after == before
@@ -414,11 +415,13 @@ def with_snapshot_alone():
     return machine
 
 
-def forced(machine, **options):
+def forced(machine, time_ns=NOW, **options):
     opened = Opened(machine.persistence, machine.recovered)
     identity = machine.recovered.identity
     config = Config(data_dir=machine.settings.data_folder, **options)
-    return machine.do(Deferred.fromCoroutine(force(opened, identity, config)))
+    return machine.do(
+        Deferred.fromCoroutine(force(opened, identity, config, time_ns=time_ns))
+    )
 
 
 def at_the_end(machine):
@@ -437,7 +440,7 @@ def test_what_may_have_been_acknowledged_is_kept():
     # have been answered for.
     machine = founded().reopen()
     assert machine.recovered.hard_state.commit == 5
-    log = forced(machine)
+    log = forced(machine, bump_revision=0)
     assert log.hard_state == HardState(term=3, vote=ME, commit=9)
     assert [each.index for each in log.entries] == list(range(1, 10))
     assert log.entries[5:7] == (entry(6, 2), entry(7, 2))
@@ -462,12 +465,14 @@ def test_a_removal_without_a_majority_is_committed_by_force():
     machine = removing_the_others(founded()).reopen()
     assert machine.recovered.hard_state.commit == 8
     assert at_the_end(machine) == [ME]
-    log = forced(machine)
+    log = forced(machine, bump_revision=0)
     assert log.hard_state == HardState(term=3, vote=ME, commit=9)
     assert log.entries == machine.recovered.entries
     machine.reopen()
     assert machine.recovered.hard_state == log.hard_state
-    assert forced(machine).hard_state == log.hard_state, "nothing is left to do"
+    assert forced(machine, bump_revision=0).hard_state == log.hard_state, (
+        "nothing is left to do"
+    )
 
 
 def test_a_member_that_was_removed_is_told_what_to_do():

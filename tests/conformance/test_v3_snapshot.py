@@ -51,7 +51,8 @@ def fill(side):
 
 def test_kvd_goes_on_from_a_snapshot_of_a_real_etcd(lone_servers, tmp_path):
     oracle, _ = lone_servers()
-    restored = lone_member(Make.KVD, tmp_path, **{"force-new-cluster": True})
+    options = {"force-new-cluster": True, "bump-revision": 0}
+    restored = lone_member(Make.KVD, tmp_path, **options)
     before, after = CallSide(oracle.port), CallSide(restored.port)
     fill(before)
     file = tmp_path / "etcd.db"

@@ -175,7 +175,7 @@ def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_side
         etcdctl(old, "--user=root:old", "snapshot", "save", file)
         etcdctl(old, "--user=root:old", "user", "add", "bob:his")
         etcdctl(old, "--user=root:old", "put", "/many/late", "1")
-        restore = [sys.executable, "-m", "kvd.restore", file, "--bump-revision=1000"]
+        restore = [sys.executable, "-m", "kvd.restore", file]
         assert run(*restore, "--data-dir", new.options["data-dir"]).returncode == 0
         new.start()
         new.wait_ready()

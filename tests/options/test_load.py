@@ -698,6 +698,8 @@ BESIDE = {
 def test_every_option_can_be_set_by_each_source(option):
     text = {
         "name": "other",
+        "bump-revision": "0",
+        "reported-etcd-version": "3.6.1",
         "initial-cluster": "other=http://127.0.0.1:7",
         "initial-cluster-state": "existing",
         "log-level": "error",

@@ -19,6 +19,9 @@ from tests.simulator.linearizability import NOT_FOUND
 HOP_SECONDS = 0.0005
 """From a client to its member."""
 
+BUMPED_MIN = 1_000_000_000
+"""A simulated cluster reaches revisions this high only by the bump after a restore."""
+
 REMOVALS = frozenset(("delete", "compareAndDelete", "expire"))
 
 
@@ -47,11 +50,23 @@ class Chronicle:
     def follow(self, v2: V2, name: str) -> None:
         """Register as a stream watcher of everything; ``v2`` must still be empty."""
         position = 0
+        is_bumped = False
+
+        def watch(since: int) -> None:
+            while event := v2.watch(
+                "/", recursive=True, stream=True, since=since, callback=told
+            ).event:
+                told(event)
+                since = event.node.modified_index + 1
 
         def told(event: Event | None) -> None:
-            nonlocal position
+            nonlocal position, is_bumped
             if event is None:
-                raise Violated(f"{name} dropped a watcher that takes everything")
+                if is_bumped or v2.index < BUMPED_MIN:
+                    raise Violated(f"{name} dropped a watcher that takes everything")
+                is_bumped, position = True, bisect_left(self.indexes, BUMPED_MIN)
+                watch(v2.history_first_index)
+                return
             if position == len(self.events):
                 self._add(event, name)
             elif self.events[position] != event:
@@ -60,7 +75,7 @@ class Chronicle:
                 )
             position += 1
 
-        v2.watch("/", recursive=True, stream=True, since=0, callback=told)
+        watch(0)
 
     def _add(self, event: Event, name: str) -> None:
         index = event.node.modified_index

@@ -15,7 +15,7 @@ from kvd.node.interfaces import Applied
 from kvd.testing.clock import Timer
 from kvd.v2.commands import Command, Op, encode_command
 from kvd.v2.events import Event
-from tests.simulator.chronicle import HOP_SECONDS, Glance, OpenWatch, glance
+from tests.simulator.chronicle import BUMPED_MIN, HOP_SECONDS, Glance, OpenWatch, glance
 from tests.simulator.linearizability import KeyState, Operation, Outcome
 from tests.simulator.wandering_client import WanderingClient
 
@@ -330,7 +330,7 @@ class WatchingClient(WanderingClient):
     def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
         super().__init__(cluster, random)
         self.name = f"watcher {number}"
-        self._next_index = 1
+        self.next_index = 1
         self.watch: OpenWatch | None = None
 
     def _leave(self) -> None:
@@ -342,16 +342,18 @@ class WatchingClient(WanderingClient):
     def _check_silence(self, watch: OpenWatch) -> None:
         if watch.v2.is_publishing:
             return  # of what was applied just now; this watcher may be the next
-        since = max(self._next_index, watch.since)
+        since = max(self.next_index, watch.since)
         self._cluster.chronicle.check_silence(since, watch.v2.index, who=self.name)
 
     def _begin(self, run: JudgedRun, turn: int) -> None:
         if turn != self._turn:
             return
         stream = self._random.random() < 0.4
+        if run.v2.index >= BUMPED_MIN > self.next_index:
+            self.next_index = run.v2.history_first_index  # as after a relist
         watch = OpenWatch(
             run.v2,
-            since=self._next_index,
+            since=self.next_index,
             stream=stream,
             told=lambda _, event: self._told(run, turn, event),
         )
@@ -362,8 +364,8 @@ class WatchingClient(WanderingClient):
         if turn != self._turn or event is None:
             return
         index = event.node.modified_index
-        self._cluster.histories.answers.append((self.name, self._next_index, index))
-        self._next_index = index + 1
+        self._cluster.histories.answers.append((self.name, self.next_index, index))
+        self.next_index = index + 1
         if self.watch is None or not self.watch.stream:
             self.watch = None
             run.process.after(HOP_SECONDS, self._begin, run, turn)

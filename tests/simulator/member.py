@@ -215,6 +215,7 @@ class JudgedRun(Run):
             reactor=self.process,
             connect=self._port.connect,
             peer_ports=self._port,
+            wall_time_ns=self.machine.clock.wall_time_ns,
             member_id_of=member_id_at,
             feature_level_max=self.machine.feature_level_max,
         )

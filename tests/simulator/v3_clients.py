@@ -29,6 +29,7 @@ from kvd.v3.messages import (
 )
 from kvd.v3.records import deletion
 from kvd.v3.refusals import Refusal, Refused, Status
+from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 from tests.simulator.v3_auth_client import AS_ROOT
@@ -344,7 +345,7 @@ class V3WatchingClient(WanderingClient):
     def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
         super().__init__(cluster, random)
         self._name = f"v3 watcher {number}"
-        self._next_revision = 2
+        self.next_revision = 2
         self._stop_call: Callable[[], None] | None = None
 
     def _leave(self) -> None:
@@ -357,7 +358,7 @@ class V3WatchingClient(WanderingClient):
         if turn != self._turn or open_ is None:
             return
         # Now and then from the present on, as a client does that knows nothing yet.
-        start = 0 if self._random.random() < 0.2 else self._next_revision
+        start = 0 if self._random.random() < 0.2 else self.next_revision
         session = Session(self._name, start, PREFIX, [], [])
 
         def hear(response: WatchResponse) -> None:
@@ -396,7 +397,8 @@ class V3WatchingClient(WanderingClient):
     def _check_end(self, run: JudgedRun, session: Session, restored_index: int) -> None:
         """Check that no compaction ends a watcher that was up to date, unless by a snapshot."""
         heard = session.events or session.promises
-        if heard and run.restored_index == restored_index:
+        is_bumped = session.start < BUMPED_MIN <= run.v3.revision
+        if heard and run.restored_index == restored_index and not is_bumped:
             raise Violated(f"v3: {session.name} was told that it is behind")
 
     def _hear(self, response: WatchResponse, session: Session) -> Session:
@@ -406,7 +408,7 @@ class V3WatchingClient(WanderingClient):
                 session = session._replace(start=revision + 1)
             self._cluster.v3_history.sessions.append(session)
         elif response.canceled:
-            self._next_revision = response.compact_revision or self._next_revision
+            self.next_revision = response.compact_revision or self.next_revision
             session = session._replace(events=[], promises=[])  # it hears nothing more
             self._cluster.counts["v3_watch_compacted"] += 1
         elif response.events:
@@ -419,10 +421,10 @@ class V3WatchingClient(WanderingClient):
                 if event.HasField("prev_kv"):
                     before = event.prev_kv.SerializeToString()
                 session.events.append((change, before))
-            self._next_revision = response.events[-1].kv.mod_revision + 1
+            self.next_revision = response.events[-1].kv.mod_revision + 1
             self._cluster.counts["v3_watch_told"] += 1
         else:
             session.promises.append((revision, len(session.events)))
-            self._next_revision = max(self._next_revision, revision + 1)
+            self.next_revision = max(self.next_revision, revision + 1)
             self._cluster.counts["v3_progress"] += 1
         return session

@@ -18,6 +18,7 @@ from kvd.v3.machine import V3, at_once
 from kvd.v3.messages import RangeRequest
 from kvd.v3.records import is_deletion, key_of, mod_revision_of
 from kvd.v3.watchers import FAILED
+from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ class V3History:
     @property
     def last(self) -> int:
         """The newest revision."""
-        return self.first + len(self.changes) - 1
+        return next(reversed(self.changes), self.first - 1)
 
     def follow(self, v3: V3, name: str) -> None:
         """
@@ -90,7 +91,9 @@ class V3History:
         next_revision = 2
 
         def noted(past: PastRevision | Missed) -> None:
-            if isinstance(past, Missed):
+            if isinstance(past, Missed) and self.last < BUMPED_MIN <= past.last:
+                self.changes[past.last] = []  # the bump leaves every key as it is
+            elif isinstance(past, Missed):
                 self._begin_after(v3)
             else:
                 changes = [change for _, change, _ in past.changes]
@@ -142,9 +145,9 @@ class V3History:
             yield 1, {}, {}  # a member that has only just joined has no base yet
         before = self._base
         yield self.first - 1, before, before
-        for revision in range(self.first, self.last + 1):
+        for revision, changes in self.changes.items():
             state = dict(before)
-            for change in self.changes[revision]:
+            for change in changes:
                 if is_deletion(change):
                     state.pop(key_of(change), None)
                 else:
@@ -196,9 +199,9 @@ class V3History:
     def _judge_session(self, session: Session, states: dict[int, State]) -> None:
         due = [
             change
-            for revision in range(max(session.start, self.first), self.last + 1)
-            for change in self.changes[revision]
-            if key_of(change).startswith(session.prefix)
+            for revision, changes in self.changes.items()
+            for change in changes
+            if revision >= session.start and key_of(change).startswith(session.prefix)
         ]
         # A watcher may begin at the compacted revision; a history that begins behind it does not
         # know what that changed.

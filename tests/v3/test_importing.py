@@ -181,3 +181,17 @@ def test_members_agree_whatever_they_have_freed_or_restored(seed):
         assert states[0] == states[1] == states[2]
     import_keys(eager, kv(b"a"))
     assert eager.v3.size == eager.v3.live_size
+
+
+@pytest.mark.parametrize("position", [2, 3, 22, 900, 901])
+def test_a_revision_bump_keeps_keys_and_compacts_everything_before_it(
+    subject, position
+):
+    subject.put(b"a")
+    before = everything(subject)
+    received = watch(subject, position)
+    finished(subject.v3.bump_revision(900))
+    assert everything(subject) == before
+    subject.put(b"b")
+    publish(subject)
+    assert [len(changes) for changes in received] == [1 if position == 901 else 0]
