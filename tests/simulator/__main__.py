@@ -28,6 +28,7 @@ COUNTED = (
     *(name for name in NAMES if name not in {"reconfigure", "crash_soon", "stop"}),
     *TRIGGERS,
     *FORCED,
+    "watch_resumed",
     "stopped",
     "crash_at_write",
     "torn_write",

@@ -24,6 +24,7 @@ MEMBERS_MAX = 8
 AGAIN_SECONDS = 0.5
 PATIENCE_SECONDS = 5.0
 PROMOTION_SECONDS_MAX = 4.0
+LAGGING_SHARE = 0.9
 WIPE_SECONDS_MAX = 0.02
 
 
@@ -160,7 +161,13 @@ class Operator:
         ]
         if len(ids) < 2 or not runs:
             return False
-        survivor = self._random.choice(runs).machine
+        run = min(runs, key=lambda run: run.v2.index)
+        is_current = run.v2.index >= leader.v2.index
+        if is_current and len(runs) >= 3 and self._random.random() < LAGGING_SHARE:
+            # Let a follower fall behind, and try again in a moment.
+            next(run for run in runs if run is not leader).process.pause()
+            return False
+        survivor = run.machine
         for machine in self._cluster.machines.values():
             if machine is not survivor:
                 self._cluster.destroy(machine)

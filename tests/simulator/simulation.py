@@ -11,6 +11,7 @@ from tests.simulator.cluster import JudgedCluster
 from tests.simulator.faults import ALONE, FORCED, FORCED_ALONE, NAMES
 from tests.simulator.lasting_faults import PAUSE_SECONDS
 from tests.simulator.member import Parts
+from tests.simulator.restores import ReconnectingClient
 from tests.simulator.simulated_member import Sizes
 from tests.simulator.transport import encode_and_decode
 from tests.simulator.trial import Trial
@@ -167,6 +168,9 @@ class Simulation:
         trial = Trial(cluster, self.plan, len(self.trials))
         self.trials.append(trial)
         trial.start_when_it_serves()
+        random = Random(f"{self.plan.seed} reconnecting")
+        positions = self.trials[0].watch_positions
+        ReconnectingClient(self.cluster, cluster, random, positions).start()
 
     def run(self) -> Report:
         """

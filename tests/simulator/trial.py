@@ -146,6 +146,13 @@ class Trial:
                 cluster.histories.initial[key] = KeyState(found.value, found.modified)
         self.start()
 
+    def watch_positions(self) -> tuple[int, int]:
+        """Return the next v2 index and v3 revision of the most advanced watchers."""
+        return (
+            max(watcher.next_index for watcher in self._watchers),
+            max(watcher.next_revision for watcher in self._v3_watchers),
+        )
+
     def heal(self) -> None:
         """End all faults; the clients go on."""
         self.nemesis.stop()

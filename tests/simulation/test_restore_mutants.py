@@ -1,0 +1,49 @@
+"""Planted bugs that lower revisions in a restore: unmodified seeds must find them."""
+
+import re
+
+import pytest
+
+from kvd.bootstrap import force
+from kvd.v2.machine import V2
+from kvd.v3.machine import V3
+from tests.simulator.faults import FORCED
+from tests.simulator.member import Parts
+from tests.simulator.simulation import plan_of, simulate
+
+from .test_seeds import ENOUGH_TO_COUNT
+
+
+def expect(pattern, *, parts=None, faults=FORCED):
+    """Run the seeds of ``make test`` that have these faults, until one fails."""
+    for seed in range(ENOUGH_TO_COUNT):
+        if plan_of(seed).forced in faults:
+            problem = simulate(seed, parts=parts).problem
+            if problem:
+                assert re.search(pattern, problem), f"seed {seed}: {problem}"
+                print(f"seed {seed}: {problem}")
+                return
+    pytest.fail("no seed found the bug")
+
+
+@pytest.mark.parametrize("fault", FORCED)
+def test_a_restore_that_does_not_bump_revisions(monkeypatch, fault):
+    """Release 1.0 continued at the revision of the backup or the survivor (F3)."""
+    monkeypatch.setattr(force, "bump_requests", lambda *_: [])
+    expect("restore: ", faults=[fault])
+
+
+def test_a_bump_that_leaves_out_the_v2_index():
+    class Unbumped(V2):
+        def bump_revision(self, revision):
+            yield
+
+    expect("restore: (a v2 watch|v2 token)", parts=Parts(v2=Unbumped))
+
+
+def test_a_bump_that_leaves_out_the_v3_revision():
+    class Unbumped(V3):
+        def bump_revision(self, revision):
+            yield
+
+    expect("restore: (a v3 watch|v3 token)", parts=Parts(v3=Unbumped))

@@ -1,0 +1,101 @@
+"""Clients of a lost cluster that reconnect to the cluster restored from its data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING
+
+from kvd.api_v3.calls import Caller
+from kvd.errors import ErrorCode, RequestError
+from kvd.v3.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from tests.simulator.invariants import Violated
+from tests.simulator.v3_auth_client import AS_ROOT
+from tests.simulator.v3_clients import PREFIX, PREFIX_END, SimulatedOutlet
+from tests.simulator.wandering_client import WanderingClient
+
+if TYPE_CHECKING:
+    from tests.simulator.cluster import JudgedCluster
+    from tests.simulator.member import JudgedRun
+
+
+class ReconnectingClient(WanderingClient):
+    """
+    Resumes the watches of the old cluster at each member of the restored one.
+
+    A member may accept a watch only if its history agrees with everything that the
+    watcher has seen. Its next revision and index must exceed all of the old cluster's.
+
+    :param positions: returns the next v2 index and the next v3 revision of the old
+        cluster's most advanced watchers.
+    """
+
+    def __init__(
+        self,
+        old: JudgedCluster,
+        restored: JudgedCluster,
+        random: Random,
+        positions: Callable[[], tuple[int, int]],
+    ) -> None:
+        super().__init__(restored, random)
+        self._old = old
+        self._positions = positions
+
+    def _leave(self) -> None:
+        """Do nothing: each watch is cancelled as soon as it has been checked."""
+
+    def _begin(self, run: JudgedRun, turn: int) -> None:
+        del turn
+        # A real member accepts clients only once it is ready.
+        ready = run.node.when_ready().addCallback(lambda _: self._check(run))
+        ready.addErrback(lambda failure: self._cluster.failed_elsewhere(failure.value))
+
+    def _check(self, run: JudgedRun) -> None:
+        next_index, next_revision = self._positions()
+        self._resume_v2(run, next_index)
+        self._resume_v3(run, next_revision)
+        index = max(self._old.chronicle.indexes, default=0)
+        if run.v2.index < index:
+            raise Violated(f"restore: v2 token {run.v2.index + 1} follows {index}")
+        revision = self._old.v3_history.last
+        if run.v3.revision < revision:
+            raise Violated(
+                f"restore: v3 token {run.v3.revision + 1} follows {revision}"
+            )
+        self._cluster.counts["watch_resumed"] += 1
+
+    def _resume_v2(self, run: JudgedRun, since: int) -> None:
+        try:
+            run.v2.watch(
+                "/", recursive=True, stream=False, since=since, callback=lambda _: None
+            ).cancel()
+        except RequestError as error:
+            if error.code != ErrorCode.EVENT_INDEX_CLEARED:
+                raise
+            return
+        seen, kept = (
+            [e for e in cluster.chronicle.events if e.node.modified_index < since]
+            for cluster in (self._old, self._cluster)
+        )
+        if seen != kept:
+            raise Violated(f"restore: a v2 watch from {since} resumes another history")
+
+    def _resume_v3(self, run: JudgedRun, start: int) -> None:
+        responses: list[WatchResponse] = []
+        caller = Caller()
+        caller.principal = AS_ROOT
+        outlet = SimulatedOutlet(responses.append, self._cluster.failed_elsewhere)
+        call = run.rpcs["/etcdserverpb.Watch/Watch"].open(caller, outlet)
+        create = WatchCreateRequest(
+            key=PREFIX, range_end=PREFIX_END, start_revision=start
+        )
+        call.received(WatchRequest(create_request=create))
+        call.stop()
+        if not responses or responses[-1].canceled:
+            return
+        seen, kept = self._old.v3_history, self._cluster.v3_history
+        for revision in range(kept.first, start):
+            if seen.changes.get(revision) != kept.changes.get(revision):
+                raise Violated(
+                    f"restore: a v3 watch from {start} resumes another history"
+                )
