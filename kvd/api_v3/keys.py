@@ -101,7 +101,7 @@ class Keys:
         self._responses = context.responses
         self._clock = context.clock
         self._alone = Permits(context.clock, 1)
-        self._pinned = PinnedReads(context.store, context.clock, quota.bytes_max)
+        self._pinned = PinnedReads(context)
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._quota = quota

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final, cast
 
 import attrs
+from twisted.internet.defer import Deferred
 
 from kvd.api_v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.api_v3.context import ServiceContext
 from kvd.api_v3.coroutine_calls import propose
 from kvd.api_v3.permits import Permits
+from kvd.api_v3.pinned_reads import PinnedReads
 from kvd.api_v3.snapshot_stream import SnapshotStream
 from kvd.etcd_database.bolt_file import BoltFile
 from kvd.http.client_shares import ClientShares
@@ -24,6 +27,11 @@ from kvd.v3.refusals import Refusal, Refused, Status
 SNAPSHOTS_MAX: Final = 4
 """Copies under way; each keeps the history of its moment from being forgotten."""
 
+_SNAPSHOT_ABORTED: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED,
+    "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
+    "space below quota-backend-bytes; request it again",
+)
 _UNKNOWN_ALARM: Final = Refusal(
     Status.INVALID_ARGUMENT, "etcdserver: unknown alarm type"
 )
@@ -43,6 +51,7 @@ class Maintenance:
     def __attrs_post_init__(self) -> None:
         self._hashes = Permits(self._context.clock, 1)  # each looks at all keys
         self._snapshots = ClientShares(SNAPSHOTS_MAX)
+        self._pinned = PinnedReads(self._context)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
@@ -141,4 +150,10 @@ class Maintenance:
             slices=self._context.slices,
             clock=self._context.clock,
             ended=partial(self._snapshots.give_back, address, 1),
+            track=self._track_snapshot,
         )
+
+    def _track_snapshot(self, finished: Deferred[None]) -> Deferred[None]:
+        """Abort a snapshot only if the history that it pins threatens the quota."""
+        oldest = self._context.store.compacted_revision
+        return self._pinned.track(finished, oldest, _SNAPSHOT_ABORTED, inf)

@@ -7,10 +7,11 @@ from typing import Any, Final, TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from kvd.v3.machine import V3
+from kvd.api_v3.context import ServiceContext
+from kvd.api_v3.quota import DEFAULT_BYTES
 from kvd.v3.refusals import Refusal, Refused
 
 T = TypeVar("T")
@@ -32,6 +33,7 @@ class _Read:
     """
 
     revision: int
+    grace_seconds: float
     compacted_at: float | None = None
     is_aborted: bool = False
 
@@ -42,21 +44,26 @@ class PinnedReads:
 
     Such a read pins its revision: the store keeps all later history, even if it is
     compacted. The client controls how long that lasts, so a read whose revision was
-    compacted is aborted after :data:`GRACE_SECONDS`, or immediately if history takes
+    compacted is aborted after a grace period, or immediately if history takes
     more of the quota than is still free.
-
-    :param quota_bytes: the storage quota; negative if there is none.
     """
 
-    def __init__(self, store: V3, clock: IReactorTime, quota_bytes: int) -> None:
-        self._store = store
-        self._clock = clock
-        self._quota_bytes = quota_bytes
+    def __init__(self, context: ServiceContext) -> None:
+        self._store = context.store
+        self._clock = context.clock
+        # Negative if there is no quota.
+        self._quota_bytes = context.config.quota_backend_bytes or DEFAULT_BYTES
         # The results differ in type, and are not looked at here.
         self._reads: dict[Deferred[Any], _Read] = {}
         self._timer: IDelayedCall | None = None
 
-    def track(self, result: Deferred[T], revision: int, error: Refusal) -> Deferred[T]:
+    def track(
+        self,
+        result: Deferred[T],
+        revision: int,
+        error: Refusal,
+        grace_seconds: float = GRACE_SECONDS,
+    ) -> Deferred[T]:
         """
         Track a read until its result fires.
 
@@ -64,7 +71,7 @@ class PinnedReads:
         :param revision: the oldest revision that the read needs.
         :param error: what the result fails with if the read is aborted.
         """
-        read = self._reads[result] = _Read(revision)
+        read = self._reads[result] = _Read(revision, grace_seconds)
 
         def finished(outcome: T | Failure) -> T | Failure:
             del self._reads[result]
@@ -97,7 +104,7 @@ class PinnedReads:
             if read.revision < compacted:
                 if read.compacted_at is None:
                     read.compacted_at = now
-                if is_urgent or now - read.compacted_at >= GRACE_SECONDS:
+                if is_urgent or now - read.compacted_at >= read.grace_seconds:
                     overdue.append((result, read))
         for result, read in islice(overdue, _ABORTS_MAX):
             read.is_aborted = True

@@ -33,11 +33,14 @@ class SnapshotStream(StepStream):
 
     :param database: begins it, or raises :class:`Refused`.
     :param ended: called once after that, when nothing more is sent.
+    :param track: given a Deferred that fires at the end; its result fails to abort the call.
     """
 
     _database: Callable[[], BoltFile]
     _clock: IReactorTime
     _ended: Callable[[], None]
+    _track: Callable[[Deferred[None]], Deferred[None]]
+    _finished: Deferred[None] = attrs.field(factory=Deferred, init=False)
     # The timer that ends a slow copy; None unless a copy is under way.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
@@ -45,6 +48,7 @@ class SnapshotStream(StepStream):
         """See ``StepStream``."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
+        self._track(self._finished).addErrback(self._failed)
         measured = run_in_slices(self._slices, file.measure())
         return measured.addCallback(lambda _: self._send_file(file))
 
@@ -56,6 +60,8 @@ class SnapshotStream(StepStream):
             if limit.active():
                 limit.cancel()
             self._ended()
+        if not self._finished.called:
+            self._finished.callback(None)
 
     def _send_file(self, file: BoltFile) -> Iterator[None]:
         """Send what some more pages make in each step; the last piece may be shorter."""

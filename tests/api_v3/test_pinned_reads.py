@@ -9,8 +9,11 @@ import pytest
 from kvd.api_v3 import long_responses
 from kvd.api_v3.calls import Caller, service_rpcs
 from kvd.api_v3.keys import Keys
+from kvd.api_v3.maintenance import Maintenance
 from kvd.api_v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.api_v3.quota import Quota
+from kvd.cluster.machine import ClusterMachine
+from kvd.etcd_database.saving import database_of
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
 from kvd.v3.refusals import Status
@@ -133,3 +136,22 @@ def test_a_read_behind_a_long_queue_of_slices_is_aborted(store, method):
     assert outcome == [refusals.COMPACTED]
     queued.pop()()
     assert store.history_bytes() == 0
+
+
+def test_an_unread_snapshot_is_aborted_only_when_it_threatens_the_quota(store):
+    outcome = []
+    outlet = Outlet(outcome)
+    outlet.blocked = True
+    maintenance = Maintenance(
+        store.context, lambda: database_of(store.v3, ClusterMachine(), index=1, term=1)
+    )
+    maintenance.snapshot(Caller(), outlet).received(pb.SnapshotRequest())
+    store.overwrite_and_compact(1)
+    store.clock.pump([0, CHECK_SECONDS, 10 * GRACE_SECONDS])
+    assert not outcome
+    store.overwrite_and_compact(4)
+    assert store.history_bytes() > 4 << 20
+    store.clock.advance(CHECK_SECONDS)
+    assert [error.status for error in outcome] == [Status.RESOURCE_EXHAUSTED]
+    assert store.history_bytes() == 0
+    assert not store.clock.getDelayedCalls()
