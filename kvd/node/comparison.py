@@ -176,7 +176,7 @@ class Comparison:
             _log.error(
                 "the data of member {member_id:x} at Raft index {index} differs from "
                 "the majority's; if a second check confirms this, that member will "
-                "stop and must be replaced (docs/recovery.rst, A wrong state)",
+                "stop and must be replaced (docs/recovery.rst, Inconsistent data)",
                 member_id=member_id,
                 index=self.index,
             )
@@ -188,7 +188,7 @@ class Comparison:
         if not self._over and not self._majority and len(set(answers)) > 1:
             _log.error(
                 "the members' data differs at Raft index {index}, and no majority "
-                "agrees on one version (docs/recovery.rst, A wrong state)",
+                "agrees on one version (docs/recovery.rst, Inconsistent data)",
                 index=self.index,
             )
         self._over = True

@@ -127,7 +127,7 @@ class Membership:
             "no quorum: {here} of {voters} voting members are reachable, but {needed} "
             "are needed to elect a leader. Start {missing}. Only if their disks are "
             "permanently lost, restart the most up-to-date member on its own data "
-            "directory with --force-new-cluster (docs/recovery.rst, A lost majority)",
+            "directory with --force-new-cluster (docs/recovery.rst, Majority failure)",
             here=len(voters) - len(missing),
             voters=len(voters),
             needed=needed,
@@ -189,7 +189,7 @@ class Membership:
                 "removed, but this cluster still has a leader. Two clusters share one "
                 "ID, which force-new-cluster can cause. Stop {member_id:x}, move its "
                 "data directory aside, then remove it from this cluster and add it "
-                "again (docs/recovery.rst, Two clusters of one id)",
+                "again (docs/recovery.rst, Split brain)",
                 member_id=member_id,
             )
         else:
@@ -198,7 +198,7 @@ class Membership:
                 "cluster; {others} of {voters} voting members have not confirmed "
                 "this, and there is no leader. If the cluster is running without this "
                 "member, stop it and move its data directory aside "
-                "(docs/recovery.rst, Two clusters of one id)",
+                "(docs/recovery.rst, Split brain)",
                 member_id=member_id,
                 others=others,
                 voters=voters,

@@ -333,7 +333,7 @@ class KvdService(PortService):
         self._log.critical(
             "{reason}; stopping this member permanently. Move its data directory "
             "{data} aside before adding the member again, and keep it until you are "
-            "sure that no data is missing (docs/recovery.rst, Two clusters of one id)",
+            "sure that no data is missing (docs/recovery.rst, Split brain)",
             reason=reason,
             data=storage_settings(self.config).data_folder,
         )
@@ -399,7 +399,7 @@ def _advice(error: BaseException) -> str:
             return (
                 ". No data is lost, because the other members have all of it. Move "
                 "this member's data directory aside and replace the member "
-                "(docs/recovery.rst, A wrong state)"
+                "(docs/recovery.rst, Inconsistent data)"
             )
         case EntriesLost():
             return (

@@ -196,9 +196,9 @@ class DataDir:
         if self._disk.exists(path):
             data = self._disk.read(path, 0, _IDENTITY_BYTES_MAX)
             raise StorageError(
-                f"{data.decode('utf-8', 'replace').strip()}; the others have everything: "
-                "set data-dir aside and replace this member (docs/recovery.rst, A wrong "
-                "state)",
+                f"{data.decode('utf-8', 'replace').strip()}; the other members have "
+                "all data, so move data-dir aside and replace this member "
+                "(docs/recovery.rst, Inconsistent data)",
                 path=path,
             )
 

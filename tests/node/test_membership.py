@@ -310,7 +310,7 @@ def test_a_lost_majority_is_told_with_the_step_that_loses_least():
     assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
     assert line.endswith(
         "restart the most up-to-date member on its own data directory with "
-        "--force-new-cluster (docs/recovery.rst, A lost majority)"
+        "--force-new-cluster (docs/recovery.rst, Majority failure)"
     )
     assert len(missed(world, REPEAT_TICKS)) == 1
     second.start()

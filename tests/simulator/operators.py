@@ -191,7 +191,7 @@ class Operator:
     def _start_misled(self, forced: OperatedMachine, run: JudgedRun) -> None:
         """
         Start a member without data again that took the forced member for its cluster, and
-        name that one no more (``docs/recovery.rst``, Two clusters of one id).
+        name that one no more (``docs/recovery.rst``, Split brain).
         """
         heard_of = run.told_of & self._cluster.machines.keys()
         if heard_of != {forced.member_id} or _has_data(run):
