@@ -143,8 +143,11 @@ FOREIGN_LEASE = [
     ("bob", REVOKE, {"ID": 7}),
     ("bob", PUT, {"key": b"/w/1", "lease": 7}),
     ("root", PUT, {"key": b"/x", "lease": 7}),
-    ("ann", PUT, {"key": b"/w/2", "lease": 7}),
-    ("ann", REVOKE, {"ID": 7}),
+    # Ann owns lease 7, so kvd would still let her use it; etcd has no owners.
+    ("root", GRANT, {"ID": 8, "TTL": 600}),
+    ("root", PUT, {"key": b"/y", "lease": 8}),
+    ("ann", PUT, {"key": b"/w/2", "lease": 8}),
+    ("ann", REVOKE, {"ID": 8}),
     ("ann", LEFT, {"ID": 7, "keys": True}, LAX),
     ("ann", ALL, {}, LAX),
 ]
