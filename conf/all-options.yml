@@ -12,8 +12,8 @@ data-dir: default.kvd
 # stored in data-dir
 wal-dir: ""
 
-# number of applied Raft entries that triggers a snapshot; 0 selects the
-# default
+# number of applied Raft entries that triggers a snapshot, once they also add
+# up to a quarter of the previous snapshot's size; 0 selects the default
 snapshot-count: 100000
 
 # number of Raft entries kept after a snapshot, so that slow followers can
@@ -28,7 +28,8 @@ heartbeat-interval: 100
 # heartbeat-interval and at most 50000
 election-timeout: 1000
 
-# maximum number of snapshot files to keep; 0 keeps all
+# maximum number of snapshot files to keep, or 0 for no limit; more than two
+# are kept only while all fit in 64 MiB
 max-snapshots: 5
 
 # maximum number of WAL segment files to keep; 0 keeps all

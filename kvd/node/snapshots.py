@@ -23,6 +23,10 @@ ROOM_WAIT_SECONDS = 60.0
 PIECE_SECONDS = 0.01
 SHORT_PIECE_SECONDS: Final = 0.001
 """Time after which a piece of a snapshot takes no further chunk, unless the log is ahead of it."""
+AMPLIFICATION_MAX: Final = 4
+"""Maximum size of a snapshot that ``snapshot_count`` triggers, per byte of log."""
+SMALL_SNAPSHOT_BYTES: Final = 256 << 10
+"""The part of a snapshot's size that does not count toward ``AMPLIFICATION_MAX``."""
 CALM_SECONDS: Final = 10.0
 CALM_BYTES: Final = 1 << 20
 """Maximum growth of the log in ``CALM_SECONDS`` at which a member has time for a snapshot."""
@@ -45,6 +49,9 @@ class Snapshots:
     written, after a quarter of that: to read an entry again at a start takes several times as
     long as its keys in a snapshot. The last ``catchup_bytes`` of the entries before it, or an
     eighth of a snapshot if that is more, stay in memory for members that lag.
+
+    Unlike etcd's, a snapshot holds the whole store. ``snapshot_count`` therefore
+    triggers one only once the log has a quarter of the previous snapshot's size.
 
     :param has_room: returns true if so many bytes may be written; without room a snapshot
         waits. One that finds the disk full is given up, and tried again a minute later.
@@ -95,8 +102,11 @@ class Snapshots:
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
-        if self._raft.applied_index - since <= self._entries_max:
-            size = self._raft.applied_bytes(since)
+        size = self._raft.applied_bytes(since)
+        if (
+            self._raft.applied_index - since <= self._entries_max
+            or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
+        ):
             most = max(self._log_bytes_max, self.newest_bytes // 2)
             if size <= most // 4 or (size <= most and not self._is_calm(since, size)):
                 return False

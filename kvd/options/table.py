@@ -53,8 +53,8 @@ OPTIONS: Final = (
     Option(
         "snapshot-count",
         Whole(0, _COUNT_MAX, zero=100_000),
-        "number of applied Raft entries that triggers a snapshot; 0 selects the "
-        "default",
+        "number of applied Raft entries that triggers a snapshot, once they also "
+        "add up to a quarter of the previous snapshot's size; 0 selects the default",
     ),
     Option(
         "snapshot-catchup-entries",
@@ -79,7 +79,8 @@ OPTIONS: Final = (
     Option(
         "max-snapshots",
         Whole(0, 10_000),
-        "maximum number of snapshot files to keep; 0 keeps all",
+        "maximum number of snapshot files to keep, or 0 for no limit; more than two "
+        "are kept only while all fit in 64 MiB",
     ),
     Option(
         "max-wals",

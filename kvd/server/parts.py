@@ -58,6 +58,7 @@ _MACHINE_BYTES = 2 << 20  # maximum size of a command without its value
 _LOG_BYTES = 32 << 20
 _CATCHUP_BYTES = 8 << 20
 _SMALL_ENTRY_BYTES = 256
+_LOG_BYTES_MAX = 256 << 20  # A huge snapshot-count must not let the WAL fill the disk.
 # Maximum size of the entries that the core hands out at a time. A turn of the node applies up
 # to eight times that: about 4,000 small writes, 50 ms. After a restart there may be 100,000.
 _APPLY_BYTES_MAX = 64 << 10
@@ -114,7 +115,9 @@ def node_settings(
         election_ticks=election_ticks,
         request_timeout_seconds=(_REQUEST_SECONDS + 2 * config.election_timeout / 1000),
         snapshot_count=config.snapshot_count,
-        snapshot_log_bytes=max(_LOG_BYTES, config.snapshot_count * _SMALL_ENTRY_BYTES),
+        snapshot_log_bytes=min(
+            max(_LOG_BYTES, config.snapshot_count * _SMALL_ENTRY_BYTES), _LOG_BYTES_MAX
+        ),
         catchup_entries=config.snapshot_catchup_entries,
         catchup_bytes=max(
             _CATCHUP_BYTES, config.snapshot_catchup_entries * _SMALL_ENTRY_BYTES

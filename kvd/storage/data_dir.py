@@ -48,7 +48,8 @@ class StorageSettings:
     :ivar wal_folder: absolute; empty for a place inside ``data_folder``.
     :ivar segment_bytes: a segment of the log is ended once it is this long.
     :ivar ahead_bytes: space that is allocated at a time ahead of the last record; 0: none.
-    :ivar snapshots_keep: number of newest snapshots that are kept; 0: all.
+    :ivar snapshots_keep: number of newest snapshots that are kept, fewer if they are
+        large; 0: no limit on the number.
     :ivar wals_keep: segments kept although no longer needed, if there are not more
         than this in all; 0: all.
     :ivar floor_bytes: free space below which only files that are needed are kept; a snapshot

@@ -31,6 +31,10 @@ SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
 # Bytes that are written between two syncs: a save waits for one of these syncs at most.
 SYNC_BYTES = 1 << 20
+# The WAL is kept back to the second newest snapshot, so older ones serve only for
+# debugging. Each is a copy of the whole store; they stay while all fit in this size.
+KEPT_BYTES_MAX = 64 << 20
+_USEFUL_SNAPSHOTS = 2
 
 # magic 8, version 4, length of the header with its CRC 4, member 8, cluster 8, index 8,
 # term 8, origin 1, zeros 3, voters 4, learners 4; then ids, 8 each; then the CRC, 4
@@ -375,14 +379,17 @@ class SnapshotFolder:
         if overtaken:
             self._disk.remove(self._received.pop(overtaken[0]).path)
             return True
-        keep = min(self._keep, 1) if is_low else self._keep
-        if 0 < keep < len(self.files):
-            for file in self.files[:-keep]:
-                if file.path not in self._pinned:
-                    self._disk.remove(file.path)
-                    self._disk.sync_folder(self.folder)
-                    self.files.remove(file)
-                    return True
+        keep = self._keep or len(self.files)
+        if is_low and self._keep:
+            keep = 1
+        elif sum(file.size for file in self.files) > KEPT_BYTES_MAX:
+            keep = min(keep, _USEFUL_SNAPSHOTS)
+        for file in self.files[:-keep]:
+            if file.path not in self._pinned:
+                self._disk.remove(file.path)
+                self._disk.sync_folder(self.folder)
+                self.files.remove(file)
+                return True
         return False
 
     def pin(self, file: SnapshotFile) -> None:

@@ -751,6 +751,22 @@ def test_snapshots_of_a_large_store_are_rare():
     assert 1 <= one.disk.writers - made <= 3
 
 
+@pytest.mark.parametrize("snapshot_count", [1, 10])
+def test_a_small_snapshot_count_does_not_keep_rewriting_a_large_store(snapshot_count):
+    world = World(1, snapshot_count=snapshot_count).start()
+    one = world[1]
+    for number in range(30):
+        world.result(put(one, f"/{number}", "x" * 100_000))
+    world.run(1.0)
+    made = one.disk.writers
+    for _ in range(200):
+        world.result(put(one, "/small", "x"))
+    assert one.disk.writers == made
+    for number in range(30):
+        world.result(put(one, f"/{number}", "y" * 100_000))
+    assert 1 <= one.disk.writers - made <= 5
+
+
 def test_a_snapshot_is_made_earlier_once_hardly_anything_is_written():
     """Beside a few small writes, but not between two large ones."""
     world = World(1, snapshot_log_bytes=8_000_000).start()

@@ -524,6 +524,12 @@ def test_the_longest_request_fits_into_a_message_between_members():
     assert len(encode_message(append)) <= PeerSettings().message_bytes_max
 
 
+def test_a_huge_snapshot_count_does_not_let_the_log_grow_without_bound():
+    config = Config(snapshot_count=BY_NAME["snapshot-count"].kind.maximum)
+    settings = node_settings(config, Identity(member_id=1, cluster_id=2), folder_id=3)
+    assert settings.snapshot_log_bytes == 256 << 20
+
+
 @pytest.mark.parametrize("strict", [True, False])
 def test_strict_reconfig_check_reaches_the_core(house, strict):
     service = house.start(attrs.evolve(CONFIG, strict_reconfig_check=strict))

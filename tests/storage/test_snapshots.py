@@ -113,6 +113,17 @@ def test_every_damaged_byte_and_every_cut_is_found():
         check()
 
 
+@pytest.mark.parametrize(("keep", "kept"), [(0, 2), (1, 1), (5, 2), (10_000, 2)])
+def test_at_most_two_large_snapshots_are_kept(monkeypatch, keep, kept):
+    monkeypatch.setattr("kvd.storage.snapshots.KEPT_BYTES_MAX", 25)
+    machine = Machine(snapshots_keep=keep).open()
+    machine.save(state(commit=6), entries(1, 6))
+    for index in range(1, 7):
+        machine.write_snapshot(meta_at(index), b"x" * 20)
+    names = machine.disk.list(SNAP)
+    assert [f"{SNAP}/{name}" for name in names] == [snap(5), snap(6)][-kept:]
+
+
 def test_a_snapshot_is_read_back_in_pieces():
     machine = with_log()
     with pytest.raises(StorageError, match="there is no snapshot"):
