@@ -25,6 +25,7 @@ from kvd.cluster.members import MemberRecord
 from kvd.errors import (
     NOTHING_HERE,
     DataLost,
+    EntriesLost,
     ErrorCode,
     InvariantViolated,
     PeerError,
@@ -252,6 +253,11 @@ class Node:
         noted.addBoth(lambda _: self.driver.fail(StateDiffers(why)))
 
     def _stopped_for_good(self, error: BaseException) -> None:
+        if isinstance(error, EntriesLost):
+            # Only the present leader knows what this member acknowledged. Restarted
+            # under another one, it could vote twice in a term, or elect a candidate
+            # that lacks committed entries. The job runs before the storage closes.
+            self._persistence.quarantine(str(error)).addErrback(lambda _: None)
         self._halt()
         self._on_fatal(error)
 

@@ -405,7 +405,8 @@ def _advice(error: BaseException) -> str:
             return (
                 ". Do not restart it on this data directory. The other members have "
                 "all the data, so move the directory aside and replace the member "
-                "(docs/clusters.rst, Replacing a dead member)"
+                "with kvctl member remove and kvctl member add (docs/clusters.rst, "
+                "Replacing a dead member)"
             )
         case DataLost():
             return ""  # the error says it

@@ -112,3 +112,27 @@ def test_only_records_after_the_snapshot_block_a_start(make_cluster, tmp_path):
     assert "left out log entries" in salvage.stdout, salvage.stderr
     start_new_cluster(server, tmp_path / "salvaged")
     assert stored(server) == [*range(37), 38, 39]
+
+
+def test_an_older_copy_of_a_member_stays_out_under_any_leader(make_cluster, tmp_path):
+    servers = make_cluster(3)
+    leader = next(server for server in servers if server.leader_name() == server.name)
+    stale, other = (server for server in servers if server is not leader)
+    directory = stale.options["data-dir"]
+    stale.stop()
+    shutil.copytree(directory, tmp_path / "older")
+    stale.start()
+    stale.wait_ready()
+    put(leader, range(5))
+    assert stored(stale) == list(range(5))
+    stale.stop()
+    shutil.rmtree(directory)
+    shutil.copytree(tmp_path / "older", directory)
+    status, log = start_that_ends(stale)
+    assert status == 1
+    assert "kvctl member remove" in log
+    leader.kill()
+    other.kill()
+    status, log = start_that_ends(stale)
+    assert status == 1
+    assert "member/quarantine" in log.rpartition("cannot start")[2]

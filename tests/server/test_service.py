@@ -1122,6 +1122,11 @@ def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house)
     assert "Do not restart it on this data directory" in line
     assert "fix the cause and restart it" not in line
     house.stop()
+    house.start()
+    house.run(0.1)
+    line = house.line(level="critical", text="member/quarantine: index 9 is committed")
+    assert "replace" in line
+    house.stop()
 
 
 @pytest.mark.parametrize(
