@@ -34,6 +34,7 @@ COUNTED = (
     "torn_write",
     "undone_folder_step",
     "stopped_by_disk",
+    "corruption_detected",
     "message_dropped",
     "message_repeated",
     "message_reordered",

@@ -9,7 +9,7 @@ from random import Random
 from kvd.apply.request import decode_request, untag_change
 from kvd.cluster.members import MemberRecord
 from kvd.config import Config
-from kvd.errors import ConfigError, DataLost, StorageError, UpgradeRequired
+from kvd.errors import ConfigError, Damaged, DataLost, StorageError, UpgradeRequired
 from kvd.raft.codec import decode_change
 from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
 from kvd.v2.commands import Op, decode_command
@@ -271,7 +271,11 @@ class JudgedCluster(SimulatedCluster):
     def failed(self, run: JudgedRun, error: BaseException) -> None:
         if not run.process.alive:
             return
-        if isinstance(error, StorageError) and run.machine.storage_may_fail:
+        if isinstance(error, Damaged) and run.machine.disk.flips:
+            self.counts["corruption_detected"] += 1
+            run.machine.disk.repair()
+            self.kill(run.machine)
+        elif isinstance(error, StorageError) and run.machine.storage_may_fail:
             self.counts["stopped_by_disk"] += 1
             self.kill(run.machine)
         elif self.upgrades and _is_too_old(error):

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import errno
+from random import Random
 
 from kvd.testing.disk import SimulatedDisk
 from kvd.testing.files import Folder, Inode
 from kvd.testing.handles import SimulatedFile
+
+_TAIL_BYTES = 80  # about one record, and less than a segment header
 
 
 class FaultyDisk(SimulatedDisk):
@@ -17,7 +20,46 @@ class FaultyDisk(SimulatedDisk):
     :ivar crash_in_folder: whether the power goes before the next change of a folder is durable.
     :ivar failing_syncs: number of the next syncs of files that fail with EIO.
     :ivar failing_reads: number of the next reads that fail with EIO.
+    :ivar flips: the file, offset and mask of each flipped bit that was not repaired.
     """
+
+    def __init__(self, random: Random) -> None:
+        super().__init__(random)
+        self.flips: list[tuple[Inode, int, int]] = []
+
+    def flip_bit(self, random: Random) -> bool:
+        """Flip a durable bit, often near the end of the WAL; False if there is none."""
+        files = {
+            f"{path}/{name}": inode
+            for path, folder in self._folders.items()
+            for name, inode in folder.names.items()
+            if inode.synced
+        }
+        segments = [path for path in files if path.endswith(".wal")]
+        if not segments:
+            return False
+        if random.random() < 0.5:
+            inode = files[max(segments)]
+            offset = inode.synced - 1 - random.randrange(_TAIL_BYTES)
+        else:
+            inode = files[random.choice(sorted(files))]
+            offset = random.randrange(inode.synced)
+        mask = 1 << random.randrange(8)
+        inode.data[offset] ^= mask
+        self.flips.append((inode, offset, mask))
+        return True
+
+    def repair(self) -> None:
+        """Undo all bit flips, as if the files were restored from a mirror."""
+        while self.flips:
+            inode, offset, mask = self.flips.pop()
+            inode.data[offset] ^= mask
+
+    def _cut(self, inode: Inode, size: int) -> None:
+        self.flips = [
+            flip for flip in self.flips if flip[0] is not inode or flip[1] < size
+        ]
+        super()._cut(inode, size)
 
     def heal(self) -> None:
         super().heal()

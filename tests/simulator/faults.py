@@ -334,6 +334,14 @@ class Nemesis:
             self._cluster.kill(machine)
         return nothing
 
+    def fault_bit_flip(self) -> Undo | None:
+        """Crash a member and flip a bit in one of its files before it restarts."""
+        machine = self._often_leader()
+        if machine is None:
+            return None
+        self._random.choice((self._cluster.kill, self._cluster.power_cut))(machine)
+        return nothing if machine.disk.flip_bit(self._random) else None
+
     def fault_disk_full(self) -> Undo | None:
         machine = self._often_leader()
         if machine is None:

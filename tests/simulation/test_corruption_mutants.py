@@ -1,0 +1,40 @@
+"""Planted bugs in the handling of corruption, which the ordinary seeds must find."""
+
+import pytest
+
+from kvd.storage import recovery, segments
+from kvd.storage.tail import START
+from tests.simulator.simulation import plan_of, simulate
+
+from .test_seeds import ENOUGH_TO_COUNT
+
+pytestmark = pytest.mark.slow
+
+
+def first_problem():
+    """Return the first problem in the seeds of ``make test`` that flip bits."""
+    for seed in range(ENOUGH_TO_COUNT):
+        if "bit_flip" in plan_of(seed).faults and (problem := simulate(seed).problem):
+            print(f"seed {seed}: {problem}")
+            return problem
+    return ""
+
+
+def test_a_corrupt_last_record_that_is_truncated_as_torn_is_found(monkeypatch):
+    """F2: kvd 1.0 had no tail seal, and took any invalid last record for torn."""
+    monkeypatch.setattr(recovery, "sealed_position", lambda names: START)
+    monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
+    monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)
+    assert "restart forgot" in first_problem()
+
+
+def test_a_needed_record_that_is_skipped_is_found(monkeypatch):
+    saves = segments.SegmentReader.saves
+
+    def without_errors(self, *, last):
+        found = saves(self, last=last)
+        return (item for item in found if not isinstance(item[1], Exception))
+
+    monkeypatch.setattr(recovery, "sealed_position", lambda names: START)
+    monkeypatch.setattr(segments.SegmentReader, "saves", without_errors)
+    assert "restart forgot" in first_problem()
