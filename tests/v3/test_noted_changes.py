@@ -113,3 +113,17 @@ def test_a_snapshot_brings_its_last_changes_without_their_times(subject, monkeyp
     assert missed == Missed("v3", 4, 5)
     assert told(past)[:2] == (6, 3)
     assert change_log.NOTED_MAX > 3
+
+
+def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):
+    for key in (b"a", b"bc"):
+        subject.put(key)
+    subject.delete(b"a", range_end=b"c")
+    changes = subject.v3.changes_at(4)
+    subject.compact(subject.put(b"z").revision)
+    while subject.v3.publish():
+        pass
+    subject.tidy()
+    assert not subject.v3.changes_at(4)
+    assert [key for key, _ in changes.items()] == [b"a", b"bc"]
+    assert changes.key_bytes() == 3

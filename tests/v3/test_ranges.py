@@ -230,3 +230,10 @@ def test_a_transaction_is_weighed_by_the_keys_that_it_looks_at(subject):
     compare = pb.Compare(key=b"\0", range_end=b"\0", target="VERSION", version=1)
     few, many = (pb.TxnRequest(compare=[compare] * number) for number in (1, 2))
     assert subject.v3.weigh(few) < subject.v3.weigh(many)
+
+
+def test_filters_apply_to_a_single_key_but_not_to_its_count(subject):
+    subject.put(b"a")
+    for least, kept in ((2, 1), (3, 0)):
+        records, found = subject.range(b"a", min_mod_revision=least)
+        assert (len(records), found.count) == (kept, 1)

@@ -273,3 +273,14 @@ def test_deletions_may_overlap(subject):
 def test_a_put_for_a_lease_that_does_not_exist_is_refused(subject):
     assert subject.put(b"a", lease=7) is refusals.LEASE_NOT_FOUND
     assert subject.v3.revision == 1
+
+
+def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
+    subject.put(b"a")
+    assert subject.txn(success=[delete]).value.has_changes
+    assert not subject.txn(success=[delete]).value.has_changes
+    assert refusals.after_write(0, refusals.COMPACTED) is refusals.COMPACTED
+    error = refusals.after_write(3, refusals.COMPACTED)
+    assert error.status == refusals.Status.UNKNOWN
+    assert "applied at revision 3" in error.text
