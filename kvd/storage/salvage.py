@@ -69,6 +69,11 @@ def _read(
         problem = "there is no intact snapshot, and the first log entry is lost"
         problem += "" if skip_lost else "; try --skip-lost-entries"
         raise StorageError(problem, path=data.member_folder)
+    if snapshot is NOTHING and entries[0].kind is EntryKind.NOOP:
+        notes.append(
+            "the entries that bootstrapped the cluster are lost, so v3 writes that"
+            " depend on its feature level will not be applied"
+        )
     file = None if snapshot is NOTHING else snapshot
     distinct = tuple(dict.fromkeys(notes))
     return Contents(identity, data.backup_of, file, entries, distinct, view)
@@ -179,6 +184,10 @@ class _SparseLog:
                 for _, save in reader.saves(last=segment is segments[-1]):
                     self._add(save)
                 end = Position(segment.sequence, reader.end)
+                self._notes.extend(
+                    f"{segment.path} at offset {offset}: corrected a flipped bit"
+                    for offset in reader.repaired
+                )
             except Damaged as error:
                 self._add(error)
         if end < tail_seal:

@@ -37,13 +37,15 @@ from kvd.storage.records import (
     resembles_record_header,
     salt_bytes,
 )
-from kvd.storage.tail import SECTOR_BYTES, lost_a_sector, zeroed_sectors
+from kvd.storage.tail import SECTOR_BYTES, lost_a_sector, repair_bit, zeroed_sectors
 
 WAL_SUFFIX = ".wal"
 # Names that may lie beside the log: our lock, and a file system's own folder.
 BESIDE = frozenset({"lock", "lost+found"})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
+# Other corruption of this many bytes passes for one flipped bit once in 8,192 times.
+_REPAIR_BYTES_MAX: Final = 64 << 10
 _CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
 # The CRC-32 of any data that ends with its own CRC, as a record header does.
 _CRC_RESIDUE: Final = 0x2144DF1C
@@ -197,6 +199,7 @@ class SegmentReader:
         torn record.
     :ivar torn: true if a torn record follows the last good one.
     :ivar chain: CRC of the last good record.
+    :ivar repaired: offsets of the records in which a bit was corrected.
     :ivar sealed: true if the last good record says that another segment follows.
     """
 
@@ -211,7 +214,8 @@ class SegmentReader:
     ) -> None:
         """
         :param may_shrink: see :class:`Window`.
-        :param salvage: read the records even if the segment's header is corrupt.
+        :param salvage: read the records even if the segment's header is corrupt, and
+            correct single flipped bits in them.
         """
         self.window = Window(disk, segment.path, may_shrink=may_shrink)
         try:
@@ -240,6 +244,8 @@ class SegmentReader:
         self.end = header.size
         self.chain = self.salt
         self.torn = False
+        self._salvage = salvage
+        self.repaired: list[int] = []
         self.sealed = False
 
     def saves(self, *, last: bool) -> Iterator[tuple[int, Save | Damaged]]:
@@ -257,9 +263,8 @@ class SegmentReader:
             header = self._next_header(offset)
             body = None if header is None else self._whole_body(offset, header)
             if header is None or body is None:
-                try:
-                    self.torn = self._judge_tail(offset, header, last=last)
-                except Damaged as corruption:
+                corruption = self._corruption_at(offset, header, last=last)
+                if corruption is not None:
                     yield offset, corruption
                     if self._skip(offset, header):
                         continue
@@ -280,6 +285,16 @@ class SegmentReader:
         if not last and not self.sealed:
             raise self.window.damaged("the segment's end is missing", self.end)
 
+    def _corruption_at(
+        self, offset: int, header: RecordHeader | None, *, last: bool
+    ) -> Damaged | None:
+        """Return the error for an invalid record, or None if the log ends here."""
+        try:
+            self.torn = self._judge_tail(offset, header, last=last)
+        except Damaged as corruption:
+            return corruption
+        return None
+
     def _skip(self, offset: int, header: RecordHeader | None) -> bool:
         """Move to the record after a corrupt one; return whether there is one."""
         after = offset + (1 if header is None else RECORD_HEADER_BYTES + header.length)
@@ -295,6 +310,8 @@ class SegmentReader:
 
     def _next_header(self, offset: int) -> RecordHeader | None:
         head = self.window.take(offset, RECORD_HEADER_BYTES)
+        if self._salvage:
+            head = self._repair(head, _CRC_RESIDUE, offset)
         header = decode_record_header(head, self.salt)
         if header is not None and (
             header.position != offset or header.previous != self.chain
@@ -306,8 +323,18 @@ class SegmentReader:
 
     def _whole_body(self, offset: int, header: RecordHeader) -> bytes | None:
         body = self.window.take(offset + RECORD_HEADER_BYTES, header.length)
+        if self._salvage:
+            body = self._repair(body, header.body_crc, offset)
         whole = len(body) == header.length and crc32(body) == header.body_crc
         return body if whole else None
+
+    def _repair(self, data: bytes, crc: int, offset: int) -> bytes:
+        if crc32(data) == crc or len(data) > _REPAIR_BYTES_MAX:
+            return data
+        repaired = repair_bit(data, crc)
+        if repaired != data:
+            self.repaired.append(offset)
+        return repaired
 
     def _judge_tail(
         self, offset: int, header: RecordHeader | None, *, last: bool

@@ -87,6 +87,17 @@ def flipped_byte(data: bytes, expected_crc: int) -> int:
     return -1
 
 
+def repair_bit(data: bytes, expected_crc: int) -> bytes:
+    """Undo a single flipped bit that explains a CRC mismatch, if there is one."""
+    index = flipped_byte(data, expected_crc)
+    if index >= 0:
+        for bit in range(8):
+            fixed = data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
+            if crc32(fixed) == expected_crc:
+                data = fixed
+    return data
+
+
 def lost_a_sector(zeroed: list[range], data: bytes, expected_crc: int) -> bool:
     """
     Return whether zeroed sectors are the likely cause of a CRC mismatch.

@@ -39,10 +39,10 @@ def member_directory(server):
     return Path(server.options["data-dir"]) / "member"
 
 
-def flip_value(server, number):
+def flip_value(server, number, mask=1):
     (path,) = member_directory(server).glob("wal/*.wal")
     data = bytearray(path.read_bytes())
-    data[data.rindex(b"value-%03d" % number)] ^= 1
+    data[data.rindex(b"value-%03d" % number)] ^= mask
     path.write_bytes(data)
 
 
@@ -71,9 +71,9 @@ def test_a_bit_flip_in_the_last_record_is_rejected_and_salvaged(make_cluster, tm
     assert "kvd salvage" in backup.stderr
     salvage = copy_with("salvage", server, tmp_path / "salvaged")
     assert salvage.returncode == 0, salvage.stderr
-    assert "left out any log entries after" in salvage.stdout
+    assert "corrected a flipped bit" in salvage.stdout
     start_new_cluster(server, tmp_path / "salvaged")
-    assert stored(server) == [0, 1, 2, 3]
+    assert stored(server) == [0, 1, 2, 3, 4]
 
 
 def test_a_zeroed_last_record_is_rejected_once_it_is_sealed(make_cluster):
@@ -107,7 +107,7 @@ def test_only_records_after_the_snapshot_block_a_start(make_cluster, tmp_path):
     assert stored(server) == list(range(40))
     server.kill()
     server.options["data-dir"] = str(corrupt)
-    flip_value(server, 37)
+    flip_value(server, 37, mask=0xFF)
     salvage = copy_with("salvage", server, tmp_path / "salvaged", "--skip-lost-entries")
     assert "left out log entries" in salvage.stdout, salvage.stderr
     start_new_cluster(server, tmp_path / "salvaged")

@@ -214,12 +214,12 @@ def test_a_bit_flip_after_the_last_save_does_not_block_a_start():
             assert started(other) == expected
 
 
-def flip_value(machine, index):
-    """Flip a bit in the last copy of an entry's data; return the segment's path."""
+def corrupt_value(machine, index):
+    """Flip two bits in the last copy of an entry's data; return the segment's path."""
     for path in reversed(machine.segments()):
         at = machine.bytes_of(path).rfind(b"entry %d of" % index)
         if at >= 0:
-            machine.bytes_of(path)[at] ^= 1
+            machine.bytes_of(path)[at] ^= 3
             return path
     raise AssertionError(f"entry {index} is not in the WAL")
 
@@ -263,7 +263,7 @@ def test_zeros_over_all_covered_records_do_not_block_a_start():
 @pytest.mark.parametrize("index", [4, 5])
 def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
     machine, path, starts = with_snapshot(3, last=5)
-    flip_value(machine, index)
+    corrupt_value(machine, index)
     with pytest.raises(Damaged) as caught:
         machine.look()
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
@@ -276,7 +276,7 @@ def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
     machine.save(None, entries(2, 3, term=4))
     machine.persistence.mark = lambda meta: None
     machine.write_snapshot(meta_at(2, 4))
-    flip_value(machine, 1)
+    corrupt_value(machine, 1)
     with pytest.raises(Damaged):
         machine.reopen()
 
@@ -287,7 +287,7 @@ def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
     machine.save(state(2, commit=3), entries(4, 4, term=2))
-    flip_value(machine, 3)
+    corrupt_value(machine, 3)
     with pytest.raises(Damaged):
         machine.reopen()
 
@@ -299,9 +299,9 @@ def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted
         machine.save(state(), entries(index, index))
     meta = meta_at(2, term=2)
     machine.write_snapshot(meta, received=True)
-    flip_value(machine, 2)
+    corrupt_value(machine, 2)
     if is_adopted:
-        flip_value(machine, 3)
+        corrupt_value(machine, 3)
         machine.save(state(2, commit=2), (), meta)
         assert machine.reopen().recovered.entries == ()
     else:

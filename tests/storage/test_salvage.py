@@ -23,8 +23,8 @@ from tests.storage.test_backup import run
 from tests.storage.test_corruption import (
     LAST_SAVES,
     clone,
+    corrupt_value,
     files,
-    flip_value,
     history,
     member,
     started,
@@ -42,8 +42,8 @@ def indexes(contents):
     return [item.index for item in contents.entries if item.kind is EntryKind.NORMAL]
 
 
-@pytest.mark.parametrize("segment_bytes", [300, 1 << 20])
-def test_after_any_bit_flip_all_data_is_salvaged_or_the_loss_reported(segment_bytes):
+@pytest.mark.parametrize(("segment_bytes", "mask"), [(300, 3), (1 << 20, 3), (300, 8)])
+def test_all_data_is_salvaged_or_the_loss_reported(segment_bytes, mask):
     machine = member(LAST_SAVES["entry"], segment_bytes=segment_bytes)
     machine.close()
     everything = started(clone(machine))[0]
@@ -53,19 +53,20 @@ def test_after_any_bit_flip_all_data_is_salvaged_or_the_loss_reported(segment_by
         for at in range(0, len(machine.bytes_of(path)), 7):
             other = clone(machine)
             other.disk.calls.clear()
-            other.bytes_of(path)[at] ^= 1
+            other.bytes_of(path)[at] ^= mask
             contents = salvage(other)
             found = b"".join(contents.pieces()) + history(contents.entries)
             assert contents.identity == IDENTITY
             assert everything.startswith(found) or found == earlier
             if found != everything:
+                assert mask.bit_count() > 1, "a single flipped bit is corrected"
                 assert contents.notes[-1].startswith("left out"), (path, at)
             assert other.disk.calls == []
 
 
 def test_the_backup_ends_before_the_first_lost_entry():
     machine, path, starts = with_snapshot(3, last=8)
-    flip_value(machine, 6)
+    corrupt_value(machine, 6)
     contents = salvage(machine)
     assert (contents.snapshot.meta.index, indexes(contents)) == (3, [4, 5])
     corruption, loss = contents.notes
@@ -76,9 +77,26 @@ def test_the_backup_ends_before_the_first_lost_entry():
     )
 
 
+def test_a_corrected_bit_is_reported():
+    machine, path, starts = with_snapshot(3, last=5)
+    machine.bytes_of(path)[starts[5] - 1] ^= 16
+    assert salvage(machine).notes == (
+        f"{path} at offset {starts[4]}: corrected a flipped bit",
+        COMPLETE,
+    )
+
+
+def test_the_loss_of_the_bootstrap_entries_is_reported():
+    machine = Machine().open()
+    for index in (1, 2):
+        machine.save(state(), entries(index, index))
+    corrupt_value(machine, 1)
+    assert "bootstrapped the cluster" in salvage(machine, skip_lost=True).notes[-1]
+
+
 def test_lost_entries_can_be_skipped():
     machine, _, _ = with_snapshot(3, last=8)
-    flip_value(machine, 6)
+    corrupt_value(machine, 6)
     contents = salvage(machine, skip_lost=True)
     assert [item.index for item in contents.entries] == [4, 5, 6, 7, 8]
     assert indexes(contents) == [4, 5, 7, 8]
@@ -117,7 +135,7 @@ def test_entries_that_a_lost_record_may_have_replaced_are_not_continued():
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
     machine.save(state(2), entries(4, 4, term=2))
-    flip_value(machine, 3)
+    corrupt_value(machine, 3)
     assert salvage(machine).entries == entries(1, 3)
 
 
@@ -171,7 +189,7 @@ def test_a_bad_block_loses_only_its_own_records(monkeypatch):
 def test_errors_say_why_nothing_was_salvaged():
     machine = Machine().open()
     machine.save(state(), entries(1, 1))
-    flip_value(machine, 1)
+    corrupt_value(machine, 1)
     with pytest.raises(StorageError, match="first log entry is lost; try --skip"):
         salvage(machine)
     machine.set_bytes(f"{FOLDER}/member/identity", b"")
