@@ -56,7 +56,7 @@ def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
     machine.close()
     path = "/data/member/quarantine"
     for use in (machine.open, DataDir(machine.disk, machine.settings).identity_there):
-        with pytest.raises(StorageError, match="log index 3 is wrong; the others") as e:
+        with pytest.raises(StorageError, match="log index 3 is wrong; the other") as e:
             use()
         assert e.value.path == path
     machine.disk.remove(path)
