@@ -76,7 +76,7 @@ def test_a_running_member_is_backed_up(shell, running):
     ]
     assert lines[3].startswith("sha256 ")
     assert lines[4] == f"start it with: kvd --force-new-cluster --data-dir {folder}"
-    assert shell.err == "kvd: reading the backup back\n"
+    assert shell.err == "kvd: verifying the backup\n"
     for found, _, files in os.walk(folder):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
         assert {stat.S_IMODE(os.stat(f"{found}/{f}").st_mode) for f in files} <= {0o600}
@@ -162,8 +162,8 @@ def test_help_tells_every_flag(shell):
 def test_what_is_no_member_is_said(shell):
     assert shell.backup() == 1
     assert shell.err == (
-        f"kvd: data-dir: {shell.path('d')}: there is no member's data; expected a "
-        "member's data directory\n"
+        f"kvd: data-dir: {shell.path('d')}: no member data found; expected a member's "
+        "data directory\n"
     )
     (shell.folder / "d").write_text("a file")
     assert shell.backup() == 1
@@ -176,8 +176,8 @@ def test_a_folder_that_is_in_use_is_left_alone(shell, running):
     (shell.folder / "b" / "precious").write_text("x")
     assert shell.backup() == 1
     assert shell.err == (
-        f"kvd: backup-dir: {shell.path('b')}: it is not empty; use a directory that "
-        "is empty or does not exist yet\n"
+        f"kvd: backup-dir: {shell.path('b')}: the directory is not empty; use a "
+        "directory that is empty or does not exist yet\n"
     )
     assert os.listdir(shell.path("b")) == ["precious"]
     os.remove(shell.path("b/precious"))
@@ -206,7 +206,10 @@ def test_a_link_among_the_members_files_is_not_followed(shell, running):
     os.rename(path, shell.path("moved"))
     os.symlink(shell.path("moved"), path)
     assert shell.backup() == 1
-    assert shell.err == f"kvd: data-dir: {path}: a symbolic link, not a file\n"
+    assert (
+        shell.err
+        == f"kvd: data-dir: {path}: expected a regular file, found a symbolic link\n"
+    )
 
 
 def test_damage_is_one_line_with_file_and_offset(shell, running):
@@ -217,7 +220,7 @@ def test_damage_is_one_line_with_file_and_offset(shell, running):
         file.write(b"\xff\xff")
     assert shell.backup() == 1
     (line,) = shell.err.splitlines()
-    assert line.startswith(f"kvd: data-dir: {path} at offset 88: a damaged record")
+    assert line.startswith(f"kvd: data-dir: {path} at offset 88: corrupt WAL record")
     assert "back up another member instead, and replace this one" in line
     assert line.endswith("if no healthy member is left, use kvd salvage")
     assert sorted(os.listdir(shell.folder)) == ["d"]
@@ -244,7 +247,7 @@ def test_a_note_about_the_member_is_told(shell, tmp_path, running):
         file.seek(500)
         file.write(b"!")
     assert shell.backup() == 0
-    assert f"kvd: {path}: its content does not agree" in shell.err
+    assert f"kvd: {path}: checksum mismatch" in shell.err
     assert "6 log entries" in shell.out
 
 

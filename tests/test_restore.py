@@ -317,7 +317,7 @@ def test_a_folder_is_made_with_which_a_member_starts(shell):
     assert contents.snapshot.meta.index == 1
     contents.close()
     assert shell.run(shell.file, "--data-dir", target) == 1
-    assert shell.err == f"kvd: {target}: it is not empty\n"
+    assert shell.err == f"kvd: {target}: the directory is not empty\n"
 
 
 def test_the_database_of_an_etcd_that_does_not_run_is_taken(shell):

@@ -93,10 +93,13 @@ def back_up(
     contents = yield from (read or partial(read_contents, pause=pause))(disk, member)
     try:
         if not contents.last_index:
-            raise StorageError("this member has not begun yet", path=member.data_folder)
+            raise StorageError(
+                "this member has no Raft log entries to back up yet",
+                path=member.data_folder,
+            )
         with target.opened():
             yield from target.write(contents, identity)
-            yield "reading the backup back"
+            yield "verifying the backup"
             checksum = yield from target.read_back(pause)
     finally:
         contents.close()
@@ -174,7 +177,7 @@ class _Target:
             except OSError as error:
                 raise refused(error, folder) from error
             if names:
-                raise StorageError("it is not empty", path=folder)
+                raise StorageError("the directory is not empty", path=folder)
 
     @contextmanager
     def opened(self) -> Iterator[None]:
@@ -269,7 +272,10 @@ class _Target:
         folder.publish(draft)
         for copied in folder.files:
             if copied.crc != file.crc:
-                raise StorageError("it changed while it was copied", path=file.path)
+                raise StorageError(
+                    "the snapshot file changed while it was being copied",
+                    path=file.path,
+                )
 
     def read_back(self, pause: Callable[[float], None]) -> Generator[str, None, str]:
         """
@@ -285,7 +291,8 @@ class _Target:
             written.close()
         if not same:
             raise StorageError(
-                "what was written here is not what was read",
+                "backup verification failed: the data read back differs from the data "
+                "written",
                 path=self._settings.data_folder,
             )
         return self._checksum

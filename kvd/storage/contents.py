@@ -147,7 +147,7 @@ def _put_together(
             break
     segments = list_segments(data.wal_folder, view.log)
     if not segments:
-        raise StorageError("the log is gone", path=data.wal_folder)
+        raise StorageError("the WAL is missing", path=data.wal_folder)
     replay = Replay(
         view,
         data.wal_folder,
@@ -159,7 +159,7 @@ def _put_together(
     )
     yield from replay.run()
     if replay.promised and not view.has_promised(replay.promised):
-        raise StorageError("this segment of the log is gone", path=replay.promised)
+        raise StorageError("this WAL segment is missing", path=replay.promised)
     reconcile(newest, replay, data.snap_folder, notes)
     return Contents(
         identity=identity,

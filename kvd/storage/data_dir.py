@@ -70,7 +70,7 @@ def refused(error: OSError, path: str = "") -> StorageError:
     where = str(error.filename or path)
     why = error.strerror or str(error) or "failed"
     if isinstance(error, PermissionError):
-        why += "; it must belong to the user that kvd runs as: chown -R"
+        why += "; it must be owned by the user that kvd runs as (use chown -R)"
     return StorageError(why, path=where)
 
 
@@ -135,7 +135,7 @@ class DataDir:
         except OSError as error:
             if isinstance(error, FileNotFoundError):
                 raise StorageError(
-                    "there is no member's data", path=self.data_folder
+                    "no member data found", path=self.data_folder
                 ) from error
             raise refused(error, self.identity_path) from error
 
@@ -147,7 +147,7 @@ class DataDir:
         must be there.
         """
         exists = self._disk.exists(self.identity_path)
-        invariant(not exists, "a member is made once")
+        invariant(not exists, "the data directory is already initialized")
         self._put_identity(identity, backup_of)
 
     def claim(self, identity: Identity) -> None:
@@ -253,7 +253,9 @@ def take_lock(disk: Disk, folder: str) -> Lock:
         data = disk.read(path, 0, _LOCK_BYTES_MAX) if disk.exists(path) else b""
         holder = data.decode("ascii", "replace")
         who = f" (process {holder.strip()})" if holder.strip() else ""
-        raise StorageError(f"another kvd{who} is using it", path=path) from error
+        raise StorageError(
+            f"the directory is in use by another kvd{who}", path=path
+        ) from error
 
 
 def encode_registration(place: str) -> bytes:
@@ -282,11 +284,11 @@ def decode_identity(data: bytes) -> tuple[Identity, Identity | None]:
     lines = data.split(b"\n")
     name, _, version = lines[0].partition(b" ")
     if name != b"kvd":
-        raise ValueError("this is not a data folder of kvd")
+        raise ValueError("this is not a kvd data directory")
     if version != b"%d" % FORMAT_VERSION:
         raise ValueError(
-            f"format version {version.decode('ascii', 'replace')};"
-            f" this kvd reads version {FORMAT_VERSION}"
+            f"unsupported format version {version.decode('ascii', 'replace')}; this "
+            f"kvd reads version {FORMAT_VERSION}"
         )
     backup_of = None
     try:
@@ -299,5 +301,5 @@ def decode_identity(data: bytes) -> tuple[Identity, Identity | None]:
         member = cluster = 0
     identity = Identity(member_id=member, cluster_id=cluster)
     if data != encode_identity(identity, backup_of):
-        raise ValueError("the member's identity is damaged")
+        raise ValueError("the member's identity file is corrupt")
     return identity, backup_of

@@ -278,12 +278,12 @@ class RealDisk:
         except OSError as error:
             if error.errno == errno.ELOOP:
                 raise OSError(
-                    errno.ELOOP, "a symbolic link, not a file", path
+                    errno.ELOOP, "expected a regular file, found a symbolic link", path
                 ) from None
             raise
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.close(descriptor)
-            raise OSError(errno.EINVAL, "not a file", path)
+            raise OSError(errno.EINVAL, "not a regular file", path)
         return _RealFile(descriptor, path, self._sys_folder)
 
     def truncate(self, path: str, size: int) -> None:

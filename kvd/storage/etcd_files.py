@@ -44,8 +44,8 @@ def refuse_etcd_files(disk: Disk, data_folder: str, wal_folder: str = "") -> Non
 
 def _refusal(path: str) -> StorageError:
     return StorageError(
-        "this is etcd's data, which kvd does not read and leaves as it is; give kvd "
-        "another folder, and take the keys along: those of the v2 API with kvctl export and "
-        "kvctl import, those of v3 with kvd restore",
+        "this is etcd data, which kvd cannot read and has left unchanged. Use a "
+        "different directory for kvd, and migrate v3 keys with kvd restore, or v2 "
+        "keys with kvctl export and kvctl import",
         path=path,
     )

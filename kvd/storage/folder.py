@@ -59,7 +59,7 @@ def decode_folder(data: bytes) -> Folder:
 
     :raises ValueError: for anything else.
     """
-    problem = "the id of the data folder is damaged"
+    problem = "the file with the data directory's ID is corrupt"
     folder_id, level, folder_ids = 0, FIRST, {}
     try:
         for line in data.decode("ascii", "replace").splitlines():

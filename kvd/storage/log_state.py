@@ -44,8 +44,14 @@ class LogState:
         if not is_complete:
             return
         state = self.hard_state
-        invariant(state.commit <= self.last_index, "commit is beyond the log's end")
-        invariant(self.last_term <= state.term, "an entry's term is beyond our own")
+        invariant(
+            state.commit <= self.last_index,
+            "the commit index is beyond the end of the Raft log",
+        )
+        invariant(
+            self.last_term <= state.term,
+            "an entry's term is higher than the current term",
+        )
 
     def raise_commit(self, index: int) -> None:
         """Raise the commit index to that of a durable snapshot."""
@@ -56,7 +62,8 @@ class LogState:
         if mark.resets:
             state = self.hard_state
             invariant(
-                mark.index > state.commit, "a leader's snapshot must be news to us"
+                mark.index > state.commit,
+                "a snapshot from the leader must be newer than the commit index",
             )
             self.base_index = mark.index
             self.last_index = mark.index
@@ -73,21 +80,28 @@ class LogState:
 
     def _advance_entries(self, save: Save) -> None:
         first, last = save.entries[0], save.entries[-1]
-        invariant(first.index <= self.last_index + 1, "entries leave a gap in the log")
         invariant(
-            first.index > self.hard_state.commit, "entries replace committed ones"
+            first.index <= self.last_index + 1,
+            "the new entries would leave a gap in the Raft log",
+        )
+        invariant(
+            first.index > self.hard_state.commit,
+            "the new entries would overwrite committed entries",
         )
         if first.index == self.last_index + 1:
-            invariant(first.term >= self.last_term, "an entry's term goes backward")
+            invariant(
+                first.term >= self.last_term,
+                "an entry's term is lower than that of the previous entry",
+            )
         self.last_index = last.index
         self.last_term = last.term
 
     def _advance_hard_state(self, new: HardState) -> None:
         old = self.hard_state
-        invariant(new.term >= old.term, "the term goes backward")
+        invariant(new.term >= old.term, "the current term decreased")
         invariant(
             new.term > old.term or old.vote in {NOBODY, new.vote},
-            "a second vote in one term",
+            "tried to vote twice in one term",
         )
-        invariant(new.commit >= old.commit, "the commit index goes backward")
+        invariant(new.commit >= old.commit, "the commit index decreased")
         self.hard_state = new

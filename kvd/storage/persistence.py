@@ -189,7 +189,7 @@ class Storage:
         if draft.own:
             invariant(
                 draft.meta.index <= self._open_wal().state.last_index,
-                "a snapshot of what is not in the log yet",
+                "the snapshot's index is beyond the end of the WAL",
             )
         self._snapshots.publish(draft)
         self.lacks_room = False
@@ -211,8 +211,8 @@ class Storage:
         least = least_free_bytes(self._settings.floor_bytes, 4)
         if free - size < least:
             raise NoRoom(
-                f"{size} bytes are to be written, {free} are free, and {least} of them"
-                " must stay so"
+                f"cannot write {size} bytes: only {free} bytes are free, and {least} "
+                "must stay free"
             )
 
     async def purge(self) -> None:
@@ -236,7 +236,9 @@ class Storage:
 
     def _guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
         if self._failure:
-            raise StorageError(f"the storage stopped before: {self._failure}")
+            raise StorageError(
+                f"storage is unavailable after an earlier failure: {self._failure}"
+            )
         try:
             return job(*args)
         except NoRoom:
@@ -252,11 +254,13 @@ class Storage:
 
     def _open_wal(self) -> Wal:
         if self._wal is None:
-            raise InvariantViolated("a fresh data folder must be initialised first")
+            raise InvariantViolated(
+                "a new data directory must be initialized before it is used"
+            )
         return self._wal
 
     def _initialise(self, identity: Identity) -> None:
-        invariant(self._wal is None, "a member is made once")
+        invariant(self._wal is None, "the data directory is already initialized")
         folder = self._data.wal_folder
         wal = Wal(self._disk, folder, identity, self._settings, self._random_bytes)
         wal.begin()
@@ -291,7 +295,7 @@ class Storage:
         newest = self._snapshots.newest
         invariant(
             index <= (0 if newest is None else newest.meta.index),
-            "the log is released only up to a durable snapshot",
+            "cannot release WAL entries that no durable snapshot covers",
         )
         self._open_wal().release(index)
 
@@ -336,7 +340,9 @@ class Storage:
     async def _open_snapshot(self) -> SnapshotReader:
         file = await self.run(self._pin_newest)
         if file is None:
-            raise StorageError("there is no snapshot", path=self._data.snap_folder)
+            raise StorageError(
+                "no snapshot file was found", path=self._data.snap_folder
+            )
         return Reader(self, file)
 
     async def _close(self) -> None:
@@ -426,7 +432,10 @@ class Writer:
             draft.discard()
 
     def _begun(self) -> Draft:
-        invariant(not self._over, "a snapshot that was given up is written on")
+        invariant(
+            not self._over,
+            "cannot write to a snapshot that was already finished or aborted",
+        )
         if self._draft is None:
             self._draft = self._storage.draft(self._meta, own=self._own)
         return self._draft
@@ -459,6 +468,6 @@ class Reader:
         self._crc = crc32(data, self._crc)
         if self._offset == file.size and self._crc != file.crc:
             raise StorageError(
-                "its content does not agree with its checksum", path=file.path
+                "checksum mismatch in the snapshot's contents", path=file.path
             )
         return data

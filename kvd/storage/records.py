@@ -158,7 +158,10 @@ def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
         state.commit,
         header.previous,
     )
-    invariant(len(header.random) == RANDOM_BYTES, "a segment's header has random bytes")
+    invariant(
+        len(header.random) == RANDOM_BYTES,
+        "the WAL segment header has the wrong number of random bytes",
+    )
     head += header.random
     crc = crc32(head)
     return head + _CRC.pack(crc), crc
@@ -171,13 +174,13 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or all of it.
     :raises BadBytes: another kind of file, a newer format, or damage.
     """
-    version = check_magic(data, SEGMENT_MAGIC, "a log segment", newest=SEGMENT_VERSION)
+    version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
     crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)
     if len(data) < crc_at + _CRC.size:
-        raise BadBytes("the segment's header is incomplete")
+        raise BadBytes("the WAL segment header is truncated")
     crc = crc32(data[:crc_at])
     if crc != _CRC.unpack_from(data, crc_at)[0]:
-        raise BadBytes("the segment's header does not agree with its checksum")
+        raise BadBytes("checksum mismatch in the WAL segment header")
     *place, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
     hard_state = HardState(term, vote, commit)
     random = data[_SEGMENT.size : crc_at]
@@ -194,13 +197,14 @@ def check_magic(
     :raises BadBytes: another kind of file, or a version above ``newest``.
     """
     if len(data) < _VERSION.size:
-        raise BadBytes(f"too short to be {what}")
+        raise BadBytes(f"the file is too short to be {what}")
     found, version = _VERSION.unpack_from(data)
     if found != magic:
-        raise BadBytes(f"this is not {what} of kvd")
+        raise BadBytes(f"the file is not {what} written by kvd")
     if not 0 < version <= newest:
         raise BadBytes(
-            f"format version {version}; this kvd reads versions up to {newest}"
+            f"unsupported format version {version}; this kvd reads versions up to "
+            f"{newest}"
         )
     return int(version)
 
@@ -209,7 +213,7 @@ def encode_record(
     *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
 ) -> tuple[bytes, int]:
     """Encode a record; gives also its CRC, which the next one names."""
-    invariant(len(body) <= BODY_BYTES_MAX, "a log record is below 4 GiB")
+    invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
     head = _RECORD.pack(salt, position, len(body), type_, _ZEROS, previous, crc32(body))
     crc = crc32(head)
     return b"".join((head, _CRC.pack(crc), body)), crc
@@ -274,7 +278,9 @@ def encode_save(save: Save) -> bytes:
     pack, datas = _ENTRY.pack, []
     for index, term, kind, data in entries:
         if index != expected:  # written out: this is the hot path
-            raise InvariantViolated("entries do not follow each other")
+            raise InvariantViolated(
+                "the Raft entries to save do not have consecutive indexes"
+            )
         expected += 1
         parts.append(pack(term, kind, len(data)))
         datas.append(data)
@@ -290,7 +296,7 @@ def decode_save(body: bytes) -> Save:
     try:
         return _decode_save(body)
     except (error, IndexError, KeyError) as reason:
-        raise BadBytes("a save record's body makes no sense") from reason
+        raise BadBytes("cannot decode the body of a WAL record") from reason
 
 
 def _decode_save(body: bytes) -> Save:
@@ -298,7 +304,7 @@ def _decode_save(body: bytes) -> Save:
     at = 1
     hard_state = mark = None
     if flags & ~_FLAGS:
-        raise BadBytes(f"a save record has unknown flags {flags:#x}")
+        raise BadBytes(f"a WAL record has unknown flags {flags:#x}")
     if flags & _HAS_HARD_STATE:
         term, vote, commit = _HARD_STATE.unpack_from(body, at)
         hard_state = HardState(term=term, vote=vote, commit=commit)
@@ -311,7 +317,9 @@ def _decode_save(body: bytes) -> Save:
     at += _ENTRIES.size
     data_at = at + count * _ENTRY.size
     if data_at > len(body):
-        raise BadBytes("a save record's body is shorter than its entries")
+        raise BadBytes(
+            "a WAL record is too short for the number of entries it declares"
+        )
     entries = []
     for offset, (term, kind, length) in enumerate(
         _ENTRY.iter_unpack(memoryview(body)[at:data_at])
@@ -322,5 +330,7 @@ def _decode_save(body: bytes) -> Save:
         )
         data_at = end
     if data_at != len(body):
-        raise BadBytes("a save record's body is not as long as its entries")
+        raise BadBytes(
+            "the length of a WAL record does not match the entries it contains"
+        )
     return Save(hard_state, tuple(entries), mark, 0 if entries else first)

@@ -87,7 +87,7 @@ def recover(
     names = disk.list(data.wal_folder)
     segments = list_segments(data.wal_folder, names)
     if not segments:
-        raise Damaged("the log is gone", path=data.wal_folder)
+        raise Damaged("the WAL is missing", path=data.wal_folder)
     # The last process may have ended because a sync failed, and left its data in memory only.
     disk.drop_cache(segments[-1].path)
     notes: list[str] = []
@@ -110,8 +110,8 @@ def recover(
     remove_files(disk, data.wal_folder, (TEMPORARY,))
     if replay.torn_at >= 0:
         notes.append(
-            f"{replay.segments[-1].path}: cut at offset {replay.torn_at}: what follows"
-            " is a write that never completed"
+            f"{replay.segments[-1].path}: truncated at offset {replay.torn_at} to "
+            "discard an incomplete (torn) write"
         )
     wal = Wal(disk, data.wal_folder, identity, settings, random_bytes)
     wal.resume(replay)
@@ -138,12 +138,16 @@ def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotFolder) -> None:
     begun = segment_name(0, 1)
     for name in snapshots.names():
         path = f"{data.snap_folder}/{name}"
-        raise Damaged("a snapshot, but no identity beside it", path=path)
+        raise Damaged(
+            "found a snapshot, but the member's identity file is missing", path=path
+        )
     for name in disk.list(data.wal_folder):
         path = f"{data.wal_folder}/{name}"
         empty = name == begun and disk.size(path) <= SEGMENT_HEADER_BYTES
         if not empty and name not in BESIDE | {begun + TEMPORARY}:
-            raise Damaged("a log, but no identity beside it", path=path)
+            raise Damaged(
+                "found a WAL, but the member's identity file is missing", path=path
+            )
     for name in (begun, begun + TEMPORARY):
         path = f"{data.wal_folder}/{name}"
         if disk.exists(path):
@@ -163,14 +167,14 @@ def reconcile(
     state, meta = replay.state, newest.meta
     if state.base_index > meta.index:
         raise Damaged(
-            f"the log needs the snapshot at index {state.base_index}, which is"
-            " missing or damaged",
+            f"the WAL depends on the snapshot at index {state.base_index}, which is "
+            "missing or corrupt",
             path=snap_folder,
         )
     if state.mark_index > meta.index:
         notes.append(
-            f"{snap_folder}: the snapshot at index {state.mark_index} is missing"
-            " or damaged; the log still has everything since the one before"
+            f"{snap_folder}: the snapshot at index {state.mark_index} is missing or "
+            "corrupt; recovering from the previous snapshot and the WAL instead"
         )
     notes.extend(
         f"{error}; skipped it because it is no longer needed, but check the disk"
@@ -187,12 +191,13 @@ def reconcile(
         return None
     if newest.own or state.hard_state.commit >= meta.index:
         raise Damaged(
-            f"the log does not have the entry at index {meta.index}, term {meta.term},"
-            f" on which the snapshot rests; it ends at {state.last_index}",
+            f"the WAL does not contain the snapshot's last entry (index {meta.index}, "
+            f"term {meta.term}); the WAL ends at index {state.last_index}",
             path=replay.segments[-1].path,
         )
     notes.append(
-        f"{newest.path}: newer than the log, which ended at index {state.last_index}"
+        f"{newest.path}: this snapshot is newer than the WAL, which ended at index "
+        f"{state.last_index}"
     )
     replay.entries.clear()
     return Mark(meta.index, meta.term, resets=True)

@@ -108,8 +108,8 @@ class Replay:
                 return position
         oldest = self.segments[0]
         raise Damaged(
-            f"the log begins at index {oldest.first_index}, but the newest snapshot"
-            f" that can be read ends at {self._snapshot_index}",
+            f"entries are missing: the WAL starts at index {oldest.first_index}, but "
+            f"the newest readable snapshot ends at index {self._snapshot_index}",
             path=oldest.path,
         )
 
@@ -133,7 +133,7 @@ class Replay:
                 self.term_at_snapshot = header.last_term
         elif not self._continues(header):
             raise self._lost_entries or reader.window.damaged(
-                "it does not continue the segment before", 0
+                "this WAL segment does not continue the previous one", 0
             )
         next_progress = PROGRESS_BYTES
         for offset, save in reader.saves(last=last):
@@ -207,7 +207,7 @@ class Replay:
 
     def _progress(self, offset: int) -> str:
         mebibytes = (self._read_bytes + offset) >> 20
-        return f"read {mebibytes} MiB of the log, up to index {self.state.last_index}"
+        return f"read {mebibytes} MiB of the WAL, up to index {self.state.last_index}"
 
     def _collect(self, save: Save) -> None:
         base = self._snapshot_index
@@ -239,7 +239,7 @@ class Replay:
             self.promised = path
             return
         if not disk.exists(path + TEMPORARY):
-            raise Damaged("this segment of the log is gone", path=path)
+            raise Damaged("this WAL segment is missing", path=path)
         # The seal was read, which does not say that it was ever synced.
         file = disk.append_to(sealed.path)
         file.sync()

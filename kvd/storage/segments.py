@@ -87,10 +87,14 @@ def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
         except ValueError:
             sequence = first_index = -1
         if sequence < 0 or name != segment_name(sequence, first_index):
-            raise StorageError("this file is not part of kvd's log", path=path)
+            raise StorageError(
+                "unexpected file in the WAL directory; move it elsewhere", path=path
+            )
         if segments and sequence != segments[-1].sequence + 1:
             missing = segments[-1].sequence + 1
-            raise Damaged(f"the segment before it, {missing:x}, is gone", path=path)
+            raise Damaged(
+                f"the previous WAL segment, {missing:x}, is missing", path=path
+            )
         segments.append(Segment(sequence, first_index, path))
     return segments
 
@@ -145,7 +149,7 @@ class Window:
             raise StorageError(why, path=self.path, offset=offset) from error
         if len(data) != size:
             if not self._may_shrink:
-                raise Damaged("the file ends early", path=self.path, offset=offset)
+                raise Damaged("the file is truncated", path=self.path, offset=offset)
             self.size = offset + len(data)
         return data
 
@@ -232,15 +236,17 @@ class SegmentReader:
             identity.member_id,
         ):
             raise self.window.damaged(
-                f"this log belongs to member {header.member_id:x} of cluster"
-                f" {header.cluster_id:x}",
+                f"this WAL belongs to member {header.member_id:x} of cluster "
+                f"{header.cluster_id:x}",
                 0,
             )
         if (header.sequence, header.first_index) != (
             segment.sequence,
             segment.first_index,
         ):
-            raise self.window.damaged("the segment is not the one it is named for", 0)
+            raise self.window.damaged(
+                "the WAL segment's header does not match its file name", 0
+            )
         self.end = header.size
         self.chain = self.salt
         self.torn = False
@@ -274,16 +280,22 @@ class SegmentReader:
             if header.type == RecordType.SEAL:
                 self.sealed = True
                 if self.end != self.window.size:
-                    raise self.window.damaged("data after the segment's end", self.end)
+                    raise self.window.damaged(
+                        "unexpected data after the end of the WAL segment", self.end
+                    )
             elif header.type == RecordType.SAVE:
                 try:
                     yield offset, decode_save(body)
                 except BadBytes as error:
                     raise self.window.damaged(str(error), offset) from error
             else:
-                raise self.window.damaged(f"unknown record type {header.type}", offset)
+                raise self.window.damaged(
+                    f"unknown WAL record type {header.type}", offset
+                )
         if not last and not self.sealed:
-            raise self.window.damaged("the segment's end is missing", self.end)
+            raise self.window.damaged(
+                "the WAL segment's end marker is missing", self.end
+            )
 
     def _corruption_at(
         self, offset: int, header: RecordHeader | None, *, last: bool
@@ -317,7 +329,7 @@ class SegmentReader:
             header.position != offset or header.previous != self.chain
         ):
             raise self.window.damaged(
-                "this record does not follow the one before it", offset
+                "this WAL record does not follow the previous one", offset
             )
         return header
 
@@ -345,12 +357,12 @@ class SegmentReader:
         """
         damaged = self.window.damaged
         if not last:
-            raise damaged("a damaged record before the end of the log", offset)
+            raise damaged("corrupt record before the end of the WAL", offset)
         if header is not None:
             # All up to the record's end is its body, whatever a client's bytes look like.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not is_unused(self.window, end):
-                raise damaged("a damaged record, followed by more data", offset)
+                raise damaged("corrupt WAL record, followed by more data", offset)
             if not _is_torn_body(self.window, offset, header):
                 raise damaged(_CORRUPT_TAIL, offset)
             return True
@@ -361,7 +373,8 @@ class SegmentReader:
         )
         if follower >= 0:
             raise damaged(
-                f"a damaged record, followed by another at offset {follower}", offset
+                f"corrupt WAL record, followed by another record at offset {follower}",
+                offset,
             )
         if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):
             raise damaged(_CORRUPT_TAIL, offset)

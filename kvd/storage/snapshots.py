@@ -91,7 +91,7 @@ def _check_header_crc(data: bytes) -> None:
         len(data) < _HEADER.size
         or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
     ):
-        raise BadBytes("the snapshot's header does not agree with its checksum")
+        raise BadBytes("checksum mismatch in the snapshot header")
 
 
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
@@ -107,7 +107,9 @@ def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     try:
         ids = Struct(f"<{voters + learners}Q").unpack(data[_HEADER.size : -_CRC.size])
     except error as reason:
-        raise BadBytes("the snapshot's configuration makes no sense") from reason
+        raise BadBytes(
+            "cannot decode the cluster membership in the snapshot header"
+        ) from reason
     configuration = Configuration(
         voters=frozenset(ids[:voters]), learners=frozenset(ids[voters:])
     )
@@ -126,7 +128,7 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
     window = Window(disk, path)
     start = window.take(0, _LENGTH_END)
     if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
-        raise BadBytes("it does not begin as a snapshot does")
+        raise BadBytes("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
     header = window.take(0, content_at)
     # The checksum comes first: a flipped bit in the version is not a newer format.
@@ -144,7 +146,7 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
         )
     size = window.size - content_at - TRAILER_BYTES
     if size < 0:
-        raise BadBytes("it is shorter than its header and trailer")
+        raise BadBytes("the snapshot file is shorter than its header and trailer")
     trailer = window.take(content_at + size, TRAILER_BYTES)
     length, crc, header_crc = _TRAILER.unpack_from(trailer)
     if (
@@ -152,7 +154,7 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
         or header_crc != _CRC.unpack(header[-_CRC.size :])[0]
         or length != size
     ):
-        raise BadBytes("its end is damaged or missing")
+        raise BadBytes("the snapshot's trailer is corrupt or missing")
     return SnapshotFile(path, meta, own, content_at, size, crc)
 
 
@@ -170,7 +172,7 @@ def verify(disk: Readable, file: SnapshotFile) -> Iterator[int]:
         crc = crc32(window.take(file.content_at + offset, size), crc)
         yield offset + size
     if crc != file.crc:
-        raise BadBytes("its content does not agree with its checksum")
+        raise BadBytes("checksum mismatch in the snapshot's contents")
 
 
 def read_piece(disk: Readable, file: SnapshotFile, offset: int, size: int) -> bytes:
@@ -182,7 +184,7 @@ def read_piece(disk: Readable, file: SnapshotFile, offset: int, size: int) -> by
     size = min(size, file.size - offset)
     data = disk.read(file.path, file.content_at + offset, size)
     if len(data) != size:
-        raise StorageError("the file ends early", path=file.path, offset=offset)
+        raise StorageError("the file is truncated", path=file.path, offset=offset)
     return data
 
 
@@ -193,7 +195,7 @@ def examine(
     notes: list[str],
     *,
     content: bool,
-    fate: str = "this snapshot is not used",
+    fate: str = "skipping this snapshot",
 ) -> Generator[str, None, SnapshotFile | None]:
     """
     Check a snapshot; None and one more note if it is damaged; yields lines of progress.
@@ -206,7 +208,7 @@ def examine(
         if content:
             for done in verify(disk, file):
                 if done % (32 * READ_BYTES_MAX) == 0:
-                    yield f"checked {done >> 20} MiB of {path}"
+                    yield f"verified {done >> 20} MiB of {path}"
     except BadBytes as reason:
         notes.append(f"{path}: {reason}; {fate}")
         return None
@@ -316,7 +318,7 @@ class SnapshotFolder:
         for name in self.names():
             path = f"{self.folder}/{name}"
             kept = name + DAMAGED_SUFFIX
-            fate = f"it is kept as {kept}, and never looked at again"
+            fate = f"renaming it to {kept} and skipping it"
             file = yield from examine(
                 self._disk, path, identity, notes, content=not good, fate=fate
             )
@@ -353,7 +355,10 @@ class SnapshotFolder:
 
     def adopt(self, meta: SnapshotMeta) -> None:
         """Make a received snapshot the newest."""
-        invariant(meta in self._received, "a save names a snapshot that is not here")
+        invariant(
+            meta in self._received,
+            "a WAL write refers to a snapshot that has not been received",
+        )
         received = self._received.pop(meta)
         path = received.path.removesuffix(RECEIVED_SUFFIX) + SNAPSHOT_SUFFIX
         self._disk.rename(received.path, path)

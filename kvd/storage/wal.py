@@ -285,5 +285,5 @@ class Wal:
 
     def _open_file(self) -> AppendFile:
         if self._file is None:
-            raise InvariantViolated("the log is not open")
+            raise InvariantViolated("the WAL is not open")
         return self._file

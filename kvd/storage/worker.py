@@ -132,7 +132,7 @@ class ThreadWorker:
 
     def call_for(self, told: Callable[[Any], None], job: Callable[[], object]) -> None:
         if self._stopping:
-            refusal = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # Twisted's
+            refusal = Failure(StorageError("storage has been shut down"))  # type: ignore[no-untyped-call]  # Twisted's
             self._reactor.callFromThread(told, refusal)
             return
         if self._worker_thread is None:

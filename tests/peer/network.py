@@ -294,7 +294,7 @@ class Disk:
     def open_snapshot(self):
         def opened():
             if self.snapshot is None:
-                raise StorageError("there is no snapshot")
+                raise StorageError("no snapshot file was found")
             self.readers.append(Reader(self, *self.snapshot))
             return self.readers[-1]
 

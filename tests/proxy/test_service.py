@@ -264,7 +264,10 @@ def test_a_folder_in_use_ends_the_start(house):
     reactor, service = first.reactor, first.service
     house.start()
     assert house.process.said == [("prepare", 2), 1]
-    house.line("critical", "cannot start: data-dir: /data/lock: another kvd")
+    house.line(
+        "critical",
+        "cannot start: data-dir: /data/lock: the directory is in use by another kvd",
+    )
     house.stop()
     house.reactor, house.service = reactor, service
     house.stop()

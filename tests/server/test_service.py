@@ -317,7 +317,7 @@ def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monke
     house.worker.release()
     house.run(0.1)
     assert stopped == [None]
-    house.line(level="info", text="MiB of the log, up to index")  # and no second one
+    house.line(level="info", text="MiB of the WAL, up to index")  # and no second one
     assert not any("recovered" in text for _, text in house.lines)
     assert house.process.said == ["prepare"]
     assert house.disk.locked == set()
@@ -486,7 +486,7 @@ def test_a_damaged_newest_snapshot_loses_nothing(house):
         path = f"{folder}/{name}"
         house.disk.truncate(path, chance.randrange(house.disk.size(path)))
     assert house.disk.list("/data/member/wal")[0] > "0000000000000010"
-    assert any("and never looked at again" in line for _, line in house.lines)
+    assert any("and skipping it" in line for _, line in house.lines)
 
 
 def test_no_two_lives_number_a_request_alike(house, monkeypatch):
@@ -732,7 +732,7 @@ def test_a_folder_in_use_is_one_line(house):
     house.start()
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
-    text = "cannot start: data-dir: /data/lock: another kvd"
+    text = "cannot start: data-dir: /data/lock: the directory is in use by another kvd"
     house.line(level="critical", text=text)
     house.stop()
     taken.release()
@@ -780,8 +780,8 @@ def test_a_folder_that_may_not_be_made_is_one_line(house):
     assert house.process.said == ["prepare", 1]
     text = house.line(level="critical", text="Permission denied")
     assert text == (
-        "cannot start: data-dir: /data: Permission denied; it must belong to the user that "
-        "kvd runs as: chown -R"
+        "cannot start: data-dir: /data: Permission denied; it must be owned by the "
+        "user that kvd runs as (use chown -R)"
     )
     house.stop()
 
@@ -796,7 +796,7 @@ def test_damaged_data_are_kept_and_the_member_is_replaced(house):
     house.run(0.1)
     line = house.line(level="critical", text="cannot start: data-dir: /data/member/wal")
     assert (
-        "the log is gone; leave the data directory unchanged and replace this member"
+        "the WAL is missing; leave the data directory unchanged and replace this member"
         in line
     )
     house.stop()

@@ -55,5 +55,5 @@ def test_a_start_on_its_folder_says_why():
     world.cluster.restarts = False
     world.cluster.kill(odd.machine)
     world.cluster.start(odd.machine)
-    with pytest.raises(StorageError, match="member/quarantine: this member's state at"):
+    with pytest.raises(StorageError, match="member/quarantine: this member's data at"):
         world.run(5.0)

@@ -199,7 +199,7 @@ def test_r03_a_term_that_is_not_persisted():
             self._real.save_for(saved, hard_state, entries, snapshot)
 
     expect(
-        "restart forgot HardState|term is beyond our own",
+        "restart forgot HardState|term is higher than the current term",
         parts=Parts(persistence=Forgetful),
         faults=CRASHES,
     )
@@ -302,7 +302,7 @@ def test_s11_a_log_trimmed_before_the_snapshot_is_durable():
             return NotYet()
 
     expect(
-        "released only up to a durable snapshot|there is no snapshot|no snapshot "
+        "that no durable snapshot covers|no snapshot file was found|no snapshot "
         "covers that index|newest snapshot",
         parts=Parts(persistence=Lazy),
         faults=("power_cut", "partition"),
@@ -318,7 +318,7 @@ def test_s17_a_hard_state_that_comes_after_its_entries():
                 self._real.save_for(lambda _: None, hard_state, (), None)
 
     expect(
-        "restart forgot|term is beyond",
+        "restart forgot|term is higher than the current",
         parts=Parts(persistence=Split),
         faults=("crash_soon", "power_cut_all", "slow_disk"),
     )
@@ -524,7 +524,7 @@ def test_a_vote_that_is_given_twice(monkeypatch):
         roles, "give_vote", lambda state, candidate: setattr(state, "vote", candidate)
     )
     expect(
-        "election safety|two leaders|second vote|log matching",
+        "election safety|two leaders|vote twice|log matching",
         members=5,
         faults=("kill", "partition", "delay"),
         seeds=150,

@@ -200,7 +200,7 @@ def test_a_disk_too_full_to_allocate_takes_records_while_they_fit():
 def test_an_allocation_that_fails_otherwise_is_final():
     machine = Machine(ahead_bytes=AHEAD).open()
     machine.disk.failing = {"allocate": OSError(errno.EIO, "Input/output error")}
-    for expected in ("Input/output error", "stopped before"):
+    for expected in ("Input/output error", "after an earlier failure"):
         with pytest.raises(StorageError, match=expected):
             machine.save(state(), entries(1, 1))
         machine.disk.failing = {}

@@ -162,7 +162,7 @@ def test_much_of_it_is_told_on_the_way(monkeypatch):
     path = f"{SNAP}/{4:016x}-{2:016x}.snap"
     assert lines == [
         *[f"copied {number} of 0 MiB of {path}" for number in (20, 40)],
-        "reading the backup back",
+        "verifying the backup",
     ]
 
 
@@ -226,7 +226,7 @@ def test_a_seal_promises_a_segment_that_must_be_there():
     machine = with_log()
     (*_, last) = machine.segments()
     machine.disk.remove(last)
-    with pytest.raises(StorageError, match="this segment of the log is gone") as caught:
+    with pytest.raises(StorageError, match="this WAL segment is missing") as caught:
         back_up_machine(machine)
     assert caught.value.path == last
     machine.disk.create(last + ".tmp")  # the power went before the rename
@@ -235,15 +235,18 @@ def test_a_seal_promises_a_segment_that_must_be_there():
 
 def test_what_is_no_members_folder_is_refused():
     machine = Machine()
-    with pytest.raises(StorageError, match=r"^/data: there is no member's data"):
+    with pytest.raises(StorageError, match=r"^/data: no member data found"):
         back_up_machine(machine)
     machine.open()
-    with pytest.raises(StorageError, match=r"^/data: this member has not begun yet"):
+    with pytest.raises(
+        StorageError,
+        match=r"^/data: this member has no Raft log entries to back up yet",
+    ):
         back_up_machine(machine)
     machine.save(state(), entries(1, 1))
     for path in machine.segments():
         machine.disk.remove(path)
-    with pytest.raises(StorageError, match=f"^{WAL}: the log is gone"):
+    with pytest.raises(StorageError, match=f"^{WAL}: the WAL is missing"):
         back_up_machine(machine)
     del machine.disk.folders[WAL]
     with pytest.raises(StorageError, match=f"^{WAL}: No such folder"):
@@ -280,7 +283,9 @@ def test_a_disk_that_does_not_answer_is_an_error_not_an_end(monkeypatch, call):
 def test_files_of_another_name_stop_it():
     machine = with_log()
     machine.disk.create(f"{WAL}/stranger")
-    with pytest.raises(StorageError, match="this file is not part of kvd's log"):
+    with pytest.raises(
+        StorageError, match="unexpected file in the WAL directory; move it elsewhere"
+    ):
         back_up_machine(machine)
     machine.disk.remove(f"{WAL}/stranger")
     machine.disk.create(f"{SNAP}/zz.snap")
@@ -422,7 +427,7 @@ def test_a_folder_with_something_in_it_is_refused(at):
     machine = with_log()
     machine.disk.make_folder(at)
     machine.disk.create(f"{at}/precious")
-    with pytest.raises(StorageError, match=f"^{at}: it is not empty"):
+    with pytest.raises(StorageError, match=f"^{at}: the directory is not empty"):
         back_up_machine(machine, wal="/backup-log")
     assert machine.disk.list(at) == ["precious"]
     machine.disk.remove(f"{at}/precious")
@@ -449,7 +454,9 @@ def test_two_backups_into_one_folder_do_not_meet():
     lock = f"{TARGET}.unfinished/lock"
     machine.disk.make_folder(f"{TARGET}.unfinished")
     held = machine.disk.lock(lock)
-    with pytest.raises(StorageError, match=r"another kvd .process 4242. is using it"):
+    with pytest.raises(
+        StorageError, match=r"the directory is in use by another kvd .process 4242."
+    ):
         back_up_machine(machine)
     assert machine.disk.list(f"{TARGET}.unfinished") == ["lock"]
     held.release()
@@ -485,7 +492,7 @@ def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
         if TARGET not in machine.disk.folders:
             if "/backup-log" in machine.disk.folders:
                 # Between the two names: an operator has to say that it may go.
-                with pytest.raises(StorageError, match="it is not empty"):
+                with pytest.raises(StorageError, match="the directory is not empty"):
                     back_up_machine(machine, wal=wal)
                 continue
             back_up_machine(machine, wal=wal)  # clears what is unfinished
@@ -568,12 +575,14 @@ def test_a_copy_that_is_not_what_was_read_is_thrown_away(monkeypatch):
 
     with monkeypatch.context() as patched:
         patched.setattr(SnapshotFolder, "publish", spoil)
-        with pytest.raises(StorageError, match="it changed while it was copied"):
+        with pytest.raises(
+            StorageError, match="the snapshot file changed while it was being copied"
+        ):
             back_up_machine(machine)
     assert leftovers(machine) == []
     other = [entry(index, 2, b"other") for index in range(5, 11)]
     monkeypatch.setattr(backup_module, "_batches", lambda _: [other])
-    with pytest.raises(StorageError, match=r"unfinished: what was written here is not"):
+    with pytest.raises(StorageError, match=r"unfinished: backup verification failed"):
         back_up_machine(machine)
     assert leftovers(machine) == []
 
@@ -584,7 +593,7 @@ def test_a_snapshot_that_became_shorter_is_not_copied():
     steps = read_contents(machine.disk, machine.settings, pause=lambda _: None)
     contents, _ = run(steps)
     machine.set_bytes(contents.snapshot.path, b"")
-    with pytest.raises(StorageError, match="the file ends early"):
+    with pytest.raises(StorageError, match="the file is truncated"):
         list(contents.pieces())
     contents.close()
 

@@ -26,7 +26,7 @@ def test_data_dir_lock():
     with pytest.raises(StorageError) as caught:
         Machine(machine.disk).open()
     assert caught.value.path == "/data/lock"
-    assert "another kvd (process 4242) is using it" in str(caught.value)
+    assert "the directory is in use by another kvd (process 4242)" in str(caught.value)
     # It did not disturb the first, which lets go when it ends.
     machine.save(state(), entries(1, 1))
     machine.close()
@@ -43,7 +43,7 @@ def test_a_log_folder_of_its_own_is_locked_too():
     folders = DataDir(machine.disk, settings)
     with pytest.raises(StorageError) as caught:
         folders.open()
-    assert str(caught.value) == "/log/lock: another kvd is using it"
+    assert str(caught.value) == "/log/lock: the directory is in use by another kvd"
     folders.release()
     machine.reopen()
     assert len(machine.recovered.entries) == 1
@@ -195,11 +195,13 @@ def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
     for at in range(len(data)):
         for other in (data[:at], data[:at] + b"x" + data[at + 1 :]):
             with pytest.raises(
-                ValueError, match="the id of the data folder is damaged"
+                ValueError, match="the file with the data directory's ID is corrupt"
             ):
                 decode_folder(other)
     machine = Machine().open()
     machine.do(machine.persistence.folder())
     machine.disk.inode("/data/member/folder").data[-3:] = b"xx\n"
-    with pytest.raises(StorageError, match="/data/member/folder: the id"):
+    with pytest.raises(
+        StorageError, match="/data/member/folder: the file with the data directory's ID"
+    ):
         machine.do(machine.persistence.folder())

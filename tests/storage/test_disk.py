@@ -216,12 +216,14 @@ def test_what_is_held_is_a_file_and_nothing_it_leads_to(disk, path):
         disk.hold(path)
     disk.create(path + ".there").close()
     os.symlink(path + ".there", path)
-    with pytest.raises(OSError, match="a symbolic link, not a file") as caught:
+    with pytest.raises(
+        OSError, match="expected a regular file, found a symbolic link"
+    ) as caught:
         disk.hold(path)
     assert caught.value.filename == path
     os.remove(path)
     os.mkfifo(path)  # whose writer nobody waits for
-    with pytest.raises(OSError, match="not a file") as caught:
+    with pytest.raises(OSError, match="not a regular file") as caught:
         disk.hold(path)
     assert caught.value.filename == path
 
@@ -393,7 +395,7 @@ def test_a_removed_lock_file_leaves_the_folder_locked(disk, path):
     os.unlink(path)
     with pytest.raises(BlockingIOError):
         RealDisk().lock(path)
-    with pytest.raises(StorageError, match="another kvd is using it"):
+    with pytest.raises(StorageError, match="in use by another kvd"):
         take_lock(RealDisk(), os.path.dirname(path))
     lock.release()
     RealDisk().lock(path).release()
@@ -511,7 +513,7 @@ def test_a_failing_sync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
         broken.setattr(os, "fdatasync", fail)
         with pytest.raises(StorageError, match=r"wal at offset .*Input/output error"):
             worker.finish(persistence.save(None, entries(2, 2), None))
-    with pytest.raises(StorageError, match="stopped before"):
+    with pytest.raises(StorageError, match="after an earlier failure"):
         worker.finish(persistence.save(None, entries(2, 2), None))
     worker.finish(persistence.close())
 

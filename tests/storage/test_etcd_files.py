@@ -26,10 +26,10 @@ def with_files(files):
 def refusal(disk, wal_folder=""):
     settings = StorageSettings(data_folder="/data", wal_folder=wal_folder)
     folders, calls = set(disk.folders), len(disk.calls)
-    with pytest.raises(StorageError, match="this is etcd's data") as caught:
+    with pytest.raises(StorageError, match="this is etcd data") as caught:
         DataDir(disk, settings).open()
     backup = StorageSettings(data_folder="/backup")
-    with pytest.raises(StorageError, match="this is etcd's data"):
+    with pytest.raises(StorageError, match="this is etcd data"):
         list(
             back_up(
                 disk,

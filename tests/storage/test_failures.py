@@ -55,7 +55,7 @@ def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
     assert machine.persistence.busyness.jobs == 0
     del machine.disk.failing["sync"]
     later = machine.persistence.save(state(), entries(5, 5), None)
-    assert "stopped before" in str(refused(machine, later))
+    assert "after an earlier failure" in str(refused(machine, later))
 
 
 def everything(machine):
@@ -288,7 +288,9 @@ def test_a_leaders_snapshot_is_not_begun_unless_all_of_it_leaves_a_quarter_of_th
     machine = started(floor_bytes=4000)
     machine.disk.capacity = machine.disk.used + 1000 + 99
     machine.disk.calls.clear()
-    with pytest.raises(NoRoom, match="100 bytes are to be written, 1099 are free"):
+    with pytest.raises(
+        NoRoom, match="cannot write 100 bytes: only 1099 bytes are free"
+    ):
         machine.write_snapshot(meta_at(9), b"z" * 100, received=True)
     assert machine.disk.calls == []
 

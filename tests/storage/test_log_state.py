@@ -22,16 +22,16 @@ def refused(save, why):
 
 
 def test_promises_are_not_taken_back():
-    refused(Save(state(1, 0, 6), (), None), "term goes backward")
-    refused(Save(state(2, 4, 6), (), None), "second vote")
-    refused(Save(state(2, 0, 6), (), None), "second vote")
-    refused(Save(state(2, 3, 5), (), None), "commit index goes backward")
-    refused(Save(state(2, 3, 11), (), None), "beyond the log's end")
+    refused(Save(state(1, 0, 6), (), None), "current term decreased")
+    refused(Save(state(2, 4, 6), (), None), "vote twice")
+    refused(Save(state(2, 0, 6), (), None), "vote twice")
+    refused(Save(state(2, 3, 5), (), None), "commit index decreased")
+    refused(Save(state(2, 3, 11), (), None), "beyond the end of the Raft log")
     refused(Save(None, entries(12, 12, term=2), None), "gap")
-    refused(Save(None, entries(6, 6, term=2), None), "replace committed")
-    refused(Save(None, entries(11, 11, term=1), None), "entry's term goes backward")
-    refused(Save(None, entries(11, 11, term=3), None), "beyond our own")
-    refused(Save(None, (), Mark(6, 2, resets=True)), "news")
+    refused(Save(None, entries(6, 6, term=2), None), "overwrite committed")
+    refused(Save(None, entries(11, 11, term=1), None), "entry's term is lower")
+    refused(Save(None, entries(11, 11, term=3), None), "higher than the current term")
+    refused(Save(None, (), Mark(6, 2, resets=True)), "newer than the commit index")
 
 
 def test_saves_that_a_log_accepts():

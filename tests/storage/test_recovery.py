@@ -193,13 +193,13 @@ def test_a_missing_segment_refuses_to_start(missing):
     error = refused(machine)
     if missing == -1:
         assert error.path == path
-        assert "gone" in str(error)
+        assert "missing" in str(error)
     elif missing == 0:
         assert error.path == machine.segments()[0]
-        assert "the log begins at index 2" in str(error)
+        assert "the WAL starts at index 2" in str(error)
     else:
         assert error.path == machine.segments()[missing]
-        assert "is gone" in str(error)
+        assert "is missing" in str(error)
 
 
 def test_a_missing_log_refuses_to_start():
@@ -260,7 +260,7 @@ def test_a_torn_end_of_version_1_is_cut(monkeypatch):
     machine.set_bytes(path, machine.bytes_of(path)[:-3])
     machine.reopen()
     assert indexes(machine) == [1, 2, 3, 4, 5]
-    assert "is a write that never completed" in machine.recovered.notes[0]
+    assert "incomplete (torn) write" in machine.recovered.notes[0]
     assert versions(machine) == [1, 2]
 
 
@@ -289,7 +289,7 @@ def test_a_start_of_version_1_that_was_cut_short_is_fresh(monkeypatch):
 def test_a_strange_file_in_the_log_refuses_to_start(name):
     machine = with_log(1)
     machine.disk.create(f"{WAL}/{name}")
-    assert "not part of kvd's log" in str(refused(machine))
+    assert "unexpected file in the WAL directory" in str(refused(machine))
 
 
 def test_a_log_may_lie_where_a_disk_is_mounted():
@@ -329,7 +329,7 @@ def test_progress_is_told_while_much_is_read(monkeypatch):
     machine = with_log(20, segment_bytes=900)
     machine.reopen()
     assert len(machine.progress) >= 4
-    assert "of the log, up to index" in machine.progress[0]
+    assert "of the WAL, up to index" in machine.progress[0]
 
 
 # -- snapshots and the log -------------------------------------------------------------
@@ -354,7 +354,7 @@ def check_snapshot_newer_than_log():
     # The term is the snapshot's; no vote was given in it.
     assert found.hard_state == HardState(term=3, vote=0, commit=20)
     (note,) = found.notes
-    assert "newer than the log" in note
+    assert "newer than the WAL" in note
     machine.save(state(3, 0, 20), entries(21, 21, term=3))
     machine.reopen()
     assert machine.recovered.notes == ()
@@ -394,7 +394,7 @@ def test_two_committed_stories_refuse_to_start():
     received(machine, meta_at(5, term=2))
     machine.disk.rename(snap(5, 2, "received"), snap(5, 2))
     machine.disk.sync_folder(SNAP)
-    assert "does not have the entry at index 5, term 2" in str(refused(machine))
+    assert "last entry (index 5, term 2)" in str(refused(machine))
 
 
 def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
@@ -405,7 +405,7 @@ def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
     machine.save(state(commit=6), entries(5, 6))
     machine.write_snapshot(meta_at(6))
     machine.set_bytes(path, before)
-    assert "it ends at 4" in str(refused(machine))
+    assert "the WAL ends at index 4" in str(refused(machine))
 
 
 def test_an_installed_snapshot_voids_the_log_before_it():
@@ -450,8 +450,8 @@ def test_the_newest_snapshot_that_checks_out_is_taken():
     assert indexes(machine) == [3, 4, 5, 6]
     first, second = machine.recovered.notes
     assert first.startswith(snap(4))
-    assert "not agree with its checksum; it is kept as" in first
-    assert "the snapshot at index 4 is missing or damaged" in second
+    assert "checksum mismatch in the snapshot's contents; renaming it to" in first
+    assert "the snapshot at index 4 is missing or corrupt" in second
     assert machine.disk.exists(snap(4, suffix="snap.damaged"))
     machine.reopen()
     assert machine.recovered.notes == (second,), "it is read and told once"
@@ -495,8 +495,8 @@ def test_without_the_snapshot_that_the_log_rests_on_there_is_no_start():
     machine.do(machine.persistence.compact(5))
     damage(machine, snap(5))
     error = refused(machine)
-    assert "the log begins at index" in str(error)
-    assert "ends at 0" in str(error)
+    assert "the WAL starts at index" in str(error)
+    assert "ends at index 0" in str(error)
     # Whatever spoilt it may have been the reading: then the next start finds it whole.
     damage(machine, snap(5))
     machine.reopen()
@@ -510,7 +510,7 @@ def test_without_an_installed_snapshot_there_is_no_start():
     machine.save(state(commit=50), (), meta_at(50))
     damage(machine, snap(50))
     error = refused(machine)
-    assert "needs the snapshot at index 50" in str(error)
+    assert "depends on the snapshot at index 50" in str(error)
 
 
 def spoilt(**change):
@@ -596,22 +596,22 @@ def with_body(type_, body):
 
 
 def test_wrong_or_future_format_refused():
-    assert "unknown record type 7" in with_body(7, b"")
+    assert "unknown WAL record type 7" in with_body(7, b"")
     assert "unknown flags 0x80" in with_body(RecordType.SAVE, b"\x80" + bytes(12))
-    assert "makes no sense" in with_body(RecordType.SAVE, b"")
+    assert "cannot decode the body" in with_body(RecordType.SAVE, b"")
     assert "belongs to member 7 of cluster" in str(spoilt(member_id=7))
     assert f"member {IDENTITY.member_id:x} of cluster 5" in str(spoilt(cluster_id=5))
-    assert "not the one it is named for" in str(spoilt(sequence=1))
-    assert "not the one it is named for" in str(spoilt(first_index=2))
+    assert "does not match its file name" in str(spoilt(sequence=1))
+    assert "does not match its file name" in str(spoilt(first_index=2))
     # Another header salts other records: none of these are its own.
     machine = with_log(2)
     (path,) = machine.segments()
     good = bytes(machine.bytes_of(path))
     for data, why in (
-        (b"\x89PNG" + good[4:], "not a log segment of kvd"),
+        (b"\x89PNG" + good[4:], "not a WAL segment written by kvd"),
         (good[:8] + struct.pack("<I", 3) + good[12:], "format version 3; this kvd"),
-        (good[:20] + b"\xff" + good[21:], "does not agree with its checksum"),
-        (good[:50], "incomplete"),
+        (good[:20] + b"\xff" + good[21:], "checksum mismatch"),
+        (good[:50], "header is truncated"),
         (good[:9], "too short"),
         (b"", "too short"),
     ):
@@ -645,10 +645,10 @@ def test_a_future_or_foreign_identity_is_refused():
     path = f"{FOLDER}/member/identity"
     for data, why in (
         (b"kvd 2\nmember 1\n", "format version 2"),
-        (b"etcd\n", "not a data folder of kvd"),
-        (b"kvd 1\nmember 1\ncluster 2\ncrc32 00000000\n", "identity is damaged"),
-        (b"kvd 1\n", "identity is damaged"),
-        (b"", "not a data folder of kvd"),
+        (b"etcd\n", "not a kvd data directory"),
+        (b"kvd 1\nmember 1\ncluster 2\ncrc32 00000000\n", "identity file is corrupt"),
+        (b"kvd 1\n", "identity file is corrupt"),
+        (b"", "not a kvd data directory"),
     ):
         machine = with_log(1)
         machine.set_bytes(path, data)
@@ -733,4 +733,4 @@ def test_a_file_that_shrinks_while_it_is_read_stops_the_start():
         : 20 if name == path else None
     ]
     error = refused(machine)
-    assert (error.path, error.problem) == (path, "the file ends early")
+    assert (error.path, error.problem) == (path, "the file is truncated")

@@ -54,7 +54,7 @@ def test_a_header_whose_counts_do_not_fit_is_refused():
     data = bytearray(encode_header(meta_at(1), IDENTITY, own=True)[:-4])
     struct.pack_into("<I", data, 52, 9)
     crc = struct.pack("<I", snapshots.crc32(bytes(data)))
-    with pytest.raises(BadBytes, match="configuration"):
+    with pytest.raises(BadBytes, match="cluster membership"):
         decode_header(bytes(data) + crc)
 
 
@@ -126,7 +126,7 @@ def test_at_most_two_large_snapshots_are_kept(monkeypatch, keep, kept):
 
 def test_a_snapshot_is_read_back_in_pieces():
     machine = with_log()
-    with pytest.raises(StorageError, match="there is no snapshot"):
+    with pytest.raises(StorageError, match="no snapshot file was found"):
         machine.do(machine.persistence.open_snapshot())
     machine.write_snapshot(meta_at(5), b"0123456789abcdef")
     assert machine.read_snapshot() == (meta_at(5), b"0123456789abcdef")
@@ -159,7 +159,7 @@ def test_a_snapshot_written_twice_is_one():
 
 def test_a_snapshot_beyond_the_log_stops_the_storage():
     machine = with_log()
-    with pytest.raises(InvariantViolated, match="not in the log"):
+    with pytest.raises(InvariantViolated, match="beyond the end of the WAL"):
         machine.write_snapshot(meta_at(10))
 
 
@@ -233,7 +233,7 @@ def test_the_end_of_a_damaged_snapshot_is_not_handed_out():
     reader = machine.do(machine.persistence.open_snapshot())
     machine.do(reader.read(2))
     machine.bytes_of(snap(3))[-22] ^= 1
-    with pytest.raises(StorageError, match="does not agree with its checksum"):
+    with pytest.raises(StorageError, match="checksum mismatch"):
         machine.do(reader.read(100))
 
 
@@ -242,7 +242,7 @@ def test_a_snapshot_that_shrinks_while_it_is_read_is_found():
     machine.write_snapshot(meta_at(3), b"abcdef")
     reader = machine.do(machine.persistence.open_snapshot())
     del machine.bytes_of(snap(3))[70:]
-    with pytest.raises(StorageError, match="ends early"):
+    with pytest.raises(StorageError, match="is truncated"):
         machine.do(reader.read(100))
 
 

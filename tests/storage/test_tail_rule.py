@@ -85,8 +85,8 @@ def check_cut(machine, path, last, offset):
     torn = any(machine.bytes_of(path)[offset:])
     machine.reopen()
     assert indexes(machine) == list(range(1, last + 1))
-    notes = [note.partition(": what")[0] for note in machine.recovered.notes]
-    assert notes == [f"{path}: cut at offset {offset}"] * torn
+    notes = [note.partition(" to discard")[0] for note in machine.recovered.notes]
+    assert notes == [f"{path}: truncated at offset {offset}"] * torn
     check_goes_on(machine, last)
 
 

@@ -168,7 +168,7 @@ def test_stopping_waits_for_what_was_asked_and_refuses_the_rest(reactor):
     assert not late.called
     gate.set()
     assert reactor.until(slow)
-    with pytest.raises(StorageError, match="closed"):
+    with pytest.raises(StorageError, match="shut down"):
         reactor.until(late)
     reactor.until(stopping)
     reactor.until(again)
