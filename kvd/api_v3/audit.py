@@ -151,7 +151,7 @@ class Audit:
 
     def write_change(self, facts: str, revision: int, user: str, address: str) -> None:
         """
-        Record an applied request with all keys that it changed, in as many lines as needed.
+        Record an applied request and all keys that it changed, in one or more lines.
 
         :param revision: the revision that the request created; 0: none.
         """
@@ -213,14 +213,14 @@ class AuditedCall(Caller):
         self.user = "" if principal is None else principal.user
 
     def describe(self, request: Message) -> None:
-        """Record this request instead of the client's, which the member has completed."""
+        """Record this request, with the fields that the member has filled in."""
         self.asked = _asked(request)
 
     def applied(self, result: object) -> None:
         """
         Record the call's proposal if it took effect; see ``ApplyObserver``.
 
-        If the client left or timed out, this follows a line with the result ``unknown``.
+        If the client left or timed out, a line with the result ``unknown`` precedes it.
         """
         if not (self.changes and isinstance(result, (Done, MemberRecord))):
             return

@@ -459,8 +459,8 @@ class _Proposal(PendingResponse):
 
     :param cost: bytes that are taken of the quota while the request is on its way, whether its
         client waits or not; as long it keeps the ``permit``.
-    :param notes: the notes on a put for the audit log, which are told if it fails; None: there
-        are none, or they hear it from the response.
+    :param notes: the audit record of a put, which is notified of a failure. None if
+        there is no record, or if it learns of failures from the response.
     """
 
     def __init__(

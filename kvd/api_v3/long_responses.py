@@ -81,7 +81,7 @@ class LongResponses:
         return found, permit
 
     def _run(self, steps: Steps[T]) -> T | Deferred[T]:
-        """Run the first steps now, unless other responses have used up this iteration."""
+        """Run the first steps now, as far as this iteration's budget allows."""
         try:
             next(steps)
             for _ in range(_STEPS_AT_ONCE - 1):

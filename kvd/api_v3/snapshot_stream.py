@@ -33,7 +33,8 @@ class SnapshotStream(StepStream):
 
     :param database: begins it, or raises :class:`Refused`.
     :param ended: called once after that, when nothing more is sent.
-    :param track: given a Deferred that fires at the end; its result fails to abort the call.
+    :param track: receives a Deferred that fires when the call ends. If the Deferred
+        that it returns fails, the call is aborted.
     """
 
     _database: Callable[[], BoltFile]

@@ -73,7 +73,7 @@ class Request:
         self.on_applied: Callable[[Request, object], None] | None = None
 
     def apply_observer(self) -> Callable[[object], None] | None:
-        """Return the observer for this request's proposal; the body must be parsed by now."""
+        """Return the observer for this request's proposal, and drop the parsed body."""
         if self.on_applied is None:
             return None
         # The observer may outlive the connection, and the body may be large.

@@ -309,7 +309,7 @@ class HttpPort(Factory):
             self._resume_call = self.clock.callLater(0, self._resume_some)
 
     def _resume_some(self) -> None:
-        """Resume connections in order, for a bounded time, however many have yielded."""
+        """Resume the connections that yielded, in order and for a bounded time."""
         deadline = self.clock.seconds() + _RESUME_SECONDS
         try:
             # A connection that yields again waits for the next iteration.

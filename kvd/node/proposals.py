@@ -19,7 +19,7 @@ from kvd.value_class import ValueClass
 BATCH_BYTES_MAX: Final = 1 << 20
 
 OBSERVERS_MAX: Final = 50_000
-"""Number of observers above which the oldest is dropped: its proposal was probably lost."""
+"""Limit above which the oldest observer is dropped: its proposal was probably lost."""
 
 
 class Waiter(ValueClass):
@@ -236,7 +236,7 @@ class Proposals:
             self._withdraw(sequence)
 
     def _withdraw(self, sequence: int) -> bool:
-        """Remove a request so that it is never applied; false if it has left the outbox."""
+        """Remove a request before it is sent; false if it has left the outbox."""
         if not self._take_out(sequence):
             return False
         self._observers.pop(sequence, None)

@@ -8,8 +8,9 @@ The audit log: a line of JSON for each request that changes something, or is ref
                v  there is no room: the disk is full, or hangs
              lost, and counted
 
-Lines of unsuccessful requests have a buffer of their own and a rate limit per client, so they
-never displace the record of a change. Those above the limit are counted in summary lines.
+Lines of unsuccessful requests have a buffer of their own and a rate limit per client,
+so they never displace the record of a change. Those above the limit are counted in
+summary lines.
 
 No request ever waits for the disk. :mod:`kvd.api_v2.audit` and :mod:`kvd.api_v3.audit` make
 the lines.
@@ -41,13 +42,13 @@ WAITING_BYTES_MAX: Final = 16 << 20
 """Maximum size of the buffered lines of successful requests; further ones are lost."""
 
 BACKLOG_BYTES_MAX: Final = 256 << 20
-"""Memory for large changes whose keys are not all in lines yet; one is always accepted."""
+"""Memory for large changes that are still being written; one is always accepted."""
 
 ERROR_BYTES_MAX: Final = 1 << 20
-"""Size of the buffered lines of unsuccessful requests from which on they are only counted."""
+"""Buffer size for unsuccessful requests; while it is full, they are only counted."""
 
 ERROR_BYTES_PER_SECOND: Final = 8 << 10
-"""Rate limit for the lines of one user and address with one result other than ``ok``."""
+"""Rate limit for each combination of user, address and result other than ``ok``."""
 
 ERROR_CLIENTS_MAX: Final = 64
 """Number of clients per second that have a rate limit and a summary of their own."""
@@ -256,7 +257,7 @@ class AuditLog:
             self._write_early()
 
     def _write_early(self) -> None:
-        """Write a burst without the usual delay, so that it does not fill the buffer."""
+        """Write a burst without the usual delay, before it fills the buffer."""
         if self._call is not None and not (self._is_in_trouble or self._is_closed):
             self._call.reset(0)
 
@@ -309,7 +310,7 @@ class AuditLog:
         self._drain_backlog()
 
     def _drain_backlog(self) -> None:
-        """Buffer lines of the backlog for a short time, leaving space for other changes."""
+        """Move lines from the backlog to the buffer, leaving half of it free."""
         deadline = self._clock.seconds() + _DRAIN_SECONDS
         delay = WRITE_SECONDS
         while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:

@@ -40,7 +40,7 @@ class Membership:
     _observer: ApplyObserver | None = None
 
     def observed_by(self, observer: ApplyObserver | None) -> Membership:
-        """Return a copy whose changes are reported to an observer when they are applied."""
+        """Return a copy that reports its applied changes to an observer."""
         return attrs.evolve(self, observer=observer)
 
     def add(

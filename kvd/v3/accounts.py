@@ -208,7 +208,7 @@ class Accounts:
         )
 
     def lease_owner(self, name: str) -> Owner | None:
-        """Return the owner of a lease that is granted now to the user with this name."""
+        """Return the owner to record for a lease that is granted to this user."""
         user = self.users.get(name) if self.enabled else None
         return None if user is None else Owner(user.name, user.created)
 
