@@ -77,10 +77,7 @@ def test_a_member_that_was_restarted_has_a_past(visit, members):
     own = visit(member.url, "#/cluster").page
     expect(lane(own, member)).to_have_attribute(
         "aria-label",
-        re.compile(
-            "leads) .* does not answer .* follows|X|leads) .* does not answer .* "
-            "follows"
-        ),
+        re.compile("(follower|leader) .* unreachable .* follower"),
     )
     story = own.get_by_label("Warnings and cluster events")
     expect(story).to_contain_text(f"{member.name} became unreachable")
