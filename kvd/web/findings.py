@@ -51,7 +51,7 @@ def _after_loss(cluster: Overview) -> Iterator[Finding]:
         "quorum",
         "if the missing members' data is permanently lost",
         "do not start them with empty data directories. Follow the "
-        "--force-new-cluster procedure in docs/recovery.rst",
+        "--force-new-cluster procedure (docs/recovery.rst, Majority failure)",
     )
 
 

@@ -91,7 +91,7 @@ _NO_MAJORITY: Final = (
     "the endpoint accepted the connection but did not respond. A member that starts "
     "without a quorum does not serve clients, so start the other members. Only if "
     "their data is permanently lost, restart the most up-to-date member on its own "
-    "data directory with --force-new-cluster (see docs/recovery.rst)"
+    "data directory with --force-new-cluster (docs/recovery.rst, Majority failure)"
 )
 
 

@@ -78,7 +78,7 @@ def _majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]
             "start the missing members; writes fail until a quorum is back. Only if "
             "their data is permanently lost, restart the most up-to-date member on "
             "its own data directory with --force-new-cluster, which keeps newer "
-            "writes than a backup would (see docs/recovery.rst)",
+            "writes than a backup would (docs/recovery.rst, Majority failure)",
         )
     elif len(well) < len(voters):
         left = len(well) - quorum
@@ -88,8 +88,8 @@ def _majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]
         yield warning(
             "quorum",
             f"{told}; {more}{if_all}",
-            "restart the missing members; replace one only if its data is lost (see "
-            "docs/clusters.rst)",
+            "restart the missing members; replace one only if its data is lost "
+            "(docs/clusters.rst, Replacing a dead member)",
         )
     else:
         yield ok("quorum", told)
@@ -258,7 +258,8 @@ def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
             "state",
             f"the data of {' and '.join(sorted(wrong))} has diverged from the majority",
             "the other members have all the data: move the diverged member's data "
-            "directory aside and replace the member (see docs/recovery.rst)",
+            "directory aside and replace the member (docs/recovery.rst, "
+            "Inconsistent data)",
         )
     elif odd:
         both = sorted(names.get(id_, id_) for id_ in odd)
@@ -267,5 +268,5 @@ def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
             f"the members' data has diverged ({', '.join(both)}), and no majority "
             "agrees on which copy is correct",
             "export the keys from each member, compare them, and replace the "
-            "incorrect member (see docs/recovery.rst)",
+            "incorrect member (docs/recovery.rst, Inconsistent data)",
         )

@@ -211,14 +211,16 @@ def _record(document: Mapping[str, object], api: str) -> Record:
     ttl = _number(document, "ttl") if "ttl" in document else None
     lossy = document.get("lossy", False)
     if not isinstance(lossy, bool):
-        raise Malformed('expected true or false after "lossy"')
+        raise Malformed('the "lossy" field must be true or false')
     value, lease = _value(document), document.get("lease", "")
     if api == "3" and value is None:
-        raise Malformed('expected "value" or "value64": the v3 API has no directories')
+        raise Malformed(
+            'a v3 record must have "value" or "value64": the v3 API has no directories'
+        )
     if not isinstance(lease, str) or not re.fullmatch("[0-9a-f]{0,16}", lease):
-        raise Malformed('expected a hexadecimal number after "lease"')
+        raise Malformed('the "lease" field must be a hexadecimal lease ID')
     if api == "3" and (ttl is None) is bool(lease):
-        raise Malformed('expected "ttl" and "lease" together, or neither')
+        raise Malformed('a v3 record must have both "ttl" and "lease", or neither')
     if value is None:
         key, value = key.rstrip(b"/") + b"/", b""
     return Record(key, value, lease=int(lease or "0", 16), ttl=ttl, lossy=lossy)
@@ -227,10 +229,12 @@ def _record(document: Mapping[str, object], api: str) -> Record:
 def _value(document: Mapping[str, object]) -> bytes | None:
     given = [name for name in ("value", "value64", "dir") if name in document]
     if len(given) != 1:
-        raise Malformed('expected exactly one of "value", "value64" and "dir":true')
+        raise Malformed(
+            'a record must have exactly one of "value", "value64" and "dir":true'
+        )
     if given == ["dir"]:
         if document["dir"] is not True:
-            raise Malformed('expected true after "dir"')
+            raise Malformed('the "dir" field must be true if present')
         return None
     return _bytes(document, given[0])
 
@@ -239,14 +243,14 @@ def _bytes(document: Mapping[str, object], name: str) -> bytes:
     """Parse a field of :func:`_named`."""
     content = document.get(name)
     if not isinstance(content, str):
-        raise Malformed(f'expected a string after "{name}"')
+        raise Malformed(f'the "{name}" field must be a string')
     try:
         if name.endswith("64"):
             return base64.b64decode(content, validate=True)
         return content.encode("utf-8")
     except (binascii.Error, ValueError):
         expected = "base64" if name.endswith("64") else "valid Unicode"
-        raise Malformed(f'expected {expected} after "{name}"') from None
+        raise Malformed(f'the "{name}" field must be {expected}') from None
 
 
 def _key(document: Mapping[str, object], name: str, api: str) -> bytes:
@@ -255,11 +259,11 @@ def _key(document: Mapping[str, object], name: str, api: str) -> bytes:
         return _bytes(document, f"{name}64" if f"{name}64" in document else name)
     key = document.get(name)
     if not isinstance(key, str) or not key.startswith("/"):
-        raise Malformed(f'expected a key that begins with / after "{name}"')
+        raise Malformed(f'the "{name}" field must be a key that begins with /')
     parts = key.split("/")[1:]
     if key != "/" and any(part in {"", ".", ".."} for part in parts):
         raise Malformed(
-            f'expected a key without empty, . or .. path components after "{name}"'
+            f'the "{name}" field must be a key without empty, . or .. path components'
         )
     return _bytes(document, name)
 
@@ -267,5 +271,5 @@ def _key(document: Mapping[str, object], name: str, api: str) -> bytes:
 def _number(document: Mapping[str, object], name: str) -> int:
     number = document.get(name)
     if type(number) is not int or not 0 <= number <= _TTL_MAX:
-        raise Malformed(f'expected a non-negative integer after "{name}"')
+        raise Malformed(f'the "{name}" field must be a non-negative integer')
     return number

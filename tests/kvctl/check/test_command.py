@@ -57,7 +57,7 @@ def test_a_member_that_waits_for_a_majority_is_not_sought_elsewhere():
         _, findings = found("--endpoints", url, "--timeout", "0.2s", "check")
     (told,) = findings
     assert told["seen"].endswith("exceeded header timeout")
-    assert "docs/recovery.rst" in told["advice"]
+    assert "docs/recovery.rst, Majority failure" in told["advice"]
 
 
 def test_a_member_that_is_down_has_no_trouble_with_its_certificate():

@@ -85,13 +85,13 @@ BAD = {
     "no consistency": ({**HEADER, "consistency": {}}, '"consistency"'),
     "index below 0": (
         {**HEADER, "index": -1},
-        'non-negative integer after "index"',
+        '"index" field must be a non-negative integer',
     ),
     "no prefix": (
         {**HEADER, "prefix": None},
-        'a key that begins with / after "prefix"',
+        '"prefix" field must be a key that begins with /',
     ),
-    "end is text": ({"end": "4"}, 'non-negative integer after "end"'),
+    "end is text": ({"end": "4"}, '"end" field must be a non-negative integer'),
     "end is true": ({"end": True}, "non-negative integer"),
     "no slash": ({"key": "a", "value": ""}, "begins with /"),
     "empty name": ({"key": "/a//b", "value": ""}, "without empty"),
@@ -100,8 +100,8 @@ BAD = {
     "half in the value": ({"key": "/a", "value": "\ud800"}, "valid Unicode"),
     "no content": ({"key": "/a"}, "exactly one of"),
     "two contents": ({"key": "/a", "value": "", "dir": True}, "exactly one of"),
-    "no directory": ({"key": "/a", "dir": False}, 'true after "dir"'),
-    "value is a number": ({"key": "/a", "value": 1}, 'a string after "value"'),
+    "no directory": ({"key": "/a", "dir": False}, '"dir" field must be true'),
+    "value is a number": ({"key": "/a", "value": 1}, '"value" field must be a string'),
     "no base64": ({"key": "/a", "value64": "*"}, "base64"),
     "ttl is a fraction": (
         {"key": "/a", "value": "", "ttl": 1.5},
@@ -116,7 +116,7 @@ BAD = {
 def test_a_bad_line_says_what_was_expected(name):
     line, expected = BAD[name]
     data = line if isinstance(line, bytes) else json.dumps(line).encode()
-    with pytest.raises(Malformed, match="expected") as raised:
+    with pytest.raises(Malformed, match=r"expected|must") as raised:
         decode(data)
     assert expected in str(raised.value)
 
