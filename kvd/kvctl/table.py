@@ -175,6 +175,7 @@ import <file>|-               import keys from a file written by kvctl export
     --skip                    skip existing keys whose content differs
     --lossy                   also import records that the export marked as lossy (invalid UTF-8)
     --dry-run                 only print what would be done
+    --unordered               write keys concurrently instead of in their creation order
     --jobs number=16          number of concurrent requests
 
     Without --overwrite or --skip, the import stops at the first existing key whose content differs.

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from unittest.mock import ANY
 
 import pytest
 
@@ -237,6 +238,7 @@ def exported(servers, *words):
     assert header["format"] == "kvd-export"
     assert end == {"end": len(records)}
     for record in records:
+        del record["created"]
         if "ttl" in record:
             assert 0 < record["ttl"] <= 500
             record["ttl"] = "some"
@@ -333,6 +335,7 @@ def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
     assert ended.status == 0
     assert "1 records are marked as lossy" in ended.err
     assert json.loads(ended.out.splitlines()[1]) == {
+        "created": ANY,
         "key": "/raw/bytes",
         "value": "\ufffd\ufffd",
         "lossy": True,

@@ -342,3 +342,16 @@ def test_users(member):
         assert kvctl(member, *words)[0] == 0
     finally:
         assert etcdctl(member, "--user", "root:pw", "auth", "disable")[0] == 0
+
+
+def test_an_import_creates_keys_in_the_order_of_the_exported_cluster(member):
+    names = [f"/order/{number * 7 % 12:02}" for number in range(12)]
+    for name in names:
+        assert kvctl(member, "put", name, "1")[0] == 0
+    text = kvctl(member, "export", "-", "--prefix", "/order/")[1]
+    assert kvctl(member, "import", "-", "--prefix", "/again/", stdin=text)[0] == 0
+    found = json.loads(kvctl(member, "get", "--prefix", "/again/", "-w", "json")[1])
+    created = [kv["create_revision"] for kv in found["kvs"]]
+    assert [
+        name for _, name in sorted(zip(created, sorted(names), strict=True))
+    ] == names

@@ -14,7 +14,12 @@ from kvd.kvctl.errors import SERVER_ERROR, ClusterError, Failed, failed
 from kvd.kvctl.progress import bar
 from kvd.kvctl.transfer.cluster_side import cluster_of, side_of
 from kvd.kvctl.transfer.export_command import prefix_of
-from kvd.kvctl.transfer.import_file import BrokenFile, check, records
+from kvd.kvctl.transfer.import_file import (
+    BrokenFile,
+    check,
+    records,
+    records_in_creation_order,
+)
 from kvd.kvctl.transfer.import_run import ImportRun, Stopped
 from kvd.kvctl.transfer.record_writer import Outcome, RecordWriter, Store
 from kvd.kvctl.transfer.records import Header
@@ -49,6 +54,8 @@ def _import(
 ) -> int:
     writer = _writer(context, header, otherwise)
     jobs = context.number("jobs")
+    ordered = not (context.on("unordered") or context.on("dry-run"))
+    read = records_in_creation_order if ordered else records
     with (
         ThreadPoolExecutor(jobs, thread_name_prefix="kvctl") as executor,
         bar(context, "import", count) as advance,
@@ -60,10 +67,11 @@ def _import(
             stop_at_conflict=otherwise is Outcome.CONFLICT
             and not context.on("dry-run"),
             done=advance,
+            ordered=ordered,
         )
         stopped: BaseException | None = None
         try:
-            import_run.run(records(file, context.text("api")))
+            import_run.run(read(file, context.text("api")))
         except (Stopped, ClusterError, BrokenFile, KeyboardInterrupt) as end:
             stopped = end
     return _report(context, import_run, count, stopped)

@@ -64,12 +64,33 @@ def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
     :raises BrokenFile: it is not what it was at that time.
     """
     for number, data in _lines(file):
-        try:
-            line = decode(data, api)
-        except Malformed as error:
-            raise BrokenFile([f"line {number}: {error}"]) from None
-        if isinstance(line, Record):
-            yield number, line
+        record = _record_of(number, data, api)
+        if record is not None:
+            yield number, record
+
+
+def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
+    """Like :func:`records`, but oldest key first. No values are kept in memory."""
+    places, offset = [], file.tell()
+    for number, data in _lines(file):
+        record = _record_of(number, data, api)
+        if record is not None:
+            places.append((record.revisions.created, number, offset))
+        offset += len(data)
+    for _, number, offset in sorted(places):
+        file.seek(offset)
+        record = _record_of(number, file.readline(LINE_BYTES_MAX + 1), api)
+        if record is None:
+            raise BrokenFile([f"line {number}: the file changed during the import"])
+        yield number, record
+
+
+def _record_of(number: int, data: bytes, api: str) -> Record | None:
+    try:
+        line = decode(data, api)
+    except Malformed as error:
+        raise BrokenFile([f"line {number}: {error}"]) from None
+    return line if isinstance(line, Record) else None
 
 
 def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:

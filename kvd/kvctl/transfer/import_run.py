@@ -30,7 +30,8 @@ class ImportRun:
     :param jobs: number of threads of the executor.
     :param stop_at_conflict: the first one ends it.
     :param done: called with the number of records that are done, by the thread that calls ``run``.
-    :ivar line: all lines up to this one are done.
+    :param ordered: True if a key is written only after all older keys before it.
+    :ivar line: the last line that is done, along with all that were given before it.
     :ivar notes: notes on records that are not as they should be; the first ``NOTES_MAX``.
     """
 
@@ -39,6 +40,7 @@ class ImportRun:
     _jobs: int = attrs.field(kw_only=True)
     _stop_at_conflict: bool = attrs.field(kw_only=True)
     _done: Callable[[int], object] = attrs.field(kw_only=True)
+    _ordered: bool = attrs.field(default=False, kw_only=True)
     counts: Counter[Outcome] = attrs.field(factory=Counter, init=False)
     line: int = attrs.field(default=1, init=False)
     notes: list[str] = attrs.field(factory=list, init=False)
@@ -53,6 +55,13 @@ class ImportRun:
         """
         group: list[tuple[int, Record]] = []
         for number, record in records:
+            if (
+                self._ordered
+                and group
+                and group[-1][1].revisions.created != record.revisions.created
+            ):
+                self._write(group)
+                group = []
             group.append((number, record))
             # What a directory with a time to live holds must not come before it.
             is_brief = record.key.endswith(b"/") and record.ttl is not None

@@ -6,7 +6,7 @@ Version 1 has the keys of the v2 API, version 2 those of the v3 API::
 
     {"format":"kvd-export","version":1,"prefix":"/","index":9,"consistency":"index"}
     {"key":"/empty","dir":true}
-    {"key":"/session","value":"...","ttl":27}
+    {"key":"/session","value":"...","ttl":27,"created":7}
     {"key":"/bytes","value64":"/w=="}
     {"end":3}
 
@@ -149,6 +149,8 @@ def encode(line: Line, api: str = "2") -> bytes:
                 document["ttl"] = line.ttl
             if line.lossy:
                 document["lossy"] = True
+            if line.revisions.created:
+                document["created"] = line.revisions.created
         case End():
             document = {"end": line.count}
     text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
@@ -223,7 +225,10 @@ def _record(document: Mapping[str, object], api: str) -> Record:
         raise Malformed('a v3 record must have both "ttl" and "lease", or neither')
     if value is None:
         key, value = key.rstrip(b"/") + b"/", b""
-    return Record(key, value, lease=int(lease or "0", 16), ttl=ttl, lossy=lossy)
+    revisions = Revisions(_number(document, "created") if "created" in document else 0)
+    return Record(
+        key, value, int(lease or "0", 16), ttl, lossy=lossy, revisions=revisions
+    )
 
 
 def _value(document: Mapping[str, object]) -> bytes | None:

@@ -42,9 +42,14 @@ class Puts:
         return b"/new" + record.key
 
 
-def importing(put, executor=None, *, jobs=2, stop=True, done=lambda _: None):
+def importing(put, executor=None, *, jobs=2, stop=True, done=lambda _: None, **more):
     return ImportRun(
-        Puts(put), executor or AtOnce(), jobs=jobs, stop_at_conflict=stop, done=done
+        Puts(put),
+        executor or AtOnce(),
+        jobs=jobs,
+        stop_at_conflict=stop,
+        done=done,
+        **more,
     )
 
 
