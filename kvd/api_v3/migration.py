@@ -15,7 +15,7 @@ from kvd.v3.refusals import Refused
 
 @attrs.frozen
 class Migration:
-    """Serves imports. Only root gets here, as for every request without an RBAC rule."""
+    """Serves imports. Like every request without an RBAC rule, they need root."""
 
     _context: ServiceContext
     _quota: Quota

@@ -43,6 +43,7 @@ _READ_AHEAD: Final = 100
 """Number of keys that a replay reads from the source at a time."""
 _RESTORE_JUMP: Final = 10**9
 """A revision that rises by this much at once was raised by a restore, not by writes."""
+_OUT_OF_ORDER: Final = "created or modified out of order"
 _NO_LOOK: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 
@@ -76,7 +77,7 @@ class Mover:
     :ivar few_bytes: size of the keys that are remembered at most.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
         they are written in the source's order (``docs/design/import.rst``).
-    :ivar is_ahead: False if the target's revision could not be raised above the source's.
+    :ivar is_ahead: False if the target's revision has to stay below the source's.
     :ivar is_preparing: True: the switch is wanted, and begins when :attr:`is_ready`.
     :ivar is_switching: True: the writers are to stop, and the move ends when both are equal.
     :ivar is_level: True once a look has found nothing that was missing in the target.
@@ -120,6 +121,8 @@ class Mover:
     _backlog: int = attrs.field(default=1, init=False)
     # The source's position at the last look, and the one that was applied then.
     _seen: tuple[int, int] = attrs.field(default=_NO_LOOK, init=False)
+    # The target's revision after the last comparison of all keys had ordered them.
+    _ordered_until: int = attrs.field(default=0, init=False)
     # The long step of a comparison that is in progress: its name, work done, and total.
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
@@ -298,21 +301,34 @@ class Mover:
                 timeline.add(source, target, is_equal=change is None)
         await self._write(batch)
         if not self.imports:
-            # A waiting lock's key is its fencing token, so no key's revision may fall.
-            await self._raise_revision(position)
-            await self._replay(*timeline.plan(is_ahead=self.is_ahead))
-            if only is not None and self.comparison.different.count:
-                self._written = None  # only a full comparison checks the whole order
+            await self._restore_order(timeline)
         self._preparations += self.is_preparing
         if only is None:
             is_few = self.complete.count <= self.few_keys
             self._is_short = is_few or not self.source.reads_some
 
+    async def _restore_order(self, timeline: Timeline) -> None:
+        """Rewrite the keys of a comparison that are missing or out of order."""
+        # A waiting lock's key is its fencing token, so no key's revision may fall.
+        await self._raise_revision(self.comparison.position)
+        stale, steps = timeline.plan(is_ahead=self.is_ahead)
+        await self._replay(stale, steps)
+        if self.comparison is self.complete:
+            self._ordered_until, _ = await self.target.marked()
+            return
+        # A partial comparison cannot place an old step among the keys it did not read.
+        old = self.complete.position
+        key = timeline.first_rewritten(old, self._ordered_until)
+        if key is not None:
+            self.comparison.different.add(key, _OUT_OF_ORDER)
+        if key is not None or (steps and steps[0].revision <= old):
+            self._written = None
+
     async def _replay(self, stale: Sequence[bytes], steps: Sequence[Step]) -> None:
         """Delete keys from the target, then write one source revision at a time."""
         if (stale or steps) and not self.comparison.different.count:
             key = steps[0].key if steps else stale[0]
-            self.comparison.different.add(key, "created or modified out of order")
+            self.comparison.different.add(key, _OUT_OF_ORDER)
         batch, revision = Batch(), 0
         for key in stale:
             await self._add(batch, (Record(key, None),))

@@ -28,7 +28,7 @@ async def pad(
 
     :param mark: the marker's value.
     :param progress: called with the number of writes done, and their total.
-    :returns: False, without writing, if that takes more than :data:`PADDING_MAX` writes.
+    :returns: False, without writing, if the gap exceeds :data:`PADDING_MAX`.
     """
     position, _ = await target.marked()
     total = goal - position

@@ -158,10 +158,10 @@ class Move:
                 )
             if not mover.is_ahead:
                 lines.append(
-                    f"{api}: the target's {noun} stays LOWER than the source's, because "
-                    f"raising it would take more than {PADDING_MAX} writes. Fencing "
-                    "tokens will decrease, and resumed watches will miss events. "
-                    "Restart all clients and reset all stored fencing tokens"
+                    f"{api}: the target's {noun} stays LOWER than the source's, "
+                    f"because raising it would take more than {PADDING_MAX} writes. "
+                    "Fencing tokens will decrease, and resumed watches will miss "
+                    "events. Restart all clients and reset all stored fencing tokens"
                 )
             if not mover.is_ahead and api == "v2":
                 lines.append(

@@ -65,6 +65,13 @@ class Timeline:
             there = target.revisions.modified if target and is_equal else _MISSING
             self._steps.append(Step(modified, key, created, False, there))
 
+    def first_rewritten(self, source: int, target: int) -> bytes | None:
+        """Return a key with a step up to revision ``source`` but after ``target``."""
+        for step in self._steps:
+            if step.revision <= source and step.target_revision > target:
+                return step.key
+        return None
+
     def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[Step]]:
         """
         Return the keys to delete from the target, and then the steps to replay.

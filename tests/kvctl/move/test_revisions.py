@@ -256,6 +256,31 @@ def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
     assert_preserved(clusters, api, False)
 
 
+@pytest.mark.parametrize(("key", "is_new"), [(KEYS[0], False), (KEYS[-1], True)])
+def test_a_repair_at_the_switchover_compares_all_keys_only_if_it_moves_an_old_key(
+    clusters, key, is_new
+):
+    source, target = clusters.source, clusters.target
+    for name in KEYS[:-1]:
+        source.do(source.v3.put(name, "1"))
+    move = move_of(clusters, 3, False, when_equal=False)
+    (mover,) = move.movers
+    mover.few_keys = 5
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    move.switch()
+    clusters.until(lambda: mover.is_switching)
+    complete = mover.complete
+    source.do(source.v3.put(key, "2"))
+    clusters.until(lambda: target.values_by_key().get(key) == "2")
+    target.do(target.v3.delete(key))
+    target.do(target.v3.put(key, "wrong"))
+    clusters.finish(ends)
+    assert move.is_equal
+    assert_preserved(clusters, 3, False)
+    assert (mover.complete is complete) == is_new
+
+
 class IgnoresRevisions(V3Store):
     """A target that claims to import, but writes keys as usual."""
 
