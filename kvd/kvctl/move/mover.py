@@ -41,7 +41,7 @@ _ENDING_SECONDS: Final = 1.0
 """Time after which a cluster has removed the keys of a lease that it tells to have ended."""
 _READ_AHEAD: Final = 100
 """Number of keys that a replay reads from the source at a time."""
-_RESTORE_JUMP: Final = 10**9
+_RESTORE_JUMP: Final = 10**8
 """A revision that rises by this much at once was raised by a restore, not by writes."""
 _OUT_OF_ORDER: Final = "created or modified out of order"
 _NO_LOOK: Final = (2**63, -1)
