@@ -25,8 +25,9 @@ CLIENTS = ("2379", "12379", "22379", "32379", "42379")
 PEERS = ("2380", "12380", "22380", "32380", "42380")
 PORTS = (*CLIENTS, *PEERS)
 _PORT = re.compile(r"\b[1-4]?23(?:79|80)\b")
+# v2 watches, v3 watches over JSON (visible only in the gauge), and those over gRPC.
 _WATCHES = re.compile(
-    r"^(?:etcd_debugging_store_watch_requests_total|"
+    r"^(?:etcd_debugging_store_watch_requests_total|etcd_debugging_mvcc_watcher_total|"
     r'grpc_server_msg_received_total\{.*grpc_method="Watch".*\}) (\S+)',
     re.MULTILINE,
 )
