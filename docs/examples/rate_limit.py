@@ -1,15 +1,15 @@
 """
-A web application that answers each visitor so often and no more, however many of its
-instances run: the instances are members of one cluster, and count together.
+A web application that limits each visitor's request rate across all of its instances.
+
+Every instance embeds a member of the same kvd cluster.
 
     python rate_limit.py --name one --web 8081 --data one.kvd \\
         --client http://127.0.0.1:12379 \\
         --cluster one=http://127.0.0.1:12380,two=http://127.0.0.1:22380,...
 
-A visitor has ``--limit`` places. Each answer takes one of them for ``--seconds``: it is
-a key with a time to live, which can be created only while it is not there. So no
-visitor gets more answers than that in any such time, whichever instances answer, and no
-instance has to count.
+Each visitor has ``--limit`` slots, and each request occupies one for ``--seconds``.
+A slot is a key with a TTL, which can be created only if it does not exist. The limit
+therefore holds no matter which instances serve the requests.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from kvd.embedding import local_client
 
 class Limit:
     """
-    A limit for the number of answers to each visitor.
+    A rate limit for each visitor.
 
-    :param client: of the member in this process.
+    :param client: an in-process client.
     """
 
     def __init__(self, client, *, times, seconds):
@@ -43,34 +43,32 @@ class Limit:
 
     async def wait_seconds(self, who):
         """
-        Take a place; 0: there was one. Else the time until one is free.
+        Take a slot and return 0, or return the seconds until a slot becomes free.
 
-        :raises ClientError: the outcome is unknown: a place may be taken all the same.
+        :raises ClientError: the request failed. A slot may have been taken anyway.
         """
         taken = await self._taken(who)
-        for place in range(self._times):
-            if str(place) in taken:
+        for slot in range(self._times):
+            if str(slot) in taken:
                 continue
             try:
-                await self._client.create(
-                    f"/limit/{who}/{place}", "", ttl=self._seconds
-                )
+                await self._client.create(f"/limit/{who}/{slot}", "", ttl=self._seconds)
             except KeyExists:  # another instance was faster
                 continue
             return 0
         return min(filter(None, taken.values()), default=self._seconds)
 
     async def _taken(self, who):
-        """Places and the seconds that are left to them, as far as this member knows."""
+        """Return the remaining TTL of each occupied slot, from a local read."""
         try:
             found = await self._client.get(f"/limit/{who}")
         except KeyNotFound:
             return {}
-        return {each.name: each.ttl for each in found.node.nodes}
+        return {node.name: node.ttl for node in found.node.nodes}
 
 
 class Application(Resource):
-    """Greets, but only so often."""
+    """Greets visitors who are within their rate limit."""
 
     isLeaf = True
     _log = Logger()
@@ -80,12 +78,12 @@ class Application(Resource):
         self._limit = limit
 
     def render_GET(self, request):
-        answering = Deferred.fromCoroutine(self._answer(request))
-        answering.addErrback(lambda failure: self._log.failure("answering", failure))
-        request.notifyFinish().addErrback(lambda _: answering.cancel())
+        response = Deferred.fromCoroutine(self._respond(request))
+        response.addErrback(lambda failure: self._log.failure("responding", failure))
+        request.notifyFinish().addErrback(lambda _: response.cancel())
         return NOT_DONE_YET
 
-    async def _answer(self, request):
+    async def _respond(self, request):
         try:
             seconds = await self._limit.wait_seconds(request.getClientAddress().host)
         except ClientError as problem:
@@ -101,8 +99,8 @@ class Application(Resource):
 
 
 def member_of(options):
-    """This instance's member of the cluster."""
-    cluster = dict(each.split("=", 1) for each in options.cluster.split(","))
+    """Create this instance's member of the cluster."""
+    cluster = dict(pair.split("=", 1) for pair in options.cluster.split(","))
     own = (cluster[options.name],)
     return KvdService(
         reactor=reactor,
@@ -115,7 +113,7 @@ def member_of(options):
             advertise_client_urls=(options.client,),
             initial_cluster=tuple((name, (url,)) for name, url in cluster.items()),
         ),
-        # A member that cannot go on takes the application with it.
+        # Stop the application if the member fails.
         process=Embedded(lambda _status: reactor.callWhenRunning(reactor.stop)),
     )
 
@@ -141,7 +139,7 @@ def main():
             local_client(member), times=options.limit, seconds=options.seconds
         )
         site = Site(Application(limit))
-        # Requests that come before the member serves wait until it does.
+        # Requests wait until the member is ready.
         reactor.listenTCP(options.web, site, interface="127.0.0.1")
         reactor.callWhenRunning(program.startService)
         reactor.addSystemEventTrigger("before", "shutdown", program.stopService)

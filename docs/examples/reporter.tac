@@ -1,10 +1,11 @@
 """
-A service of which only one may run at a time: it writes a line each second.
+A singleton service that writes one line per second.
 
     twistd -n kvd-when-leader --election /elections/reporter -- reporter.tac
 
-Run it as often as you like, on as many machines; one of them writes. The token shows under which leadership a line was written: a
-reader can refuse a smaller token than it has seen, and so also the lines of a process that was suspended and continued.
+Run any number of copies on any number of machines. Only the leader writes. Each line
+starts with the fencing token. By ignoring tokens lower than the highest it has seen, a
+reader can discard lines from a former leader that was suspended and then resumed.
 """
 
 import os
@@ -18,7 +19,7 @@ REPORT = FilePath(os.environ.get("REPORT", "report"))
 
 
 class Reporter(TimerService):
-    """Says when it begins and ends, and that it is there in between."""
+    """Records when it starts and stops, and a heartbeat in between."""
 
     def startService(self):
         self.write("begins")

@@ -1,18 +1,17 @@
 """
-Workers on many machines, of which one hands out the work.
+A pool of workers on several machines, with an elected leader that assigns the tasks.
 
     python worker_pool.py --endpoints http://127.0.0.1:2379 --name w1
 
-To give them work, create a key in order below ``/pool/tasks``. One of the workers
-leads: it gives each task to the one that has the fewest, and what a dead one had to
-another one. All that it knows is in the cluster, so when the leader dies the next one
-goes on where it was. A task may be done twice (its worker was only believed to be
-dead); one result is kept.
+To submit a task, create an in-order key under ``/pool/tasks``. The leader assigns each
+task to the least busy worker, and reassigns the tasks of workers that fail. All state
+is in the cluster, so a new leader continues where the previous one stopped. A task can
+run twice if its worker is wrongly presumed dead, but only one result is stored.
 
-    /pool/workers/NAME      registered while it lives
-    /pool/tasks/NUMBER      what is to be done
-    /pool/given/NAME/NUMBER the same, for one of the workers
-    /pool/done/NUMBER       what came of it
+    /pool/workers/NAME      the registration of a running worker
+    /pool/tasks/NUMBER      a task
+    /pool/given/NAME/NUMBER a task that is assigned to a worker
+    /pool/done/NUMBER       the result of a task
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ from kvd.client import (
 from kvd.client.recipes import Election, ServiceRegistry
 
 TTL = 3
-AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 WORK_SECONDS = 0.1
 
 
 class Worker:
-    """One of the pool; every one may lead."""
+    """A worker, which is also a candidate for leader."""
 
     def __init__(self, reactor, client, name):
         self._reactor = reactor
@@ -49,40 +48,37 @@ class Worker:
         self._name = name
 
     async def run(self):
-        """Ends only by an error that waiting does not help against."""
+        """Run until an error occurs that cannot be retried."""
         registry = ServiceRegistry(self._client, "/pool", ttl=TTL)
         await registry.register("workers", self._name, "nowhere:0")
-        jobs = [self._again(self._work), self._stand()]
-        await gatherResults([Deferred.fromCoroutine(each) for each in jobs])
+        jobs = [self._repeat(self._work), self._campaign()]
+        await gatherResults([Deferred.fromCoroutine(job) for job in jobs])
 
-    async def _stand(self):
-        """Lead whenever it is this worker's turn, for as long as that is sure."""
+    async def _campaign(self):
+        """Campaign repeatedly, and assign tasks while this worker is the leader."""
         election = Election(self._client, "/pool-leader", ttl=TTL)
         while True:
             held = await election.campaign(self._name)
             self._say("leads")
-            leading = Deferred.fromCoroutine(self._again(self._hand_out))
+            leading = Deferred.fromCoroutine(self._repeat(self._assign))
             held.when_lost().addCallback(lambda _, leading=leading: leading.cancel())
             with contextlib.suppress(CancelledError):
                 await leading
             self._say("does not lead any more")
             await held.release()
 
-    async def _again(self, turn):
-        """
-        Turn after turn, also through failures of members: each begins by looking at what
-        there is.
-        """
+    async def _repeat(self, step):
+        """Run a step forever. Each run rereads the state, so retrying is safe."""
         while True:
             try:
-                await turn()
+                await step()
             except (NoResponse, OutcomeUnknown):
-                await deferLater(self._reactor, AGAIN_SECONDS)
+                await deferLater(self._reactor, RETRY_SECONDS)
 
     # -- work ---------------------------------------------------------------------------
 
     async def _work(self):
-        """Do all that there is for this worker, or wait for some."""
+        """Run the tasks that are assigned to this worker, or wait for one."""
         own = f"/pool/given/{self._name}"
         tree, index = await self._tree(own)
         for number, text in tree.items():
@@ -101,8 +97,8 @@ class Worker:
 
     # -- lead ---------------------------------------------------------------------------
 
-    async def _hand_out(self):
-        """Give what is not given, then wait for a change."""
+    async def _assign(self):
+        """Assign all unassigned tasks, then wait for a change."""
         pool, index = await self._tree("/pool")
         given = pool.get("given", {})
         loads = {name: dict(given.get(name, {})) for name in pool.get("workers", {})}
@@ -111,18 +107,18 @@ class Worker:
         taken = {number for tasks in loads.values() for number in tasks}
         for number, text in pool.get("tasks", {}).items():
             if number not in taken and loads:
-                name = min(loads, key=lambda each: len(loads[each]))
+                name = min(loads, key=lambda worker: len(loads[worker]))
                 await self._client.set(f"/pool/given/{name}/{number}", text)
                 loads[name][number] = text
         await self._change("/pool", index)
 
     async def _forget(self, name):
-        """Take a dead worker's tasks back."""
+        """Remove the assignments of a failed worker."""
         with contextlib.suppress(KeyNotFound):
             await self._client.delete(f"/pool/given/{name}", recursive=True)
 
     async def _tree(self, path):
-        """Names and values, or trees of them, in order; and the index that it is of."""
+        """Return a directory as nested dictionaries, and the index of the read."""
         try:
             found = await self._client.get(
                 path, recursive=True, in_order=True, quorum=True
@@ -132,7 +128,7 @@ class Worker:
         return _as_tree(found.node), found.etcd_index
 
     async def _change(self, path, index):
-        """Wait until something has happened after that."""
+        """Wait for the first change under the path after the given index."""
         await self._client.watch(path, recursive=True, after_index=index).next()
 
     def _say(self, text):
@@ -143,7 +139,7 @@ class Worker:
 def _as_tree(node):
     if not node.dir:
         return node.value
-    return {each.name: _as_tree(each) for each in node.nodes}
+    return {child.name: _as_tree(child) for child in node.nodes}
 
 
 async def main(reactor):
@@ -151,7 +147,7 @@ async def main(reactor):
     parser.add_argument("--endpoints", default="http://127.0.0.1:2379")
     parser.add_argument("--name", required=True)
     options = parser.parse_args()
-    use_monotonic_clock(reactor)  # who leads must know for how long
+    use_monotonic_clock(reactor)  # the election depends on timers
     limits = Limits(connect_seconds=0.5, request_seconds=1.5)
     client = Client(reactor, options.endpoints.split(","), limits=limits)
     await Worker(reactor, client, options.name).run()

@@ -21,15 +21,15 @@ EXAMPLES = [
     for each in _BLOCK.findall((ROOT / f"docs/{page}.rst").read_text())
 ]
 SAID = {
-    "KeyNotFound": "hello 60\n/greeting is not there\n",
+    "KeyNotFound": "hello 60\n/greeting does not exist\n",
     "recursive=True": "set /jobs/2 mop\n",
     "Counter(": "1 11\n16\n16 is not added twice\n",
-    "DoubleBarrier(": "both are in: True\nboth are out\n",
-    " Barrier(": "it is closed: True True\npassed\n",
-    "Topic(": "milk is after the first: True\nbilling goes on with milk\n",
-    "CompareFailed": "/hosts/web/1 10.0.0.1 1\nanother one was faster\nTrue\n"
+    "DoubleBarrier(": "same round: True\nboth have left\n",
+    " Barrier(": "blocked: True True\npassed\n",
+    "Topic(": "milk is after the first: True\nbilling resumes with milk\n",
+    "CompareFailed": "/hosts/web/1 10.0.0.1 1\nthe key has changed\nTrue\n"
     "/hosts/web/1 10.0.0.7\n1 None\n",
-    "client.lease": "/services/web/1 10.0.0.1:80\n/services/web/1 is gone\n",
+    "client.lease": "/services/web/1 10.0.0.1:80\n/services/web/1 was deleted\n",
     "client.members": "alone http://127.0.0.1:12379\n{version} True\n",
 }
 

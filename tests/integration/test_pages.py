@@ -44,7 +44,7 @@ FOLLOWED = (
     ("docs/proxy.rst", ""),
     ("docs/migrating.rst", ""),
     ("docs/embedding.rst", ""),
-    ("docs/recipes.rst", "A lock for Go, the shell and Twisted"),
+    ("docs/recipes.rst", "Sharing a lock with Go and etcdctl"),
 )
 # And those whose steps are taken by a test that looks at more than is shown.
 ELSEWHERE = (
