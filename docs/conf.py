@@ -1,7 +1,12 @@
 """Sphinx configuration."""
 
+import builtins
 import re
 from pathlib import Path
+
+from sphinx import addnodes
+
+from kvd.deprecation import RENAMED
 
 HERE = Path(__file__).parent
 
@@ -12,7 +17,7 @@ version = release = re.search(
     r'__version__ = "([^"]+)"', (HERE.parent / "kvd" / "__init__.py").read_text()
 )[1]
 
-extensions = ["sphinx_copybutton"]
+extensions = ["sphinx.ext.autodoc", "sphinx_copybutton"]
 exclude_patterns = ["_build"]
 
 html_theme = "furo"
@@ -21,3 +26,41 @@ html_title = f"kvd {release}"
 # In a console example, copy the commands without their prompts and output.
 copybutton_prompt_text = "$ "
 copybutton_line_continuation_character = "\\"
+
+autodoc_default_options = {"members": True, "inherited-members": True}
+autodoc_inherit_docstrings = False
+autodoc_preserve_defaults = True
+python_use_unqualified_type_names = True
+maximum_signature_line_length = 88
+toc_object_entries_show_parents = "hide"
+
+
+def skip_member(app, what, name, obj, skip, options):
+    """Omit deprecated aliases, and members inherited from other libraries."""
+    module = app.env.current_document.autodoc_module
+    if what == "module":
+        return True if f"{module}.{name}" in RENAMED else None
+    owner = getattr(getattr(obj, "fget", obj), "__module__", None) or ""
+    return None if owner.startswith("kvd.") else True
+
+
+def name_base_exception(app, what, name, obj, options, lines):
+    """Show which ``except`` clause also catches an exception."""
+    if what == "exception":
+        base = obj.__bases__[-1]
+        lines += ["", f":Base class: :exc:`~{base.__module__}.{base.__name__}`", ""]
+
+
+def ignore_external_reference(app, domain, node):
+    """Accept unresolved types in signatures, and references to built-ins."""
+    parent = node.parent
+    while parent is not None and not isinstance(parent, addnodes.desc_signature):
+        parent = parent.parent
+    is_builtin = hasattr(builtins, node["reftarget"].removeprefix("builtins."))
+    return True if node["refdomain"] == "py" and (parent or is_builtin) else None
+
+
+def setup(app):
+    app.connect("autodoc-skip-member", skip_member)
+    app.connect("autodoc-process-docstring", name_base_exception)
+    app.connect("warn-missing-reference", ignore_external_reference)
