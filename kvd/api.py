@@ -1,7 +1,7 @@
 """
-The public names, for programs that embed a member.
+The public interface for running a member or a proxy inside an application.
 
-With :mod:`kvd.embedding`, :mod:`kvd.client` and its recipes. Everything else in this
+See also :mod:`kvd.embedding` and :mod:`kvd.client`. Internal modules of the ``kvd``
 package may change between releases.
 """
 

@@ -73,9 +73,11 @@ class TokenSigning:
 @attrs.frozen(kw_only=True)
 class Config:
     """
-    Names are etcd's with underscores; units are in the comments, as etcd fixes them.
+    The configuration of a member or a proxy.
 
-    URLs are kept as given, lists as tuples. Everything is checked before one is made.
+    Each field corresponds to the option of the same name, with underscores instead of
+    hyphens and in the same units. URLs are strings, and lists are tuples. The
+    constructor does not validate its arguments, but :func:`load` does.
     """
 
     name: str = "default"
@@ -203,18 +205,18 @@ class Config:
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """All URLs to listen on for clients, each once."""
+        """All URLs on which to listen for clients, without duplicates."""
         urls = (*self.listen_client_urls, *self.listen_client_http_urls)
         return tuple(dict.fromkeys(urls))
 
     @property
     def watch_progress_seconds(self) -> float:
-        """Time without an event after which a watcher may want to know how far it is."""
+        """The idle time after which a watcher can get a progress notification."""
         return max(self.watch_progress_notify_interval, 100) / 1000
 
     @property
     def compaction_period_seconds(self) -> float:
-        """Age from which changes are compacted automatically; 0: none are."""
+        """The age at which revisions are compacted automatically, or 0 if disabled."""
         text = self.auto_compaction_retention
         if self.auto_compaction_mode != "periodic":
             return 0.0
@@ -222,14 +224,14 @@ class Config:
 
     @property
     def compaction_revisions(self) -> int:
-        """Number of revisions that automatic compaction keeps; 0: all."""
+        """The number of revisions that automatic compaction keeps, or 0 for all."""
         text = self.auto_compaction_retention
         by_revision = self.auto_compaction_mode == "revision" and text.isdecimal()
         return int(text) if by_revision else 0
 
     @property
     def lease_checkpoints(self) -> bool:
-        """True if the leader logs how much time leases have left."""
+        """True if the leader records the remaining TTLs of leases in the Raft log."""
         gates = dict(self.feature_gates)
         before = gates.get("AllAlpha", self.experimental_enable_lease_checkpoint)
         return gates.get("LeaseCheckpoint", before)

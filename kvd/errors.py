@@ -32,7 +32,7 @@ class ErrorCode(IntEnum):
 
 
 class KvdError(Exception):
-    """Anything that kvd itself raises."""
+    """The base class of all exceptions that kvd defines."""
 
 
 class RequestError(KvdError):
@@ -123,10 +123,10 @@ class DataLost(KvdError):
 
 class StorageError(KvdError):
     """
-    The disk no longer keeps what it was given; the member stops, exit status 1.
+    The disk failed or its data is corrupt. The member exits with status 1.
 
-    :ivar path: the file, empty when there is none to name.
-    :ivar offset: byte offset of the damage, -1 when there is none.
+    :ivar path: the affected file, or an empty string if there is none.
+    :ivar offset: the byte offset of the corruption, or -1 if there is none.
     """
 
     def __init__(self, problem: str, *, path: str = "", offset: int = -1) -> None:
@@ -167,7 +167,7 @@ class UpgradeRequired(KvdError):
 
 
 class InvariantViolated(KvdError):
-    """Something that must always hold does not; the member stops, exit status 1."""
+    """An internal safety check failed. The member exits with status 1."""
 
 
 class EntriesLost(InvariantViolated):
@@ -185,12 +185,13 @@ class WatchersFailed(KvdError):
 
 class ConfigError(KvdError):
     """
-    The configuration cannot be used.
+    The configuration is invalid.
 
-    :ivar problems: lines for the operator, one for each bad option: its name, its value, and
-        what was expected. A single one may be given as a text.
-    :ivar unread: true if a flag's text could not be read at all, as if it were no flag.
-    :ivar may_pass: true if it may come of a disk that is not mounted yet.
+    :ivar problems: one message for each invalid option, with its name, its value and
+        what was expected. The constructor also accepts a single string.
+    :ivar unread: True if the value of a flag could not be parsed at all.
+    :ivar may_pass: True if the problem may be temporary, such as a disk that is not
+        mounted yet.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
 """
-A client for kvd and for etcd's v2 API, on Twisted.
+A Twisted client for the v2 API of kvd and etcd.
 
-What is named here may be relied on; the modules below may change between releases.
+This package also exports the errors and settings that the v3 client shares. The names
+exported here are stable. Other names may change between releases.
 
 .. versionadded:: 1.0
 """

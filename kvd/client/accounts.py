@@ -26,8 +26,10 @@ _SWITCH = "/v2/auth/enable"
 
 class Auth:
     """
-    Manages users, roles and authentication: ``client.auth``; each method raises
-    :class:`RequestRejected` with the server's words.
+    Manages v2 users, roles and authentication. Available as ``client.auth``.
+
+    Each method raises :class:`~kvd.client.RequestRejected` if the server rejects the
+    request.
 
     .. versionadded:: 1.0
     """
@@ -36,19 +38,19 @@ class Auth:
         self._failover = failover
 
     def enabled(self) -> Deferred[bool]:
-        """True if authentication is enabled."""
+        """Check whether authentication is enabled."""
         return self._failover.read(Request("GET", _SWITCH), enabled_of)
 
     def enable(self) -> Deferred[None]:
-        """Enable authentication; the user root must exist."""
+        """Enable authentication. The user ``root`` must exist."""
         return self._failover.read(Request("PUT", _SWITCH), done)
 
     def disable(self) -> Deferred[None]:
-        """Disable authentication: every client may do everything."""
+        """Disable authentication, which gives every client full access."""
         return self._failover.read(Request("DELETE", _SWITCH), done)
 
     def users(self) -> Deferred[tuple[User, ...]]:
-        """All users, sorted by name."""
+        """List all users, sorted by name."""
         return self._failover.read(Request("GET", "/v2/auth/users"), users_of)
 
     def user(self, name: str) -> Deferred[User]:
@@ -59,11 +61,12 @@ class Auth:
         self, name: str, password: str, roles: Sequence[str] = ()
     ) -> Deferred[User]:
         """
-        Create a user; an existing one is refused, and stays as it is.
+        Create a user. Fail if the user already exists.
 
-        With roles that is one step of the server. Without them it would take the
-        request for a change of the password, so it is asked whether there is such a
-        user before: if two create the same one at once, the later password counts.
+        This is atomic only if ``roles`` is not empty. Otherwise the v2 API treats the
+        request as a password change, so the client first checks that the user does not
+        exist. If two clients then create the same user concurrently, the later password
+        wins.
         """
         if roles:
             return self._put_user(name, password=password, roles=list(roles))
@@ -73,9 +76,9 @@ class Auth:
 
     def change_password(self, name: str, password: str) -> Deferred[User]:
         """
-        Change a user's password; a user that does not exist is refused.
+        Change a user's password. Fail if the user does not exist.
 
-        A server would create that one, so it is asked for the user before.
+        The client checks this first, because the server would create the user.
         """
         found = self.user(name)
         return Deferred.fromCoroutine(self._put_if(found, name, password, there=True))
@@ -93,7 +96,7 @@ class Auth:
         return self._failover.read(Request("DELETE", _place("users", name)), done)
 
     def roles(self) -> Deferred[tuple[Role, ...]]:
-        """All roles, sorted by name."""
+        """List all roles, sorted by name."""
         return self._failover.read(Request("GET", "/v2/auth/roles"), roles_of)
 
     def role(self, name: str) -> Deferred[Role]:
@@ -103,23 +106,23 @@ class Auth:
     def create_role(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> Deferred[Role]:
-        """Create a role, with patterns of keys such as ``/a`` or ``/a/*``."""
+        """Create a role with key patterns such as ``/a`` or ``/a/*``."""
         return self._put_role(name, "permissions", read, write)
 
     def grant_permissions(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> Deferred[Role]:
-        """Add patterns of keys to a role."""
+        """Add key patterns to a role."""
         return self._put_role(name, "grant", read, write)
 
     def revoke_permissions(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> Deferred[Role]:
-        """Remove patterns of keys from a role."""
+        """Remove key patterns from a role."""
         return self._put_role(name, "revoke", read, write)
 
     def remove_role(self, name: str) -> Deferred[None]:
-        """Remove a role; users may go on having its name."""
+        """Remove a role. Users may still list its name among their roles."""
         return self._failover.read(Request("DELETE", _place("roles", name)), done)
 
     async def _put_if(

@@ -38,23 +38,27 @@ _MEMBERS: Final = "/v2/members"
 
 class Client(ClusterClient):
     """
-    A client of a cluster, with everything that a v2 server does, of kvd or of etcd.
+    A client for the v2 API of a kvd or etcd cluster.
 
-    Every method that sends a request returns a Deferred, which can be awaited.
-    Cancelling it only stops the waiting: a write may be carried out all the same. Each
-    raises :class:`ClientError`, of which :class:`KeysError` is the server's own
-    refusal, :class:`NoResponse` means that nothing was changed, and :class:`OutcomeUnknown` that
-    a write may or may not have been carried out; it is never sent twice.
+    Every method that sends a request returns a Deferred. Canceling the Deferred only
+    stops the wait, so a write may still be applied.
 
-    :param reactor: connections and time; not imported, so any one will do.
-    :param endpoints: URLs of client ports; the last that answered is asked first.
-    :param tls: certificates for https; None: those that the system trusts.
-    :param auth: a user's name and password.
-    :param sync_seconds: ask for the cluster's members before a request if it was not
-        done for so long; None: only when :meth:`sync` is called.
-    :param http: something like ``treq.client.HTTPClient`` instead of its own one.
-    :param observe: called with an endpoint and a request before each is sent.
-    :raises ValueError: an endpoint, or a certificate, that cannot be used.
+    Requests fail with a :class:`ClientError`. :class:`KeysError` means that the server
+    rejected the request, and :class:`NoResponse` means that it had no effect.
+    :class:`OutcomeUnknown` means that a write may have been applied. The client never
+    sends such a write twice.
+
+    :param reactor: the reactor to use for connections and timers.
+    :param endpoints: the members' client URLs. The one that responded last is tried
+        first.
+    :param tls: certificates for HTTPS. By default, the system's CAs are trusted.
+    :param auth: a user name and password.
+    :param sync_seconds: update the endpoints before a request if they are older than
+        this. If None, they are updated only by :meth:`sync`.
+    :param http: a replacement for the built-in ``treq.client.HTTPClient``.
+    :param observe: called with the endpoint and the request before each request is
+        sent.
+    :raises ValueError: an endpoint or certificate is invalid.
 
     .. versionadded:: 1.0
     """
@@ -72,7 +76,11 @@ class Client(ClusterClient):
 
     @property
     def tree(self) -> Client:
-        """The keys as :mod:`kvd.client.recipes` need them: the client itself."""
+        """
+        The interface that recipes use, which this client implements itself.
+
+        :meta private:
+        """
         return self
 
     # -- reading --------------------------------------------------------------------------
@@ -86,12 +94,12 @@ class Client(ClusterClient):
         quorum: bool = False,
     ) -> Deferred[Response]:
         """
-        Read a key, or a directory with what is in it.
+        Read a key, or a directory and its contents.
 
-        :param in_order: sort directories by key.
-        :param quorum: no older than the newest acknowledged write; without it one
-            member answers with the state that it has.
-        :raises KeyNotFound:
+        :param recursive: include the contents of subdirectories.
+        :param in_order: sort the contents of directories by key.
+        :param quorum: perform a linearizable read. Otherwise the result may be stale.
+        :raises KeyNotFound: the key does not exist.
         """
         return self._keys(
             get_request(key, recursive=recursive, sorted=in_order, quorum=quorum)
@@ -101,11 +109,11 @@ class Client(ClusterClient):
         self, key: Text = "/", *, recursive: bool = False, quorum: bool = False
     ) -> Deferred[tuple[Node, ...]]:
         """
-        List a directory, sorted; each directory comes before what is in it.
+        List a directory in sorted order, with each subdirectory before its contents.
 
-        A key with a value is listed itself.
+        If the path is a key with a value, the result contains only that key.
 
-        :raises KeyNotFound:
+        :raises KeyNotFound: the path does not exist.
         """
 
         def listed(response: Response) -> tuple[Node, ...]:
@@ -121,10 +129,10 @@ class Client(ClusterClient):
         self, key: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """
-        Set the value of a key, whether it exists or not.
+        Set the value of a key, creating the key if necessary.
 
-        :param ttl: seconds after which it vanishes; None: it stays.
-        :raises NotAFile: a directory.
+        :param ttl: the seconds until the key expires. If None, it does not expire.
+        :raises NotAFile: the path is a directory.
         """
         return self._keys(write_request(key, value=value, ttl=ttl))
 
@@ -132,9 +140,9 @@ class Client(ClusterClient):
         self, key: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """
-        Create a key that does not exist yet.
+        Create a new key.
 
-        :raises KeyExists:
+        :raises KeyExists: the key already exists.
         """
         return self._keys(write_request(key, value=value, ttl=ttl, prevExist=False))
 
@@ -142,9 +150,9 @@ class Client(ClusterClient):
         self, key: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """
-        Change the value of an existing key; without a ``ttl`` it stays.
+        Change the value of an existing key. Without ``ttl``, it does not expire.
 
-        :raises KeyNotFound:
+        :raises KeyNotFound: the key does not exist.
         """
         return self._keys(write_request(key, value=value, ttl=ttl, prevExist=True))
 
@@ -157,12 +165,12 @@ class Client(ClusterClient):
         prev_index: int | None = None,
     ) -> Deferred[Response]:
         """
-        Change the time to live of an existing key; watches see no event.
+        Reset the TTL of an existing key without notifying watchers.
 
-        :param prev_value: only if the key has this value.
-        :param prev_index: only if this is its modified index.
-        :raises KeyNotFound:
-        :raises CompareFailed:
+        :param prev_value: refresh the key only if it has this value.
+        :param prev_index: refresh the key only if it has this modified index.
+        :raises KeyNotFound: the key does not exist.
+        :raises CompareFailed: a condition is false.
         """
         return self._keys(
             write_request(
@@ -177,10 +185,10 @@ class Client(ClusterClient):
 
     def delete(self, key: Text, *, recursive: bool = False) -> Deferred[Response]:
         """
-        Remove a key; with ``recursive`` also a directory with all that is in it.
+        Delete a key or, with ``recursive``, a directory and its contents.
 
-        :raises KeyNotFound:
-        :raises NotAFile: a directory, and not ``recursive``.
+        :raises KeyNotFound: the key does not exist.
+        :raises NotAFile: the path is a directory and ``recursive`` is false.
         """
         return self._keys(delete_request(key, recursive=recursive))
 
@@ -194,11 +202,11 @@ class Client(ClusterClient):
         ttl: int | None = None,
     ) -> Deferred[Response]:
         """
-        Set the value of a key if it has the expected value, or modified index, or both.
+        Set a key only if it has the expected value, modified index, or both.
 
-        :raises CompareFailed: it has not.
-        :raises KeyNotFound:
-        :raises ValueError: nothing to compare with.
+        :raises CompareFailed: a condition is false.
+        :raises KeyNotFound: the key does not exist.
+        :raises ValueError: no condition was given.
         """
         compared = _compared(prev_value, prev_index)
         return self._keys(write_request(key, value=value, ttl=ttl, **compared))
@@ -211,44 +219,41 @@ class Client(ClusterClient):
         prev_index: int | None = None,
     ) -> Deferred[Response]:
         """
-        Remove a key if it has the expected value, or modified index, or both.
+        Delete a key only if it has the expected value, modified index, or both.
 
-        :raises CompareFailed: it has not.
-        :raises KeyNotFound:
-        :raises ValueError: nothing to compare with.
+        :raises CompareFailed: a condition is false.
+        :raises KeyNotFound: the key does not exist.
+        :raises ValueError: no condition was given.
         """
         return self._keys(delete_request(key, **_compared(prev_value, prev_index)))
 
     def create_in_order(
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
-        """
-        Create a key in the directory, with a name that sorts after all that were made
-        so.
-        """
+        """Create a key whose name sorts after all earlier in-order keys."""
         return self._keys(write_request(directory, method="POST", value=value, ttl=ttl))
 
     def mkdir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
-        Create a directory that does not exist yet.
+        Create a new directory.
 
-        :raises KeyExists:
+        :raises KeyExists: the path already exists.
         """
         return self._keys(write_request(key, dir=True, prevExist=False, ttl=ttl))
 
     def set_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
-        Create a directory; it replaces a key of that name.
+        Create a directory, replacing any key with the same name.
 
-        :raises NotAFile: a directory is there.
+        :raises NotAFile: the directory already exists.
         """
         return self._keys(write_request(key, dir=True, ttl=ttl))
 
     def update_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
-        Change the time to live of an existing directory; None: it stays.
+        Change the TTL of an existing directory. With None, it does not expire.
 
-        :raises KeyNotFound:
+        :raises KeyNotFound: the directory does not exist.
         """
         return self._keys(write_request(key, dir=True, prevExist=True, ttl=ttl))
 
@@ -267,7 +272,8 @@ class Client(ClusterClient):
         This discards the cluster's event history and disconnects all watchers.
 
         :param value: None for a directory.
-        :raises RequestRejected: with status 404 if the cluster is etcd or has kvd 1.0 members.
+        :raises RequestRejected: with status 404 if the cluster is etcd or has kvd 1.0
+            members.
 
         .. versionadded:: 1.1
         """
@@ -283,9 +289,9 @@ class Client(ClusterClient):
 
     def rmdir(self, key: Text) -> Deferred[Response]:
         """
-        Remove an empty directory; a key with a value is removed, too.
+        Delete an empty directory or a key.
 
-        :raises DirectoryNotEmpty:
+        :raises DirectoryNotEmpty: the directory is not empty.
         """
         return self._keys(delete_request(key, dir=True))
 
@@ -298,13 +304,13 @@ class Client(ClusterClient):
         relist: bool = True,
     ) -> Watch:
         """
-        Watch a key, or everything below it: each change once and in order.
+        Watch a key or directory. Each change is delivered once and in order.
 
-        :param after_index: only events after it, such as the ``etcd_index`` of a
-            :class:`Response`; None: those after the watch has started.
-        :param relist: False: when history was lost the watch fails with
-            :class:`EventIndexCleared` instead of reading all nodes into one
-            :class:`Relisted`.
+        :param after_index: deliver only events after this index, such as the
+            ``etcd_index`` of a :class:`Response`. If None, deliver events from the time
+            the watch starts.
+        :param relist: what to do if the watch falls behind the event history. If true,
+            deliver a :class:`Relisted`. If false, fail with :class:`EventIndexCleared`.
         """
         return Watch(
             failover=self._failover,
@@ -320,15 +326,15 @@ class Client(ClusterClient):
     # -- the servers themselves; an endpoint says which one -------------------------------
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
-        """The version that a member runs."""
+        """Get the version of a member."""
         request = Request("GET", "/version")
         return self._failover.read(request, version_of, _only(endpoint))
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:
         """
-        True if a member says that it can serve writes.
+        Check whether a member reports that it can serve writes.
 
-        :raises NoResponse: it cannot be asked.
+        :raises NoResponse: the member is unreachable.
         """
         request = Request("GET", "/health", final=frozenset({503}))
         return self._failover.read(request, healthy_of, _only(endpoint))
@@ -337,10 +343,10 @@ class Client(ClusterClient):
         self, what: str = "self", endpoint: str | None = None
     ) -> Deferred[dict[str, Any]]:  # counts, texts and tables
         """
-        The statistics of a member.
+        Get the statistics of a member.
 
-        :param what: ``self``, ``store``, or ``leader``.
-        :raises RequestRejected: ``leader``, of one that does not lead.
+        :param what: ``self``, ``store`` or ``leader``.
+        :raises RequestRejected: ``leader`` was requested from a follower.
         """
         if what not in {"self", "store", "leader"}:
             raise ValueError(
@@ -379,8 +385,10 @@ def _compared(prev_value: Text | None, prev_index: int | None) -> dict[str, Any]
 
 class Members:
     """
-    Lists and changes the cluster's members: ``client.members``; each method raises
-    :class:`RequestRejected` with the server's words.
+    Manages the cluster's membership. Available as ``client.members``.
+
+    Each method raises :class:`~kvd.client.RequestRejected` if the server rejects the
+    request.
 
     .. versionadded:: 1.0
     """
@@ -389,19 +397,19 @@ class Members:
         self._failover = failover
 
     def list(self) -> Deferred[tuple[Member, ...]]:
-        """All members, sorted by id."""
+        """List all members, sorted by ID."""
         return self._failover.read(Request("GET", _MEMBERS), members_of)
 
     def leader(self) -> Deferred[Member]:
         """
-        The leader.
+        Get the current leader.
 
-        :raises NoResponse: there is none, as far as the members know.
+        :raises kvd.client.NoResponse: no member knows of a leader.
         """
         return self._failover.read(Request("GET", f"{_MEMBERS}/leader"), member_of)
 
     def add(self, peer_urls: Sequence[str]) -> Deferred[Member]:
-        """Add a member, which is started afterwards."""
+        """Add a member to the cluster. Start the new member afterward."""
         request = json_request("POST", _MEMBERS, {"peerURLs": list(peer_urls)})
         return self._failover.read(request, member_of)
 
@@ -411,7 +419,7 @@ class Members:
         return self._failover.read(json_request("PUT", _one(member_id), urls), done)
 
     def remove(self, member_id: str) -> Deferred[None]:
-        """Remove a member from the cluster, for good."""
+        """Remove a member from the cluster permanently."""
         return self._failover.read(Request("DELETE", _one(member_id)), done)
 
 

@@ -29,12 +29,12 @@ def _or_usual(limits: Limits | None) -> Limits:
 @attrs.define(eq=False, repr=False, slots=False)
 class ClusterClient:
     """
-    A client that knows the members of a cluster, but not yet what to ask them.
+    The base class of both clients, which manages endpoints and connections.
 
-    The two clients explain its parameters.
+    The subclasses document the parameters.
 
-    :ivar clock: clock of the client's time-outs.
-    :ivar retries: the client's retries, for requests that are to wait until a member answers.
+    :ivar clock: the clock for the client's timeouts.
+    :ivar retries: a helper that retries a request until a member responds.
     """
 
     _sends_password: ClassVar[bool] = True
@@ -71,16 +71,16 @@ class ClusterClient:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The members' endpoints, in the order in which the next request tries them."""
+        """The endpoints, in the order in which the next request will try them."""
         return self._failover.endpoints.in_order
 
     def close(self) -> Deferred[None]:
         """
-        Close the client: send no more requests; fires when unused connections are
-        closed.
+        Close the client and its watches.
 
-        Watches end. Requests that are under way may come to their end; no new one is
-        begun. This waits at most ``release_seconds`` for unreachable members.
+        In-flight requests may still complete, but no new ones are sent. The Deferred
+        fires when the idle connections are closed. It waits at most
+        ``Limits.release_seconds`` for unreachable members.
         """
         self._failover.close()
         # A TLS connection closes only when the member responds.
@@ -89,7 +89,7 @@ class ClusterClient:
         return closed
 
     def sync(self) -> Deferred[tuple[str, ...]]:
-        """Learn the members' endpoints from one of them; fires with all endpoints."""
+        """Discover the endpoints of all members, and fire with the updated list."""
         return Deferred.fromCoroutine(self._sync())
 
     async def _list_members(self) -> Sequence[Member]:

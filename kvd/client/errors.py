@@ -21,7 +21,7 @@ class ClientError(KvdError):
 @attrs.frozen
 class Attempt:
     """
-    One endpoint that was tried, and its failure.
+    An endpoint that was tried, and the error that it produced.
 
     .. versionadded:: 1.0
     """
@@ -43,9 +43,9 @@ class _Tried(KvdError):
 
 class NoResponse(_Tried, ClientError):
     """
-    No endpoint answered; nothing was changed by it.
+    No endpoint responded, and the request had no effect.
 
-    :ivar attempts: every endpoint that was tried, in that order.
+    :ivar attempts: the endpoints that were tried, in order.
 
     .. versionadded:: 1.0
     """
@@ -53,11 +53,12 @@ class NoResponse(_Tried, ClientError):
 
 class OutcomeUnknown(_Tried, ClientError):
     """
-    A write was sent and its outcome is unknown: done, not done, or done later.
+    A write was sent, and may have been applied or may be applied later.
 
-    It is not sent again: the program may read the key, and then decide.
+    The client does not resend the write. Read the key to decide whether to retry.
 
-    :ivar attempts: every endpoint that was tried; the last one may have taken it.
+    :ivar attempts: the endpoints that were tried. The last one may have accepted the
+        write.
 
     .. versionadded:: 1.0
     """
@@ -65,7 +66,7 @@ class OutcomeUnknown(_Tried, ClientError):
 
 class Unacknowledged(OutcomeUnknown):
     """
-    The kind of :class:`OutcomeUnknown` against which waiting helps: no member answered.
+    No member responded to a write. Retrying later may succeed.
 
     .. versionadded:: 1.0
     """
@@ -73,7 +74,7 @@ class Unacknowledged(OutcomeUnknown):
 
 class BadResponse(OutcomeUnknown):
     """
-    An answer that no v2 server gives, or a longer one than the client takes.
+    The response is malformed or exceeds the client's size limit.
 
     .. versionadded:: 1.0
     """
@@ -92,7 +93,7 @@ class Closed(ClientError):
 
 class LimitExceeded(ClientError):
     """
-    A limit of the client itself was reached; nothing was sent.
+    One of the client's own limits was reached. The request was not sent.
 
     .. versionadded:: 1.0
     """
@@ -100,11 +101,11 @@ class LimitExceeded(ClientError):
 
 class RequestRejected(ClientError):
     """
-    The server refuses a request of the APIs beside the keys.
+    The server rejected a v3 request, or a v2 request that is not about keys.
 
-    :ivar status: HTTP status, such as 404 or 409.
-    :ivar message: the server's words.
-    :ivar code: gRPC status, such as 5 for "not found"; 0: the v2 API has none.
+    :ivar status: the HTTP status, such as 404 or 409.
+    :ivar message: the server's error message.
+    :ivar code: the gRPC status, such as 5 for ``NOT_FOUND``. Always 0 for the v2 API.
 
     .. versionadded:: 1.0
     """
@@ -118,12 +119,13 @@ class RequestRejected(ClientError):
 
 class KeysError(ClientError):
     """
-    The server refuses a request about a key; each code that has a name has a class.
+    The server rejected a request about a key. Common codes have subclasses.
 
-    :ivar code: etcd's error code.
-    :ivar message: the server's words for the code.
-    :ivar cause: subject of the error, often a path; may be empty.
-    :ivar index: the etcd index when the request was judged; 0 if it was not understood.
+    :ivar code: the etcd v2 error code.
+    :ivar message: the server's message for that code.
+    :ivar cause: the subject of the error, often a path. May be empty.
+    :ivar index: the etcd index when the request was evaluated, or 0 if it was
+        malformed.
 
     .. versionadded:: 1.0
     """
@@ -150,7 +152,7 @@ class KeyNotFound(KeysError):
 
 class CompareFailed(KeysError):
     """
-    The key's value or index differs from the expected one; the cause shows both.
+    The condition of a write was false. In v2, ``cause`` shows both values.
 
     .. versionadded:: 1.0
     """
@@ -180,7 +182,7 @@ class NotADirectory(KeysError):
 
 class KeyExists(KeysError):
     """
-    The key exists already.
+    The key already exists.
 
     .. versionadded:: 1.0
     """
@@ -190,7 +192,7 @@ class KeyExists(KeysError):
 
 class RootReadOnly(KeysError):
     """
-    The root directory can be neither written nor removed.
+    The root directory cannot be modified or deleted.
 
     .. versionadded:: 1.0
     """
@@ -200,7 +202,7 @@ class RootReadOnly(KeysError):
 
 class DirectoryNotEmpty(KeysError):
     """
-    The directory is not empty; what is in it may be hidden.
+    The directory is not empty. It may contain hidden keys.
 
     .. versionadded:: 1.0
     """
@@ -210,7 +212,7 @@ class DirectoryNotEmpty(KeysError):
 
 class Unauthorized(KeysError):
     """
-    The user, or a client without one, lacks the permission.
+    The user or guest does not have the required permission.
 
     .. versionadded:: 1.0
     """
@@ -230,7 +232,7 @@ class InvalidField(KeysError):
 
 class InvalidForm(KeysError):
     """
-    The server could not read the request, or it was too long.
+    The request is malformed or too large.
 
     .. versionadded:: 1.0
     """
@@ -240,7 +242,7 @@ class InvalidForm(KeysError):
 
 class TtlRequired(KeysError):
     """
-    A refresh came without a time to live.
+    A refresh request had no TTL.
 
     .. versionadded:: 1.0
     """
@@ -250,7 +252,7 @@ class TtlRequired(KeysError):
 
 class WatcherCleared(KeysError):
     """
-    The server dropped the watch while it recovered.
+    The server dropped the watch during recovery.
 
     .. versionadded:: 1.0
     """
@@ -260,7 +262,7 @@ class WatcherCleared(KeysError):
 
 class EventIndexCleared(KeysError):
     """
-    The server's event history no longer reaches back to the requested index.
+    The requested index is older than the server's event history.
 
     .. versionadded:: 1.0
     """

@@ -90,16 +90,16 @@ class Tenure:
     @property
     def is_held(self) -> bool:
         """
-        True if it is still held, as far as can be known here.
+        True if the client can still rely on holding the lock, claim or lease.
 
-        This checks the clock, so it is right even if the program was just suspended and
-        :meth:`when_lost` has not fired yet.
+        This property checks the clock, so it is correct even if the process was just
+        resumed and :meth:`when_lost` has not fired yet.
         """
         self._backing.check()
         return self._why is None
 
     def when_lost(self) -> Deferred[str]:
-        """Fires with the reason when it is lost or released."""
+        """Fire with the reason when the lock, claim or lease is lost or released."""
         self._backing.check()
         if self._why is not None:
             return succeed(self._why)
@@ -107,19 +107,23 @@ class Tenure:
 
     def release(self) -> Deferred[None]:
         """
-        Release it for the next one; fires when it is gone. Never fails.
+        Release the lock, claim or lease, and fire when it is gone. Never fails.
 
-        If no member responds it fires after the client's ``release_seconds``, and the
-        release is retried in the background until the TTL expires or the client is
-        closed. It fires at once if the client is closed or permission is denied.
-        Cancelling it does not stop the release.
+        If no member responds, the Deferred fires after the client's
+        ``release_seconds``, and the release is retried in the background until the TTL
+        expires or the client is closed. It fires immediately if the client is closed or
+        permission is denied. Canceling the Deferred does not stop the release.
         """
         self._backing.check()
         self.end("released by this client")
         return run_to_end(self._backing.withdraw())
 
     def end(self, why: str) -> None:
-        """Mark it as lost or released, and tell the listeners, once."""
+        """
+        Record the loss or release, and notify the listeners once.
+
+        :meta private:
+        """
         if self._why is not None:
             return
         self._why = why
@@ -129,11 +133,11 @@ class Tenure:
 @attrs.define(eq=False, repr=False)
 class Held(Tenure):
     """
-    A lock, a leadership or the like, held until it is lost or released.
+    A lock, leadership or claim that is held until it is lost or released.
 
-    :ivar token: the key's created index; each holder's is greater than all before it,
-        so the protected resource can refuse a smaller one than it has seen.
-    :ivar key: the holder's key. ``kvd.client.v3.owned`` makes a condition of it.
+    :ivar token: the fencing token, which is greater than that of every previous holder.
+        A protected resource should reject tokens lower than the highest it has seen.
+    :ivar key: the holder's key. See also :func:`kvd.client.v3.owned`.
 
     .. versionadded:: 1.0
     """

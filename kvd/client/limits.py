@@ -11,23 +11,24 @@ from kvd.deprecation import renamed
 @attrs.frozen
 class Limits:
     """
-    The limits of one client; each has an error of its own when it is reached.
+    The timeouts and resource limits of a client.
 
-    :ivar connect_seconds: time limit for a connection; then the next endpoint is tried.
-    :ivar request_seconds: time limit for the whole answer of one endpoint; a server takes up to
-        7 s before it says that there is no quorum.
-    :ivar watch_idle_seconds: time after which a watch that hears nothing asks whether the member
-        is still there.
-    :ivar body_bytes_max: maximum size of one answer.
-    :ivar pending_max: requests under way, the watches' not counted.
-    :ivar watches_max: watches that wait for an event.
-    :ivar changes_max: changes that wait for the program in one watch of the v3 API; those of
-        one answer may be more.
-    :ivar idle_max: unused connections kept for each endpoint.
-    :ivar idle_seconds: time for which they are kept.
-    :ivar endpoints_max: given and discovered.
-    :ivar release_seconds: timeout for releasing a lock, lease, claim or registration,
-        and for closing the client, while the cluster is unreachable.
+    :ivar connect_seconds: the connection timeout, after which the next endpoint is
+        tried.
+    :ivar request_seconds: the timeout for a complete response from one endpoint. A
+        server takes up to 7 seconds to report that it has no quorum.
+    :ivar watch_idle_seconds: the idle time after which a watch checks its member's
+        health.
+    :ivar body_bytes_max: the maximum size of a response.
+    :ivar pending_max: the maximum number of requests in flight, excluding watches.
+    :ivar watches_max: the maximum number of watches that are waiting for an event.
+    :ivar changes_max: the maximum number of changes that a v3 watch buffers. A single
+        response may exceed it.
+    :ivar idle_max: the maximum number of idle connections to each endpoint.
+    :ivar idle_seconds: how long an idle connection is kept open.
+    :ivar endpoints_max: the maximum number of endpoints, configured or discovered.
+    :ivar release_seconds: the timeout for releasing a lock, lease, claim or
+        registration, and for closing the client, while the cluster is unreachable.
 
     .. versionadded:: 1.0
     """

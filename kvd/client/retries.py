@@ -34,14 +34,15 @@ def is_unanswered(problem: ClientError) -> bool:
 
 class Retries:
     """
-    The retries of a client.
+    Retries requests until a member responds. Available as ``client.retries``.
 
-    A program that waits for an answer looks like one that hangs, for instance because of a
-    wrong URL. So the log says what it waits for: once, then every ten minutes, and when that
-    is over.
+    Silent retries would look like a hang, for example if an endpoint is wrong. This
+    class therefore logs the problem when it starts, every ten minutes, and when it is
+    resolved.
 
-    :param release_seconds: see :meth:`with_release_deadline`.
-    :ivar clock: the client's.
+    :param release_seconds: how long to wait for a release while the cluster is
+        unreachable.
+    :ivar clock: the client's clock.
     """
 
     _log = Logger()
@@ -63,12 +64,13 @@ class Retries:
         until_seconds: float = inf,
     ) -> T:
         """
-        Ask again and again, until there is an answer.
+        Repeat a request until a member responds, and return the result.
 
-        :param again: returns True for an error after which it is asked again.
-        :param until_seconds: time on the client's clock from which on it is not.
-        :raises Unacknowledged: as the last one of several requests, if one may have been carried
-            out.
+        :param ask: sends the request. The request must be safe to repeat.
+        :param again: returns True for an error that should be retried.
+        :param until_seconds: the deadline for retries, on the client's clock.
+        :raises kvd.client.Unacknowledged: retrying stopped, and one of the attempts may
+            have been applied.
         """
         doubt: ClientError | None = None
         while True:
@@ -92,9 +94,10 @@ class Retries:
         self, problem: ClientError | None = None, seconds: float = AGAIN_SECONDS
     ) -> Deferred[None]:
         """
-        Wait before the next try.
+        Wait before the next attempt.
 
-        :param problem: the last one's; logged if no member has answered.
+        :param problem: the error of the last attempt. Logged if no member responded.
+        :meta private:
         """
         now, logged = self.clock.seconds(), self._logged_seconds
         is_due = logged is None or now - logged >= _LOG_SECONDS
@@ -113,6 +116,8 @@ class Retries:
         cancelled. Once a deadline is missed, later releases do not wait at all while
         the cluster stays unreachable, so an application that releases many keys in
         sequence waits for one deadline in total.
+
+        :meta private:
         """
         waiter: Deferred[None] = Deferred()
 
@@ -137,12 +142,20 @@ class Retries:
         return waiter
 
     def cancel_overdue(self) -> None:
-        """Abandon the releases that missed their deadline; their keys will expire."""
+        """
+        Abandon the releases that missed their deadline; their keys will expire.
+
+        :meta private:
+        """
         for releasing in tuple(self._overdue):
             releasing.cancel()
 
     def answered(self) -> None:
-        """Note that what was tried again has an answer."""
+        """
+        Record that a retried request got a response.
+
+        :meta private:
+        """
         self._is_unreachable = False
         if self._logged_seconds is not None:
             self._logged_seconds = None

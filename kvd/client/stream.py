@@ -21,8 +21,9 @@ T = TypeVar("T")
 @attrs.define(eq=False, repr=False)
 class Stream(Generic[Item]):
     """
-    The base of watches, subscriptions and observers of elections: ``async for`` over it
-    gives its items, and ends when it is closed.
+    The base class of watches, subscriptions and election observers.
+
+    ``async for`` yields the stream's items until it is closed.
     """
 
     _noun = "stream"
@@ -33,7 +34,7 @@ class Stream(Generic[Item]):
 
     def next(self) -> Deferred[Item]:
         """
-        Wait for the next item; one call at a time.
+        Wait for the next item. Only one call may be pending at a time.
 
         :raises Closed: the stream or its client was closed.
         """
@@ -43,17 +44,19 @@ class Stream(Generic[Item]):
         self, callback: Callable[[Item], Awaitable[object] | None]
     ) -> Deferred[None]:
         """
-        Call a function for each item until the stream is closed, then fire.
+        Call a function for each item, and fire when the stream is closed.
 
-        What the callback returns, if anything, is awaited before the next item. An
-        error of the callback, or of the stream, ends it: the Deferred fails with it.
+        If the callback returns an awaitable, it is awaited before the next item. The
+        Deferred fails if the callback or the stream raises an exception.
         """
         return Deferred.fromCoroutine(self._each(callback))
 
     def close(self) -> None:
         """
-        Close the stream; a waiting :meth:`next` fails with :class:`Closed`, a loop over
-        it ends.
+        Close the stream.
+
+        A pending :meth:`next` fails with :class:`~kvd.client.Closed`, and an ``async
+        for`` loop exits.
         """
         self._closed = True
         for running in tuple(self._running):

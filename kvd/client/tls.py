@@ -31,11 +31,12 @@ from kvd.http_client import HostCheck
 @attrs.frozen
 class TLS:
     """
-    Certificates and keys, as PEM texts, for endpoints that are https.
+    PEM-encoded certificates and a private key for HTTPS endpoints.
 
-    :ivar ca_certificates: certificates to trust; the system's when there are none.
-    :ivar certificate: the client's own, followed by those between it and an authority.
-    :ivar key: private key of the certificate.
+    :ivar ca_certificates: the CAs to trust. If empty, the system's CAs are used.
+    :ivar certificate: the client certificate, followed by any intermediate
+        certificates.
+    :ivar key: the private key for the client certificate.
 
     .. versionadded:: 1.0
     """
@@ -49,9 +50,9 @@ class TLS:
         cls, *, ca_file: str = "", cert_file: str = "", key_file: str = ""
     ) -> TLS:
         """
-        Read the PEM texts from files; an empty name is no file.
+        Read the PEM data from files. Empty file names are skipped.
 
-        :raises OSError: a file that cannot be read.
+        :raises OSError: a file cannot be read.
         """
         paths = (ca_file, cert_file, key_file)
         return cls(*(Path(each).read_bytes() if each else b"" for each in paths))

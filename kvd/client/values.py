@@ -10,14 +10,14 @@ import attrs
 @attrs.frozen
 class Node:
     """
-    A node of the tree: a key with a value, or a directory with nodes.
+    A v2 key with its value, or a directory with its contents.
 
-    :ivar key: path from the root, with a slash; ``/`` is the root.
-    :ivar value: None for a directory, and for what was deleted.
-    :ivar ttl: seconds that were left when the server answered.
-    :ivar expiration: RFC 3339, as the server writes it.
-    :ivar nodes: nodes in the directory that are not hidden; of the directories in it only
-        if the request was recursive.
+    :ivar key: the absolute path. The root is ``/``.
+    :ivar value: the value, or None for a directory or a deleted key.
+    :ivar ttl: the seconds remaining at the time of the response.
+    :ivar expiration: the expiration time in RFC 3339 format.
+    :ivar nodes: the directory's children, except hidden ones. Subdirectories include
+        their own children only if the request was recursive.
 
     .. versionadded:: 1.0
     """
@@ -37,7 +37,7 @@ class Node:
         return self.key.rpartition("/")[2]
 
     def walk(self) -> Iterator[Node]:
-        """All nodes below this one, each directory before what is in it."""
+        """Yield all descendants, with each directory before its contents."""
         for node in self.nodes:
             yield node
             yield from node.walk()
@@ -46,11 +46,12 @@ class Node:
 @attrs.frozen
 class Event:
     """
-    A change of a key, as a watch delivers it.
+    A change to a v2 key.
 
-    :ivar action: etcd's word: ``set create update compareAndSwap delete
-        compareAndDelete expire``; ``get`` for what was only read.
-    :ivar previous: the node before it, if there was one.
+    :ivar action: ``set``, ``create``, ``update``, ``compareAndSwap``, ``delete``,
+        ``compareAndDelete`` or ``expire``. In the response to a read, ``get``.
+    :ivar node: the node after the change.
+    :ivar previous: the node before the change, if it existed.
 
     .. versionadded:: 1.0
     """
@@ -61,7 +62,7 @@ class Event:
 
     @property
     def index(self) -> int:
-        """The etcd index of this event; no other one has the same."""
+        """The etcd index of this event, which is unique."""
         return self.node.modified_index
 
     @property
@@ -73,13 +74,15 @@ class Event:
 @attrs.frozen
 class Response:
     """
-    The answer to a request about keys.
+    The response to a v2 request about keys.
 
-    :ivar created: whether the server says that the key is new.
-    :ivar etcd_index: index of a write itself; for a read, the store's.
-    :ivar raft_index: log index of the member that answered.
-    :ivar raft_term: term of the member that answered.
-    :ivar endpoint: URL of the member that answered.
+    The properties ``action``, ``node`` and ``previous`` are those of its ``event``.
+
+    :ivar created: True if the request created the key.
+    :ivar etcd_index: the index of the write, or the store's current index for a read.
+    :ivar raft_index: the Raft index of the member that responded.
+    :ivar raft_term: the Raft term of the member that responded.
+    :ivar endpoint: the URL of the member that responded.
 
     .. versionadded:: 1.0
     """
@@ -108,10 +111,10 @@ class Response:
 @attrs.frozen
 class Member:
     """
-    A member of the cluster; one that has not started yet has no name.
+    A member of the cluster. Its name is empty until it has started.
 
-    :ivar is_learner: True while it has no vote and serves next to nothing; the v2 API does not
-        show that.
+    :ivar is_learner: True if the member does not vote yet. The v2 API does not report
+        this.
 
     .. versionadded:: 1.0
     """
@@ -126,7 +129,7 @@ class Member:
 @attrs.frozen
 class User:
     """
-    A user; the roles are names, and need not exist.
+    A v2 user and the names of its roles, which do not have to exist.
 
     .. versionadded:: 1.0
     """
@@ -138,7 +141,7 @@ class User:
 @attrs.frozen
 class Role:
     """
-    A role: the patterns of keys that its users may read, and write.
+    A v2 role and the key patterns that it may read and write.
 
     .. versionadded:: 1.0
     """
@@ -151,7 +154,7 @@ class Role:
 @attrs.frozen
 class Version:
     """
-    The version of a server, and the one that the whole cluster has agreed on.
+    The version of one server, and the version agreed on by the cluster.
 
     .. versionadded:: 1.0
     """

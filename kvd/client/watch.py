@@ -42,15 +42,14 @@ _PROBES_MAX: Final = 10
 @attrs.frozen
 class Relisted:
     """
-    Event history was lost: changes up to ``index`` are unknown, only the present nodes
-    are known.
+    The current state, delivered in place of events that a watch has missed.
 
-    It comes instead of the events that were missed; those after it follow.
+    The watch continues with the events after ``index``.
 
-    :ivar node: the key, with everything below it if the watch is recursive; None: there
-        is no such key.
-    :ivar unwatched_seconds: time since it was last known that nothing was missing;
-        None: it never was. What was made and removed again within less was not missed.
+    :ivar node: the watched node, including its descendants if the watch is recursive.
+        None if it does not exist.
+    :ivar unwatched_seconds: the time since the watch was last known to be up to date,
+        or None if it never was.
 
     .. versionadded:: 1.0
     """
@@ -66,7 +65,7 @@ Change: TypeAlias = Event | Relisted
 @attrs.define(kw_only=True, eq=False, repr=False)
 class Watch(Stream[Change]):
     """
-    A watch of one key, or of everything below it; made by :meth:`Client.watch`.
+    A watch on a v2 key or directory. Created by :meth:`Client.watch`.
 
     ::
 
@@ -75,17 +74,16 @@ class Watch(Stream[Change]):
                 case Event(): ...
                 case Relisted(): ...
 
-    Each event comes once and in the order of its index, whichever members answer and
-    however often connections break. A member keeps the newest 1000 events of the whole
-    store: a watch that falls behind that delivers one :class:`Relisted` in their place.
-    Events are fetched only when the program asks for the next one, so none pile up
-    here.
+    Each event is delivered once and in index order, across reconnections and member
+    failures. Members keep the latest 1,000 events of the whole store. A watch that
+    falls further behind delivers one :class:`Relisted` instead of the missed events.
 
     A :class:`Relisted` also follows a restore from a backup that the watch can detect:
     the cluster has a different ID, or an index below that of the watch. Only then can
     indexes decrease.
 
-    Hidden keys below the key are left out, as by a live watch of a member.
+    Events are fetched on demand and are not buffered. Hidden keys under the watched
+    directory are omitted.
 
     .. versionadded:: 1.0
     """
@@ -119,22 +117,23 @@ class Watch(Stream[Change]):
 
     def start(self) -> Deferred[int]:
         """
-        Settle the index after which events are delivered; fires with it.
+        Determine the index after which events are delivered, and fire with it.
 
-        A watch that was given no index begins here, or with the first change asked for.
+        A watch without ``after_index`` starts at this call or at the first call to
+        :meth:`next`.
 
-        :raises KeysError: the server refuses, :class:`Unauthorized` for instance.
+        :raises KeysError: the server rejected the request.
         :raises Closed: the watch or its client was closed.
         """
         return self._until_closed(self._start())
 
     def next(self) -> Deferred[Change]:
         """
-        Wait for the next change; one call at a time.
+        Wait for the next change. Only one call may be pending at a time.
 
         :raises Closed: the watch or its client was closed.
-        :raises KeysError: the server refuses.
-        :raises LimitExceeded: more watches wait than the client's limit.
+        :raises KeysError: the server rejected the request.
+        :raises LimitExceeded: the client has too many waiting watches.
         """
         if self._waiting is not None and not self._waiting.called:
             raise RuntimeError(

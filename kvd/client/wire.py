@@ -38,19 +38,20 @@ JSON: Final = "application/json"
 @attrs.frozen
 class Request:
     """
-    An HTTP request, for whichever endpoint.
+    An HTTP request that can be sent to any endpoint.
 
-    :ivar target: path and query, escaped.
-    :ivar long_poll: the body of its answer may come at any time, or never.
-    :ivar final: statuses from 500 up that are an answer, and not the lack of one.
-    :ivar idempotent: True if it does no harm when it is carried out twice; a GET never
-        does.
-    :ivar changes: True if it changes something although it is idempotent: once it was sent,
-        nobody knows whether it did.
-    :ivar authorization: header that replaces the client's own; empty: that one is sent.
-    :ivar response_seconds: time limit for one endpoint, if the client's is longer.
-    :ivar read_body: reader of an answer of status 200, for a body that is taken as it
-        comes; None: it is collected. An error of the client from it is the request's.
+    :ivar target: the URL-encoded path and query string.
+    :ivar long_poll: True if there is no timeout for the response body.
+    :ivar final: the statuses of 500 or higher that count as a definite response.
+    :ivar idempotent: True if the request is safe to repeat. A GET is always safe.
+    :ivar changes: True if the request modifies data even though it is idempotent. Its
+        outcome is then unknown if it was sent and no response arrives.
+    :ivar authorization: an ``Authorization`` header to send instead of the client's
+        own.
+    :ivar response_seconds: a timeout for each endpoint, used if shorter than the
+        client's.
+    :ivar read_body: a function that consumes the body of a 200 response as it arrives.
+        If None, the body is buffered. A client error that it raises fails the request.
     :ivar wants_body: called with the response headers. If it returns False, the
         connection is closed and the response has an empty body.
     """

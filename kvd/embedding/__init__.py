@@ -1,7 +1,7 @@
 """
-A member inside another program: its client, and its API under the program's own site.
+In-process clients and a ``twisted.web`` resource for an embedded member.
 
-What is named here may be relied on; the modules below may change between releases.
+The names exported here are stable. The submodules may change between releases.
 
 .. versionadded:: 1.0
 """

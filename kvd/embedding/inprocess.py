@@ -34,19 +34,20 @@ _ELSEWHERE = "an in-process client can only reach the embedded member"
 @attrs.define(eq=False, repr=False)
 class InProcess:
     """
-    Transport for a :class:`kvd.client.Client`, given as its ``http``: requests to one
-    of the endpoints go to the member in this process, all others fail.
+    A transport that delivers a client's requests to a member in this process.
 
-    Requests wait until the member serves clients, and each is answered in a later turn
-    of the reactor than its own. What has not begun to be answered, also
-    because the member has stopped, is certain to have changed nothing.
+    Pass it as the ``http`` argument of a client, or use :func:`local_client` or
+    :func:`v3_client`, which do that for you.
 
-    :param port: answers the requests: the ``calls`` of a service, or its client port.
-    :param endpoints: endpoints as the client is given them.
-    :param user: the user whose rights the requests have while authentication is on; no
-        password is needed. None, or an unknown name, is a guest. A client's ``auth``
-        overrides it.
-    :raises ValueError: an endpoint that is none.
+    Requests wait until the member is serving. Each response arrives in a later reactor
+    iteration than its request. A request that fails before its response has started,
+    for example because the member has stopped, has had no effect.
+
+    :param port: handles the requests. Usually the ``calls`` attribute of a service.
+    :param endpoints: the member's endpoints. Requests to any other endpoint fail.
+    :param user: the user to act as, without a password, if authentication is enabled.
+        None or an unknown name means a guest. The client's ``auth`` takes precedence.
+    :raises ValueError: an endpoint is invalid.
 
     .. versionadded:: 1.0
     """
@@ -66,8 +67,7 @@ class InProcess:
         **options: Any,  # noqa: ANN401 -- treq's have many types
     ) -> Deferred[IResponse]:
         """
-        Send a request as treq does; of its options ``headers`` and ``data`` count, the
-        others are about connections.
+        Send a request like treq. Only the options ``headers`` and ``data`` are used.
         """
         scheme, _, rest = url.partition("://")
         authority, slash, target = rest.partition("/")

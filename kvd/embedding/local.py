@@ -24,16 +24,17 @@ def local_client(
     observe: Callable[[str, Request], None] | None = None,
 ) -> Client:
     """
-    Make a client for a member that runs, or will run, in this process.
+    Create a v2 client for a member in this process.
 
-    Nothing goes over a socket. Requests wait until the member serves, for as long as
-    ``limits`` let them; :class:`kvd.client.NoResponse` says that the member does not serve
-    yet, or has stopped.
+    The client does not use a socket. Requests wait for the member to start serving, up
+    to the timeout in ``limits``. They fail with :class:`kvd.client.NoResponse` if the
+    member is not serving by then, or has stopped.
 
-    :param user: the user whose rights the client has while authentication is on,
-        without a password: this process has the member's files and memory anyway. None:
-        a guest.
-    :param auth: a name and a password instead, which are checked as those of any client.
+    :param user: the user to act as if authentication is enabled, or None for a guest.
+        No password is needed, because this process already has access to the member's
+        data.
+    :param auth: a user name and password to use instead. The member verifies them as
+        usual.
 
     .. versionadded:: 1.0
     """
@@ -47,9 +48,9 @@ def v3_client(
     **options: Any,  # noqa: ANN401 -- of several types
 ) -> V3Client:
     """
-    Make a client of the v3 API, otherwise as :func:`local_client` does.
+    Create a v3 client for a member in this process. See :func:`local_client`.
 
-    :param options: arguments of :class:`kvd.client.v3.Client`, such as ``namespace``.
+    :param options: arguments for :class:`kvd.client.v3.Client`, such as ``namespace``.
 
     .. versionadded:: 1.0
     """

@@ -31,16 +31,19 @@ _CONNECTION: Final = b"connection"
 
 def resource(service: KvdService) -> IResource:
     """
-    Make a resource of all that a member serves on its client port::
+    Create a ``twisted.web`` resource that serves a member's HTTP API.
+
+    ::
 
         root.putChild(b"kvd", resource(service))  # /kvd/v2/keys/...
 
-    Answers are those of the port, with the same headers but for the connection's own,
-    which is the site's. Requests wait until the member serves; 503 says that it does
-    not any more. A user is known by a password only: certificates that clients show to
-    the site have no meaning for the member. ``twisted.web`` keeps bodies of any size
-    until they are complete, in a temporary file above 100 kB; the member reads none
-    that is larger than its own limit.
+    Responses are the same as on the client port, except for connection-level headers.
+    Requests wait until the member is serving, and get status 503 after it has stopped.
+    Users must authenticate with passwords, because the member cannot see client
+    certificates.
+
+    ``twisted.web`` buffers request bodies of any size, using a temporary file above 100
+    kB. The member rejects a body that exceeds its own limit without reading it.
 
     .. versionadded:: 1.0
     """

@@ -34,11 +34,12 @@ _DEFAULTS: Final = Config()
 @attrs.frozen
 class Loaded:
     """
-    A loaded and checked configuration.
+    A validated configuration, as returned by :func:`load`.
 
-    :ivar warnings: lines for the log; the member starts all the same.
-    :ivar file: the configuration file, empty when there is none.
-    :ivar given: settings that were given, by option; the rest are defaults.
+    :ivar config: the configuration.
+    :ivar warnings: messages to log. They do not prevent the member from starting.
+    :ivar file: the name of the configuration file, or an empty string.
+    :ivar given: the settings that were given explicitly, by option name.
     """
 
     config: Config
@@ -57,16 +58,18 @@ def load(
     default_host: Callable[[], str] = str,
 ) -> Loaded:
     """
-    Load and check the configuration.
+    Build and validate a configuration from flags, the environment and a file.
 
-    :param flags: name without dashes, and text, in the order of the command line.
-    :param is_new: whether a data folder holds no member yet, so that the options that
-        found a cluster are checked too.
-    :param is_proxy: whether it holds a proxy, which it stays.
-    :param default_host: returns this machine's address towards everywhere else, empty when it
-        has none.
-    :raises ConfigError: every mistake that was found, one line each; after them the
-        warnings, marked as such, for they may tell why.
+    :param flags: pairs of flag name (without leading dashes) and value, in command-line
+        order.
+    :param environ: the environment variables.
+    :param read_file: returns the contents of the named configuration file.
+    :param is_new: returns True if a data directory holds no member yet. The bootstrap
+        options are validated only in that case.
+    :param is_proxy: returns True if a data directory belongs to a proxy.
+    :param default_host: returns this machine's address on the default route, or an
+        empty string.
+    :raises ConfigError: with one line for each problem, followed by any warnings.
     """
     gathered = _Gathered()
     path = _file_path(flags, environ, gathered)

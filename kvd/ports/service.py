@@ -129,16 +129,17 @@ class PortService(MultiService):
         self._process.end(status)
 
     def reload(self) -> None:
-        """Read certificates, keys and revocation lists again now, as SIGHUP does."""
+        """Reload certificates, keys and revocation lists, as on SIGHUP."""
         self._tls.reload()
 
     # -- stop -----------------------------------------------------------------------
 
     def stopService(self) -> Deferred[None]:
         """
-        Answer what is in flight, and close ports and files; fires then.
+        Finish in-flight requests, and close all ports and files.
 
-        A second call waits for the same end.
+        The Deferred fires when the service has stopped. It is safe to call this more
+        than once.
         """
         if self._end_of_stop is None:
             self._stopping = True

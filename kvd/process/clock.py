@@ -18,15 +18,17 @@ def use_monotonic_clock(
     reactor: Reactor, monotonic: Callable[[], float] = _SINCE_BOOT
 ) -> None:
     """
-    Replace the wall clock, by which Twisted measures time, by a monotonic one.
+    Make a reactor schedule its timers by a monotonic clock.
 
-    Twisted takes the wall clock: set back by two minutes, it fires nothing for two
-    minutes (twisted #2424), no heartbeat, no election, and no warning to the holder of
-    a lost lock. Nor may a machine that slept believe that no time has passed. What
-    is scheduled already keeps its remaining time; a second call does nothing.
+    By default, Twisted uses the wall clock (Twisted issue 2424). If that clock is set
+    back by two minutes, no timer fires for two minutes, which stops heartbeats,
+    elections and lock renewals. The monotonic clock never goes backward, and keeps
+    counting while the machine is suspended.
 
-    :param reactor: a reactor of Twisted's own.
-    :param monotonic: returns the seconds since any fixed point.
+    Existing timers keep their remaining delay. A second call has no effect.
+
+    :param reactor: one of Twisted's own reactors.
+    :param monotonic: returns the seconds since an arbitrary fixed point.
 
     .. versionadded:: 1.0
     """

@@ -112,12 +112,15 @@ class Process(Protocol):
 @attrs.define(eq=False, repr=False)
 class Embedded:
     """
-    The process of another program that embeds a member.
+    Tells a service that another application owns the process.
 
-    :param ended: called with an exit status: ``NOT_AGAIN``, 78, if the member was removed and must
-        not be started again, else 1.
-    :param set_log_level: changes what is logged, when a client asks a member for it; without
-        one the client learns that the log belongs to the embedding program.
+    The service then leaves signals, resource limits, the garbage collector and the
+    reactor's clock unchanged.
+
+    :param ended: called with an exit status if the member has to stop. The status is 78
+        if the member was removed and must not be restarted, and 1 otherwise.
+    :param set_log_level: called with the new level when a client requests a change of
+        log level. If omitted, such requests are rejected.
     """
 
     gc_pauses: ClassVar[Sequence[Histogram]] = ()
@@ -128,7 +131,9 @@ class Embedded:
 
     def set_log_level(self, level: str) -> bool:
         """
-        Pass the level to the embedding program; false if it does not support that.
+        Pass the level to the application. Return False if it is not supported.
+
+        :meta private:
         """
         if self._set_log_level is None:
             return False
@@ -136,36 +141,61 @@ class Embedded:
         return True
 
     def prepare(self, *, sockets_each: int = 1) -> None:
-        """Do nothing: clock, signals, descriptors and collector are the program's."""
+        """
+        Do nothing, because the application configures the process.
+
+        :meta private:
+        """
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
-        """Do nothing: the program takes signals, and may call the service's ``reload``."""
+        """
+        Do nothing. The application handles signals and can call ``reload``.
+
+        :meta private:
+        """
 
     def recovered(self) -> None:
-        """Do nothing: the garbage collector is the program's."""
+        """
+        Do nothing, because the application owns the garbage collector.
+
+        :meta private:
+        """
 
     def freed(self) -> None:
-        """Do nothing: the heap is the program's."""
+        """
+        Do nothing, because the application owns the heap.
+
+        :meta private:
+        """
 
     def waiting(self, what: str) -> None:
-        """Do nothing: the log says it, too."""
+        """
+        Do nothing, because the status is also logged.
+
+        :meta private:
+        """
 
     def serving(self) -> None:
-        """Do nothing: the program has the service's ``serving``."""
+        """
+        Do nothing. The application can wait for the service's ``serving``.
+
+        :meta private:
+        """
 
 
 @renamed(log_from="set_log_level")
 @attrs.define(eq=False, slots=False)
 class Standalone:
     """
-    The process of a member or proxy alone, as under ``twistd kvd``.
+    Tells a service that it owns the process, as it does under ``twistd kvd``.
 
-    :param logs: the log lines of the process.
-    :param connections_max: number of clients for which there must be descriptors.
-    :param handshakes_max: number of TLS handshakes for which there must be descriptors.
-    :param notify: passes a message to the supervisor of the process, as systemd's
-        ``sd_notify`` does; None without one.
-    :param hang_seconds: processor time of one turn after which the process is ended; 0: never.
+    :param logs: the log output of the process.
+    :param connections_max: the number of clients to reserve file descriptors for.
+    :param handshakes_max: the number of TLS handshakes to reserve file descriptors for.
+    :param notify: sends a message to the process supervisor, like systemd's
+        ``sd_notify``. None if there is no supervisor.
+    :param hang_seconds: terminate the process if one reactor iteration uses this much
+        CPU time. 0 disables the check.
     """
 
     _log = Logger()
@@ -230,11 +260,19 @@ class Standalone:
         self._hangups.append(callback)
 
     def recovered(self) -> None:
-        """Exclude the data in memory from garbage collection."""
+        """
+        Exclude the data in memory from garbage collection.
+
+        :meta private:
+        """
         gc.freeze()
 
     def freed(self) -> None:
-        """Return free memory to the system."""
+        """
+        Return free memory to the system.
+
+        :meta private:
+        """
         self._gaps.give_back()
 
     def waiting(self, what: str) -> None:

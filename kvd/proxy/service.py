@@ -41,23 +41,23 @@ _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the proxy stops
 
 class ProxyService(PortService):
     """
-    A proxy, from :meth:`startService` to the end of :meth:`stopService`.
+    A Twisted service that runs a proxy. It can be started only once.
 
     ::
 
         made -> starting -> serving -> stopping -> stopped
 
-    It serves once the members' peer ports were asked for the first time, whether they
-    answered or not; until they do, clients get 503.
+    The proxy starts serving after its first attempt to contact the members. It responds
+    with status 503 until a member is reachable.
 
-    :param process: prepares the process for the proxy, and ends it with the proxy.
-    :param peer_urls: peer URLs of members, to begin with; empty for those of
-        ``initial-cluster``. Those that an earlier start wrote into the data folder go
-        before both.
-    :param find: finds peer URLs when there are none of these.
-    :param warnings: lines about the configuration, for the log.
-    :param source: origin of the configuration, for the log: a file, or empty for command line
-        and environment.
+    :param process: an :class:`Embedded` or :class:`Standalone` object.
+    :param peer_urls: the initial peer URLs of the members. If empty, those in
+        ``initial-cluster`` are used. URLs saved in the data directory by an earlier run
+        take precedence over both.
+    :param find: discovers peer URLs if none are available from those sources.
+    :param warnings: configuration warnings to log at startup.
+    :param source: the name of the configuration file, for the log. Empty if there is
+        none.
     """
 
     _log = Logger()

@@ -59,7 +59,7 @@ _DAMAGED: Final = (
 
 class KvdService(PortService):
     """
-    One member, from :meth:`startService` to the end of :meth:`stopService`.
+    A Twisted service that runs one member. It can be started only once.
 
     ::
 
@@ -67,17 +67,18 @@ class KvdService(PortService):
                     |          |         |          ^
                     +----------+---------+----------+  SIGTERM, or a fatal error
 
-    It is *joined* once it takes part in its cluster, and *serving* once it has a leader
-    and its own record is published; clients are accepted from then on.
+    The member is *joined* once it participates in its cluster. It is *serving*, and
+    accepts clients, once it has a leader and has published its own membership record.
 
-    :param process: prepares the process for the member, and ends it with the member.
-    :param warnings: lines about the configuration, for the log.
-    :param source: origin of the configuration, for the log: a file, or empty for command line
-        and environment.
-    :param become_proxy: called with the peer URLs of a cluster that others founded;
-        this service has nothing more to do then, and waits to be stopped.
-    :ivar serving: fires when clients are answered.
-    :ivar calls: takes requests that come without a connection; see :mod:`kvd.embedding`.
+    :param process: an :class:`Embedded` or :class:`Standalone` object.
+    :param warnings: configuration warnings to log at startup.
+    :param source: the name of the configuration file, for the log. Empty if there is
+        none.
+    :param become_proxy: called with the peer URLs of the cluster if discovery finds
+        that it was bootstrapped without this member. The service is then idle until it
+        is stopped.
+    :ivar serving: a Deferred that fires when the member starts serving clients.
+    :ivar calls: accepts in-process requests. See :mod:`kvd.embedding`.
     """
 
     _log = Logger()

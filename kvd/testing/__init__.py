@@ -1,13 +1,9 @@
 """
-Members for the tests of programs: in memory with virtual time, or in a process of their
-own.
+Members for application tests, either in memory or in a subprocess.
 
-What is named here may be relied on; the modules below are the project's own test kit,
-with its simulated clock, disk, network and whole members, and may change between
-releases. :mod:`kvd.testing.fixtures` has the same for pytest.
-
-Nothing is imported before it is asked for, so that the one kind needs nothing of the
-other.
+:mod:`kvd.testing.fixtures` provides them as pytest fixtures. The names exported here
+are stable, and are imported on first use. The submodules contain kvd's own simulated
+clock, disk and network, and may change between releases.
 
 .. versionadded:: 1.0
 """

@@ -13,7 +13,7 @@ from kvd.testing.process import MemberProcess
 
 class KvdTestMixin:
     """
-    Makes members in a test or in its ``setUp``, and closes them after it.
+    A test case mixin that creates members and closes them after the test.
 
     ::
 
@@ -22,8 +22,8 @@ class KvdTestMixin:
                 member = self.kvd_member()
                 ...
 
-    With trial it belongs before ``SynchronousTestCase``: virtual time passes when the test
-    lets it pass, and not while a Deferred that was returned is waited for.
+    With trial, list this class before ``SynchronousTestCase``. Do not return a Deferred
+    from a test, because virtual time does not pass while trial waits for it.
 
     .. versionadded:: 1.0
     """
@@ -32,19 +32,19 @@ class KvdTestMixin:
     addCleanup: Callable[..., object]
 
     def kvd_member(self, *, seed: int = 0) -> InMemoryMember:
-        """Make a member in memory; see :class:`InMemoryMember`."""
+        """Create an :class:`InMemoryMember`."""
         member = InMemoryMember(seed=seed)
         self.addCleanup(member.close)
         return member
 
     def kvd_cluster(self, members: int = 3, *, seed: int = 0) -> InMemoryCluster:
-        """Make a cluster in memory; see :class:`InMemoryCluster`."""
+        """Create an :class:`InMemoryCluster`."""
         cluster = InMemoryCluster(members, seed=seed)
         self.addCleanup(cluster.close)
         return cluster
 
     def kvd_server(self, options: Mapping[str, object] | None = None) -> MemberProcess:
-        """Make a serving member on a real port; see :class:`MemberProcess`."""
+        """Create and start a :class:`MemberProcess`."""
         server = MemberProcess(options)
         self.addCleanup(server.close)
         return server.start()

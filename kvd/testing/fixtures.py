@@ -18,7 +18,7 @@ from kvd.testing.process import MemberProcess
 
 @pytest.fixture
 def kvd_member() -> Iterator[InMemoryMember]:
-    """A member in memory, with virtual time."""
+    """Provide an in-memory member with virtual time."""
     with InMemoryMember() as member:
         yield member
 
@@ -26,9 +26,9 @@ def kvd_member() -> Iterator[InMemoryMember]:
 @pytest.fixture
 def kvd_cluster(request: pytest.FixtureRequest) -> Iterator[InMemoryCluster]:
     """
-    Three members in memory, with virtual time.
+    Provide an in-memory cluster of three members with virtual time.
 
-    Another number is given indirectly: ``parametrize("kvd_cluster", [5], indirect=True)``.
+    For another size, use ``parametrize("kvd_cluster", [5], indirect=True)``.
     """
     with InMemoryCluster(getattr(request, "param", 3)) as cluster:
         yield cluster
@@ -36,13 +36,15 @@ def kvd_cluster(request: pytest.FixtureRequest) -> Iterator[InMemoryCluster]:
 
 @pytest.fixture(scope="session")
 def kvd_process() -> Iterator[MemberProcess]:
-    """A member on a real port, one for all tests, with whatever they leave in it."""
+    """Provide one member on a real port for the whole session, without resetting it."""
     with MemberProcess() as member:
         yield member
 
 
 @pytest.fixture
 def kvd_server(kvd_process: MemberProcess) -> MemberProcess:
-    """A member on a real port, running and empty when the test begins."""
+    """
+    Provide a member on a real port that is running and empty when the test starts.
+    """
     kvd_process.renew()
     return kvd_process

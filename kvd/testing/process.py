@@ -36,18 +36,19 @@ _ZERO = "AA=="  # a zero byte in base64; from it to itself are all keys
 @attrs.define(eq=False, repr=False)
 class MemberProcess:
     """
-    A member on 127.0.0.1 with ports and a folder of its own, in a child process.
+    A member in a subprocess, with its own data directory and ports on 127.0.0.1.
 
     ::
 
         with MemberProcess() as member:
             urlopen(f"{member.url}/v2/keys/")
 
-    It serves when :meth:`start` returns, which ``with`` calls; its folder is removed when
-    it is closed, or at the latest when the program ends.
+    As a context manager, it starts the member on entry and closes it on exit. The
+    temporary directory is removed when the member is closed or the test process exits.
 
-    :param options: options of the configuration file, beside those that it needs itself.
-    :param directory: directory in which it works, instead of one that is made, and removed again.
+    :param options: additional options, as in a configuration file.
+    :param directory: a working directory to use instead of a temporary one. It is not
+        removed.
 
     .. versionadded:: 1.0
     """
@@ -66,7 +67,7 @@ class MemberProcess:
         """
         The client URL.
 
-        :raises ServerFailed: it was never started, or is closed.
+        :raises ServerFailed: the member has not been started or is closed.
         """
         return self._begun().url
 
@@ -77,24 +78,25 @@ class MemberProcess:
     @property
     def port(self) -> int:
         """
-        The port of the client URL.
+        The client port.
 
-        :raises ServerFailed: as for :attr:`url`.
+        :raises ServerFailed: the member has not been started or is closed.
         """
         return self._begun().port
 
     @property
     def is_running(self) -> bool:
-        """True if its process runs."""
+        """True if the subprocess is running."""
         return self._server is not None and self._server.running
 
     # -- its life -------------------------------------------------------------------
 
     def start(self) -> Self:
         """
-        Start it on the data of its disk; returns when it serves.
+        Start the member with its existing data, and wait until it is serving.
 
-        :raises ServerFailed: it does not; the text has the end of its log.
+        :raises ServerFailed: it failed to start. The message includes the end of its
+            log.
         """
         if self.is_running:
             return self
@@ -145,23 +147,23 @@ class MemberProcess:
 
     def stop(self) -> None:
         """
-        Stop it by SIGTERM, and wait; data and ports stay for another start.
+        Send SIGTERM and wait for the exit. The data and ports are kept.
 
-        :raises ServerFailed: it did not end in time, and was killed.
+        :raises ServerFailed: the member did not exit in time and was killed.
         """
         self._begun().stop()
 
     def kill(self) -> None:
-        """Kill it by SIGKILL, and wait."""
+        """Send SIGKILL and wait for the exit."""
         self._begun().kill()
 
     def restart(self) -> None:
-        """Kill it and start it; return when it serves."""
+        """Kill and start the member, and wait until it is serving."""
         self.kill()
         self.start()
 
     def close(self) -> None:
-        """Kill it and remove its folder, unless that was given."""
+        """Kill the member and remove its temporary directory."""
         if self._end is not None:
             self._end()
         self._end = self._server = None
@@ -181,10 +183,13 @@ class MemberProcess:
 
     def clear(self) -> None:
         """
-        Remove all keys of both APIs, and all leases; hidden keys in the root of the v2 API stay,
-        and the indexes go on.
+        Delete all leases and the keys of both APIs.
 
-        :raises ServerFailed: it will not, because authentication is on for instance.
+        Hidden keys in the v2 root directory are kept, and the index and revision are
+        not reset.
+
+        :raises ServerFailed: the member rejected a request, for example because
+            authentication is enabled.
         """
         status, _, body = self._begun().ask(_KEYS)
         if status != HTTPStatus.OK:
@@ -218,7 +223,9 @@ class MemberProcess:
 
     def renew(self) -> None:
         """
-        Have it running and empty: cleared, or, where that fails, a new one elsewhere.
+        Ensure that the member is running and empty.
+
+        If clearing it fails, a new member replaces it, with a different address.
         """
         try:
             self.start()

@@ -25,7 +25,7 @@ FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
 
 class ServerFailed(Exception):
-    """A server did not start, or not stop; its last words are in the text."""
+    """A server failed to start or stop. The message includes the end of its log."""
 
 
 # Below the ports that the system gives to connections by itself, and for each process

@@ -1,6 +1,5 @@
 """
-Recipes for coordination: locks, elections, queues, service discovery, configuration and
-more.
+Coordination primitives: locks, elections, queues, service discovery and more.
 
 .. versionadded:: 1.0
 """

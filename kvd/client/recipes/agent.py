@@ -40,8 +40,7 @@ FAILING: Final = frozenset({502, 503, 504})
 
 class NoInstance(ClientError):
     """
-    No instance of the service is registered, or the list is not known yet; nothing was
-    sent.
+    No instance of the service is known. The request was not sent.
 
     .. versionadded:: 1.0
     """
@@ -52,8 +51,7 @@ class NoInstance(ClientError):
 @attrs.define(eq=False, repr=False)
 class ServiceAgent:
     """
-    An HTTP agent that sends each request to an instance of the named service, for
-    ``treq.client.HTTPClient`` or alone.
+    An HTTP agent that sends ``service://`` requests to registered instances.
 
     ::
 
@@ -62,26 +60,27 @@ class ServiceAgent:
 
     Guarantees:
 
-    * Each request goes to an instance that is in the list when it is sent, chosen by
-      the picker among those that did not fail lately; if all did, among all.
-    * It goes to another instance only if the first one has certainly not seen it: a
-      refused or failed connection, or a failed handshake, and no part of the body was
-      read. Everything else is the caller's to decide, whatever the method.
-    * An instance counts as used until the body of its answer is complete.
+    * The picker chooses among the listed instances that have not failed recently. If
+      all have failed, it chooses among all of them.
+    * A request is retried on another instance only if the connection or TLS handshake
+      failed and its body has not been read. All other retries are left to the caller.
+    * A request counts as in flight until its response body is complete.
 
-    Other URLs go to the agent as they are, so a redirection leads where it says.
+    Other URLs are passed to the underlying agent unchanged.
 
-    :param agent: agent that sends the requests. Its pool should not send again by itself
-        (``HTTPConnectionPool.retryAutomatically``), which would be to the same one.
-    :param picker: makes one for each name: :class:`RoundRobin`, :class:`LeastRequests`.
-    :param outliers: rule by which a failing instance is left alone.
-    :param failing: statuses that count as failures, too; the caller gets them.
-    :param response_seconds: time limit until an answer begins; then it fails with
-        :class:`twisted.internet.defer.TimeoutError`. None: the caller's matter.
-    :param ready_seconds: time that a request waits for the first list of its service.
-    :param tries_max: instances that are tried for one request.
-    :param services_max: names that are followed at once.
-    :param pending_max: requests whose answers have not begun.
+    :param agent: the agent that sends the requests. Disable
+        ``HTTPConnectionPool.retryAutomatically`` on its pool.
+    :param picker: creates the picker for each service, such as :class:`RoundRobin` or
+        :class:`LeastRequests`.
+    :param outliers: the policy for ejecting failing instances.
+    :param failing: the HTTP statuses that count as failures. The caller still receives
+        these responses.
+    :param response_seconds: the timeout for the response headers, or None for no
+        timeout. It raises ``twisted.internet.defer.TimeoutError``.
+    :param ready_seconds: how long a request waits for the first list of instances.
+    :param tries_max: the maximum number of instances to try for one request.
+    :param services_max: the maximum number of services to track.
+    :param pending_max: the maximum number of requests that are waiting for a response.
 
     .. versionadded:: 1.0
     """
@@ -107,11 +106,13 @@ class ServiceAgent:
         bodyProducer: IBodyProducer | None = None,
     ) -> Deferred[IResponse]:
         """
-        Send a request; fires when the answer begins.
+        Send a request, and fire when the response headers arrive.
 
-        :raises NoInstance:
-        :raises LimitExceeded: requests, or names.
-        :raises Exception: what the agent says of the last instance that was tried.
+        :raises NoInstance: no instance of the service is known.
+        :raises kvd.client.LimitExceeded: there are too many pending requests or
+            services.
+        :raises Exception: the underlying agent's error for the last instance that was
+            tried.
         """
         if not uri.startswith(SCHEME + b"://"):
             return self._agent.request(method, uri, headers, bodyProducer)
@@ -126,12 +127,12 @@ class ServiceAgent:
         return Deferred.fromCoroutine(asked).addBoth(self._over)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
-        """The known instances of a service; empty before the first request for it."""
+        """Return a service's known instances. Empty before its first request."""
         known = self._services.get(service)
         return () if known is None else known.instances.now
 
     def close(self) -> None:
-        """Stop following the lists of instances; a later request begins anew."""
+        """Stop tracking all services. A later request starts tracking again."""
         services, self._services = self._services, {}
         for each in services.values():
             each.instances.close()

@@ -19,15 +19,16 @@ from kvd.deprecation import renamed
 @attrs.frozen
 class Outliers:
     """
-    The rule by which a failing instance is left out, and for how long.
+    The policy for temporarily ejecting a failing instance from load balancing.
 
-    After that many failures in a row it is not asked for ``ejection_seconds``; then one
-    request at a time is tried on it. If that fails, too, it is left alone for twice as
-    long, and so on; one success makes it as good as any other.
+    When the ejection expires, the instance gets one trial request at a time. Each
+    further failure doubles the ejection time, and a success resets it.
 
-    :ivar failures_max: number of failures in a row, from 1 on.
-    :ivar ejection_seconds_max: longest time for which it is left alone.
-    :raises ValueError: numbers that make no sense.
+    :ivar failures_max: the number of consecutive failures that causes an ejection. At
+        least 1.
+    :ivar ejection_seconds: the duration of the first ejection.
+    :ivar ejection_seconds_max: the maximum duration of an ejection.
+    :raises ValueError: a value is out of range.
 
     .. versionadded:: 1.0
     """
@@ -47,9 +48,7 @@ class Outliers:
             )
 
     def seconds(self, failures: int) -> float:
-        """
-        The time that an instance is left out after so many failures; 0: not at all.
-        """
+        """Return the ejection time after this many consecutive failures, or 0."""
         beyond = failures - self.failures_max
         if beyond < 0:
             return 0.0
@@ -62,9 +61,10 @@ class Outliers:
 @attrs.define(eq=False)
 class Load:
     """
-    The load and the failures of one instance, as this program sees them.
+    This process's view of the load and health of one instance.
 
-    :ivar in_flight: requests whose answers are not complete.
+    :ivar instance: the instance.
+    :ivar in_flight: the number of requests whose responses are incomplete.
 
     .. versionadded:: 1.0
     """
@@ -79,18 +79,16 @@ class Load:
 
     @property
     def is_ejected(self) -> bool:
-        """
-        True if the instance is left out after failures, or is being tried after that.
-        """
+        """True if the instance is ejected or is receiving trial requests."""
         return self._is_tried or self._clock.seconds() < self._until_seconds
 
     def begin(self) -> None:
-        """Count a request that begins."""
+        """Record the start of a request."""
         self.in_flight += 1
         self._is_tried = self._outliers.seconds(self._failures) > 0.0
 
     def end(self) -> None:
-        """Count a request that has ended; its success or failure is reported apart."""
+        """Record the end of a request. Report its success or failure separately."""
         self.in_flight -= 1
         self._is_tried = False
 
@@ -99,10 +97,7 @@ class Load:
         self._failures, self._until_seconds, self._is_tried = 0, 0.0, False
 
     def failed(self) -> None:
-        """
-        Report a failed request; one that began before the instance was left out says
-        nothing new.
-        """
+        """Report a failed request. Requests that predate an ejection are ignored."""
         now = self._clock.seconds()
         if now < self._until_seconds:
             return
@@ -112,20 +107,18 @@ class Load:
 
 class Picker(Protocol):
     """
-    Chooses an instance for the next request.
+    A load-balancing policy, which chooses the instance for each request.
 
     .. versionadded:: 1.0
     """
 
     def pick(self, loads: Sequence[Load]) -> Load:
-        """
-        Choose one of these instances; there is at least one, and they are sorted by id.
-        """
+        """Choose an instance from a non-empty sequence that is sorted by ID."""
 
 
 class RoundRobin:
     """
-    Chooses one instance after the other, also when some come and go.
+    Chooses the instances in turn, even as instances are added and removed.
 
     .. versionadded:: 1.0
     """
@@ -142,8 +135,9 @@ class RoundRobin:
 
 class LeastRequests:
     """
-    Chooses the instance with the fewest unfinished requests; among equals, one after
-    the other.
+    Chooses the instance with the fewest requests in flight.
+
+    Ties are broken by round robin.
 
     .. versionadded:: 1.0
     """

@@ -23,23 +23,23 @@ _OPEN = "open"
 @attrs.define(eq=False, repr=False)
 class Barrier:
     """
-    A barrier: one key that says whether it is blocked; without the key it is open.
+    A barrier that makes processes wait until it is released.
 
-    Guarantees:
+    It is stored in one key, and is open if the key does not exist. Guarantees:
 
-    * A program that begins to wait after ``block()`` has fired does not pass before a
-      call of ``release()``.
-    * All waiting programs pass once it is released, through failures, and even if it is
-      blocked again at once. Only a program that is a thousand events behind, which is
-      how far members' history goes back, may miss such a short release, and waits on.
-    * A block or a release whose answer was lost cannot come to pass after another one
-      that has fired: each writes, and is compared with what it found.
+    * A process that starts waiting after ``block()`` has completed does not pass until
+      ``release()`` is called.
+    * A release lets all waiting processes pass, even if the barrier is blocked again
+      immediately. Only a process that has fallen behind the retained history can miss
+      such a brief release.
+    * A delayed block or release cannot take effect after a later one has completed,
+      because each is a compare-and-swap.
 
-    It stays blocked when the program that blocked it dies; any program may release it.
-    The key must not be removed during the first ``block()``.
+    The barrier stays blocked if the process that blocked it crashes. Any process can
+    release it. Do not delete the key during the first ``block()``.
 
-    :param key: a key of the barrier's own.
-    :param unique: makes unique texts.
+    :param key: a key that is used only by this barrier.
+    :param unique: generates unique strings.
 
     .. versionadded:: 1.0
     """
@@ -53,22 +53,19 @@ class Barrier:
         self._register = Register(self._client, self._key)
 
     def block(self) -> Deferred[None]:
-        """Block the barrier, through failures; fires when it is blocked."""
+        """Block the barrier, retrying until that succeeds."""
         return Deferred.fromCoroutine(self._become(_BLOCKED))
 
     def release(self) -> Deferred[None]:
-        """Open the barrier, through failures; fires when it is open."""
+        """Open the barrier, retrying until that succeeds."""
         return Deferred.fromCoroutine(self._become(_OPEN))
 
     def is_blocked(self) -> Deferred[bool]:
-        """
-        Fires with True if the barrier is blocked, no older than the newest change that
-        any client was told of.
-        """
+        """Check with a linearizable read whether the barrier is blocked."""
         return Deferred.fromCoroutine(self._is_blocked())
 
     def wait(self) -> Deferred[None]:
-        """Wait until the barrier is open; cancelling stops waiting."""
+        """Wait until the barrier is open. Cancel the Deferred to stop waiting."""
         return Deferred.fromCoroutine(self._wait())
 
     async def _become(self, wanted: str) -> None:
@@ -112,10 +109,10 @@ def _passing(node: Node | None) -> frozenset[str]:
 @attrs.define(eq=False, repr=False)
 class Entered(Held):
     """
-    A client's place among those that entered together.
+    A client's participation in one round of a :class:`DoubleBarrier`.
 
-    :ivar round: number of the round, the same for all of them, and greater than that of all
-        who entered before.
+    :ivar round: a number that is the same for all participants, and increases with each
+        round.
 
     .. versionadded:: 1.0
     """
@@ -125,9 +122,9 @@ class Entered(Held):
 
     def leave(self) -> Deferred[None]:
         """
-        Leave the barrier; fires when all that entered together have left, or have died.
+        Leave the barrier, and fire when all participants have left or crashed.
 
-        Waits through failures; after cancelling it the client has left all the same.
+        If you cancel the Deferred, this client still counts as having left.
         """
         return Deferred.fromCoroutine(self._leave())
 
@@ -139,28 +136,26 @@ class Entered(Held):
 @attrs.define(eq=False, repr=False)
 class DoubleBarrier(TicketedDirectory):
     """
-    A double barrier: no client goes on before ``size`` have entered, and none before
-    all of those have left. Then it can be used again.
+    A reusable barrier that makes ``size`` processes start and finish together.
 
     Guarantees:
 
-    * ``enter()`` fires for ``size`` programs, all of which were there at one moment,
-      and for these only; or for fewer, if some of them die or are suspended before they
-      learn of it.
-    * ``leave()`` fires when each of them has left, or has not refreshed its key for
-      ``ttl`` seconds. A program that is suspended for so long counts as gone; its
-      ``entered.when_lost()`` fires when it runs again.
-    * A program that enters while others have not left yet waits for the next round.
+    * ``enter()`` completes when ``size`` processes are waiting at the same time, and
+      only for those processes. If one of them crashes at that moment, the others still
+      proceed.
+    * ``leave()`` completes when every participant has left or has not renewed its key
+      for ``ttl`` seconds. If a participant was suspended for that long, its
+      ``when_lost()`` fires when it resumes.
+    * A process that enters during a round waits for the next round.
 
-    Both wait through failures. It depends on what is there and not on what happened, so
-    nothing is missed when history is lost.
+    Both methods keep waiting through failures, and do not depend on the event history.
 
-    :param path: a directory of its own.
-    :param size: number of clients, the same for all programs.
-    :param ttl: seconds; a third of it passes between two refreshes.
-    :param margin_seconds: None: a tenth of ``ttl``.
-    :param unique: makes unique texts without spaces.
-    :raises ValueError: times that leave nothing to hold, or a size below one.
+    :param path: a path that is used only by this barrier.
+    :param size: the number of participants. Must be the same in all processes.
+    :param ttl: the TTL in seconds. Keys are renewed every third of it.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :param unique: generates unique strings without spaces.
+    :raises ValueError: ``ttl`` is too short for the margin, or ``size`` is less than 1.
 
     .. versionadded:: 1.0
     """
@@ -174,10 +169,10 @@ class DoubleBarrier(TicketedDirectory):
 
     def enter(self) -> Deferred[Entered]:
         """
-        Enter, and wait for the others; cancelling gives the place up.
+        Enter and wait for the other participants. Cancel the Deferred to withdraw.
 
-        :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`LimitExceeded`, :class:`Closed`.
+        :raises kvd.client.ClientError: an error that cannot be retried, such as a
+            denied permission or a closed client.
         """
         folder = f"{self._path}/present"
         return self._queue(folder, self._unique, self._met, self._entered)

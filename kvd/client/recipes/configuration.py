@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 class Absent(Enum):
     """
-    Stands for a value that does not exist; None may be a value.
+    A marker for a missing value, because None can be a valid value.
 
     .. versionadded:: 1.0
     """
@@ -34,10 +34,11 @@ class Absent(Enum):
 @attrs.frozen
 class Changed(Generic[T]):
     """
-    A changed value, with its name.
+    A change to one setting.
 
-    :ivar old: :attr:`Absent.ABSENT`: there was none.
-    :ivar new: :attr:`Absent.ABSENT`: there is none now, and no default.
+    :ivar name: the name of the setting.
+    :ivar old: the previous value, or ``Absent.ABSENT`` if there was none.
+    :ivar new: the new value, or ``Absent.ABSENT`` if there is none and no default.
 
     .. versionadded:: 1.0
     """
@@ -50,7 +51,7 @@ class Changed(Generic[T]):
 @attrs.frozen
 class Settings(Generic[T]):
     """
-    An immutable snapshot of all values, as of one index of the cluster.
+    An immutable snapshot of all settings at one index or revision.
 
     .. versionadded:: 1.0
     """
@@ -62,20 +63,18 @@ class Settings(Generic[T]):
 @renamed(refused="rejected")
 class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     """
-    Follows the values below a directory, by name: ``/config/web/pool/size`` is
-    ``pool/size``.
+    A read-only mapping that tracks the values under a path.
 
-    Guarantees:
+    Names are relative to the path, so ``/config/web/pool/size`` appears as
+    ``pool/size``. Guarantees:
 
-    * It is the directory as of one index, then as of each later change, one after the
-      other; none is skipped unless history was lost, then the present state follows. No
-      index is smaller than the one before, unless a restore has lowered the cluster's.
-      ``settings`` holds all values of one index.
-    * A value that cannot be decoded, or that is not valid, changes nothing: the last
-      good one, or the default, stays; it is reported, and is in ``rejected`` until
-      another one comes or the key is gone.
-    * While the cluster cannot be reached the values stay as they were, and
-      ``age_seconds`` is the time since they were known to be up to date.
+    * Changes are applied in order, and the mapping never returns to an older state
+      unless the cluster is restored from a backup. Changes are skipped only if the
+      watcher falls behind the retained history.
+    * An invalid value is reported and ignored. The mapping keeps the last valid value
+      or the default.
+    * While the cluster is unreachable, the mapping keeps its last values.
+      ``age_seconds`` tells how old they may be.
 
     ::
 
@@ -84,16 +83,18 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         await config.start()
         config["pool/size"]
 
-    :param path: the directory; it need not be there.
-    :param decode: makes a value of a text; None: the text itself. It, and ``validate``,
-        refuse by raising anything.
-    :param defaults: values of names that are not there, or have had no good one.
-    :param validate: called with name and value of each new one.
-    :param changed: called with all settings, and what changed in them; the first time
-        with what differs from the defaults. What it raises is logged.
-    :param rejected: called with a name and the reason; None: the name is logged.
-    :param keys_max: maximum number of keys; more are not followed.
-    :ivar settings: snapshot of the present values.
+    :param path: the path to track. It does not have to exist.
+    :param decode: converts a string to a value, and raises an exception if it is
+        invalid. If None, values are strings.
+    :param defaults: the values of settings that are missing or have never been valid.
+    :param validate: called with the name and decoded value. Raises an exception to
+        reject the value.
+    :param changed: called with all settings and the changes. The first call lists the
+        differences from the defaults. Exceptions are logged.
+    :param rejected: called with the name and the reason when a value is rejected. If
+        None, the name is logged.
+    :param keys_max: the maximum number of keys to track.
+    :ivar settings: a snapshot of the current values.
 
     .. versionadded:: 1.0
     """
@@ -137,12 +138,12 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
     @property
     def index(self) -> int:
-        """The index of the newest change that the values have; at first, 0."""
+        """The index or revision of the latest applied change. Initially 0."""
         return self.settings.index
 
     @property
     def rejected(self) -> Mapping[str, str]:
-        """Names whose present value is not used, with the reason."""
+        """The settings whose stored value is invalid, with the reason for each."""
         return MappingProxyType(self._rejected)
 
     def _take(self, followed: DirectoryView, change: Change | None) -> None:

@@ -16,7 +16,7 @@ from kvd.deprecation import renamed
 
 class NotANumber(ClientError):
     """
-    The counter's key holds something else than a counter.
+    The counter's key contains something other than a counter.
 
     .. versionadded:: 1.0
     """
@@ -26,29 +26,28 @@ class NotANumber(ClientError):
 @attrs.define(eq=False, repr=False)
 class Counter:
     """
-    A counter: one key, whose value is the number and the last client that added to it.
+    An atomic counter that is stored in one key.
 
     Guarantees:
 
-    * An addition that fires was made once, and what it fires with is the number just
-      after it. So no two additions fire with the same number, unless clients subtract.
-    * One that fails with :class:`NoResponse` was not made, and will not be. One that
-      fails with :class:`OutcomeUnknown` was made once, or was not, or will be once: to be
-      sure, give each operation a name, and repeat it with the same one. It fails so if
-      no member answers for ``retry_seconds``, or if more than ``history_max``
-      others were made while its answer was lost; never because of a lost answer alone.
-    * The same operation repeated, by any client, is not made a second time as long as
-      not more than ``history_max`` others were made since.
+    * A successful addition is applied exactly once, and returns the value right after
+      it.
+    * An addition that fails with :class:`~kvd.client.NoResponse` is never applied.
+    * An addition that fails with :class:`~kvd.client.OutcomeUnknown` is applied at most
+      once. This error occurs only if no member responds for ``retry_seconds``, or if
+      more than ``history_max`` other additions hide the outcome.
+    * An addition with an ``operation`` ID can be repeated by any client without being
+      applied twice, within ``history_max`` other additions.
 
-    That holds as long as no client removes the key, or writes to it in another way
-    during an addition. If the key has a plain number, the counter begins there.
+    No other client may delete the key or overwrite it during an addition. If the key
+    contains a plain number, the counter starts there.
 
-    :param key: a key of the counter's own.
-    :param history_max: additions whose names the key's value keeps, each in some
-        33 bytes.
-    :param retry_seconds: time for which an addition, or a look, is tried.
-    :param unique: makes unique texts without spaces.
-    :raises ValueError: fewer than one to be remembered.
+    :param key: a key that is used only by this counter.
+    :param history_max: the number of recent operation IDs to store in the key. Each
+        takes about 33 bytes.
+    :param retry_seconds: how long a read or an addition is retried.
+    :param unique: generates unique strings without spaces.
+    :raises ValueError: ``history_max`` is less than 1.
 
     .. versionadded:: 1.0
     """
@@ -67,25 +66,25 @@ class Counter:
 
     def value(self) -> Deferred[int]:
         """
-        Read the number, no older than the newest addition that any client was told of.
+        Get the current value with a linearizable read.
 
-        :raises NoResponse: no member answers.
-        :raises NotANumber: there is something else.
+        :raises kvd.client.NoResponse: no member responded.
+        :raises NotANumber: the key does not contain a counter.
         """
         return Deferred.fromCoroutine(self._value())
 
     def add(self, amount: int = 1, *, operation: str | None = None) -> Deferred[int]:
         """
-        Add to the counter; one that does not exist yet is 0.
+        Add to the counter, and fire with the new value. A new counter starts at 0.
 
-        :param amount: may be negative.
-        :param operation: a name that this addition has, and no other one, without a
-            space: of an order, for instance. If it is remembered, nothing is added, and
-            the number is what it is now.
-        :raises NoResponse: nothing was added.
-        :raises OutcomeUnknown: it may have been added.
-        :raises NotANumber: there is something else; nothing was added.
-        :raises ValueError: an operation that cannot be written down.
+        :param amount: the amount, which may be negative.
+        :param operation: a unique ID without spaces, such as an order number. If a
+            recent addition had this ID, nothing is added and the current value is
+            returned.
+        :raises kvd.client.NoResponse: nothing was added.
+        :raises kvd.client.OutcomeUnknown: the amount may have been added.
+        :raises NotANumber: the key does not contain a counter. Nothing was added.
+        :raises ValueError: the operation ID is invalid.
         """
         if operation is not None and (
             not operation or operation.split() != [operation]

@@ -221,10 +221,10 @@ class LiveDirectory:
     @property
     def age_seconds(self) -> float:
         """
-        Seconds since the cluster was last known to have nothing newer; at first, inf.
+        The seconds since the data was last known to be current. Initially infinite.
 
-        While all is well it is at most twice the client's ``watch_idle_seconds``, and what it
-        needs for a request.
+        In normal operation, this is at most twice the client's ``watch_idle_seconds``
+        plus the duration of one request.
         """
         if self._current_seconds is None:
             return float("inf")
@@ -234,11 +234,12 @@ class LiveDirectory:
 
     def start(self) -> Deferred[None]:
         """
-        Start following; fires once there is a state, through failures. Cancelling
-        closes it.
+        Start tracking, and fire when the initial state has been loaded.
 
-        :raises ClientError: the server refuses, or there are too many keys; it may be
-            started again.
+        Failures are retried. Canceling the Deferred closes this object.
+
+        :raises kvd.client.ClientError: the server rejected the request, or there are
+            too many keys. You can call this method again.
         """
         if self._running is not None:
             raise RuntimeError("the directory watch has already been started")
@@ -249,7 +250,7 @@ class LiveDirectory:
         return ready
 
     def close(self) -> None:
-        """Stop following; the last state stays known. A waiting :meth:`start` fails."""
+        """Stop tracking, and keep the last state. A pending :meth:`start` fails."""
         self._stop()
         self._settle(Closed("the directory watch is closed"))
 

@@ -22,10 +22,10 @@ T = TypeVar("T")
 @attrs.frozen
 class Leader:
     """
-    The leader of an election, by its name and token.
+    The leader of an election.
 
-    :ivar name: name that the leader gave.
-    :ivar token: greater than that of every leader before.
+    :ivar name: the name under which it campaigned.
+    :ivar token: its fencing token, which is greater than that of every previous leader.
 
     .. versionadded:: 1.0
     """
@@ -36,24 +36,23 @@ class Leader:
 
 class Election(FairLock):
     """
-    An election: candidates queue for it as for a :class:`Lock`, and the one that holds
-    it leads.
+    A leader election, with the same parameters and guarantees as a :class:`Lock`.
 
-    The guarantees are those of a lock. Observers see every leader, in the order in
-    which they led, unless history was lost; then they see the present one. An observer
-    may learn of a leader after its time is over.
-
-    See :class:`FairLock` for its parameters.
+    Observers see every leader in order, unless they fall behind the retained history
+    and skip to the current leader. By the time an observer learns of a leader, that
+    leader may already have been replaced.
 
     .. versionadded:: 1.0
     """
 
     def campaign(self, name: str) -> Deferred[Held]:
         """
-        Wait for leadership; ``held.when_lost()`` says when that is over,
-        ``held.release()`` resigns. Cancelling gives the candidacy up.
+        Wait to become the leader. Cancel the Deferred to withdraw.
 
-        :param name: the candidate's name, for observers.
+        Use ``held.when_lost()`` to detect the loss of leadership, and
+        ``held.release()`` to resign.
+
+        :param name: the candidate's name, which observers see.
         """
         return self._acquire(name)
 
@@ -62,8 +61,10 @@ class Election(FairLock):
         self, name: str, work: Callable[[Held], Coroutine[Any, Any, T]]
     ) -> Deferred[T]:
         """
-        Campaign, work while this candidate leads, and campaign again if the leadership is
-        lost, until the work is done.
+        Run a function while this candidate is the leader, until it completes.
+
+        If leadership is lost, the work is canceled. It restarts from the beginning when
+        the candidate is elected again.
 
         ::
 
@@ -72,8 +73,8 @@ class Election(FairLock):
 
             await election.lead("host-1", work)
 
-        :param work: cancelled when ``held.when_lost()`` fires. What it returns or raises by
-            itself ends the candidacy, and so does cancelling the Deferred.
+        :param work: called with the :class:`Held` leadership. The candidacy ends when
+            it returns or raises an exception, or when you cancel the Deferred.
         """
 
         def is_cancelled() -> bool:
@@ -84,15 +85,12 @@ class Election(FairLock):
         return leading
 
     def leader(self) -> Deferred[Leader | None]:
-        """
-        Read the present leader, no older than the newest change that any client was
-        told of.
-        """
+        """Get the current leader, if there is one, with a linearizable read."""
         nodes = Deferred.fromCoroutine(keys_in(self._client, self._path))
         return nodes.addCallback(partial(_oldest, self._client))
 
     def observe(self) -> Observer:
-        """Follow the leaders, beginning with the present one."""
+        """Return a stream of leaders, starting with the current one."""
         tree = self._client
         # A key with a lease is a candidate's however deep it is.
         view = DirectoryView(tree, self._path, deep=bool(tree.lease_name))
@@ -123,10 +121,9 @@ class Election(FairLock):
 @attrs.define(eq=False, repr=False)
 class Observer(Stream[Leader | None]):
     """
-    Follows the leaders, each different from the one before: ``async for leader in
-    election.observe()``.
+    A stream of an election's leaders. Created by :meth:`Election.observe`.
 
-    None: there is no leader.
+    It yields an item whenever the leader changes. None means that there is no leader.
 
     .. versionadded:: 1.0
     """
@@ -137,14 +134,14 @@ class Observer(Stream[Leader | None]):
 
     def next(self) -> Deferred[Leader | None]:
         """
-        Wait for the next leader; one call at a time.
+        Wait for the next change of leader. Only one call may be pending at a time.
 
-        :raises Closed: the observer or its client was closed.
+        :raises kvd.client.Closed: the observer or its client was closed.
         """
         return Deferred.fromCoroutine(self._next())
 
     def close(self) -> None:
-        """Close the observer; a loop over it ends."""
+        """Close the observer. An ``async for`` loop over it exits."""
         self._followed.close()
 
     async def _next(self) -> Leader | None:

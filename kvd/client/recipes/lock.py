@@ -136,8 +136,10 @@ class TicketedDirectory(RenewedDirectory):
 
     def withdrawn(self) -> Deferred[None]:
         """
-        Fires when the key of a wait that was cancelled is removed, at the latest after
-        ``release_seconds``. If the application exits earlier, others wait for the TTL.
+        Fire when the key of a canceled wait has been deleted.
+
+        This takes at most ``release_seconds``. Await it before exiting. Otherwise other
+        clients may have to wait for the TTL.
         """
         return self._giving_up or succeed(None)
 
@@ -196,14 +198,9 @@ class TicketedDirectory(RenewedDirectory):
 
 class FairLock(TicketedDirectory):
     """
-    Something that clients hold one after the other, in the order in which they came.
+    The base class of locks and elections, which are acquired in arrival order.
 
-    :param path: a directory of its own.
-    :param ttl: seconds; a third of it passes between two refreshes. At least twice the
-        client's ``request_seconds``, or a member that hangs can cost it.
-    :param margin_seconds: None: a tenth of ``ttl``.
-    :param unique: makes unique texts.
-    :raises ValueError: times that leave nothing to hold.
+    See :class:`Lock` for the parameters.
 
     .. versionadded:: 1.0
     """
@@ -224,28 +221,33 @@ class FairLock(TicketedDirectory):
 
 class Lock(FairLock):
     """
-    A lock: a directory in which each waiting client has a key; the oldest key holds the
-    lock.
+    A fair distributed lock with fencing tokens.
 
-    Guarantees:
+    Each contender creates a key under the lock's path, and the oldest key holds the
+    lock. Guarantees:
 
-    * Two holders' tokens are different, and the later one's is greater; in the order of
-      the cluster's log, one's key was gone before the other one held the lock.
-    * A holder that runs is told that the lock is lost before another client can have
-      it, as long as the members' clocks differ by less than ``margin_seconds``, all
-      clocks run at the same pace, and no other client removes its key. A suspended one
-      (a debugger, a sleeping machine) cannot be told in time, and one whose key was
-      removed is told at the next refresh; to be safe in these cases, too, the protected
-      resource has to compare tokens.
-    * Waiting clients get the lock in the order of arrival. One that dies is skipped
-      ``ttl`` seconds after its last refresh.
+    * Each holder's token is greater than that of every previous holder. The previous
+      holder's key is deleted before the next one acquires the lock.
+    * A running holder is notified of a lost lock before another client can acquire it.
+      This requires that the members' clocks differ by less than ``margin_seconds``,
+      that all clocks run at the same rate, and that no other client deletes the key. A
+      suspended holder cannot be notified in time, so a protected resource should also
+      check the token.
+    * Contenders acquire the lock in arrival order. One that crashes is skipped ``ttl``
+      seconds after its last renewal.
 
     ::
 
         async with Lock(client, "/locks/report") as held:
             ...  # held.token, held.when_lost()
 
-    See :class:`FairLock` for its parameters.
+    :param path: a path that is used only by this lock.
+    :param ttl: the TTL in seconds. The key is renewed every third of it. Use at least
+        twice the client's ``request_seconds``, or an unresponsive member can cause the
+        lock to be lost.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :param unique: generates unique strings.
+    :raises ValueError: ``ttl`` is too short for the margin.
 
     .. versionadded:: 1.0
     """
@@ -254,11 +256,10 @@ class Lock(FairLock):
 
     def acquire(self) -> Deferred[Held]:
         """
-        Wait for the lock, through failures of members too; cancelling gives the place
-        up.
+        Wait for the lock, retrying through failures. Cancel the Deferred to give up.
 
-        :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`LimitExceeded`, :class:`Closed`.
+        :raises kvd.client.ClientError: an error that cannot be retried, such as a
+            denied permission or a closed client.
         """
         return self._acquire()
 

@@ -37,7 +37,7 @@ _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
 
 class Full(ClientError):
     """
-    The queue holds its maximum of items; nothing was put.
+    The queue has reached ``size_max``. The item was not added.
 
     .. versionadded:: 1.0
     """
@@ -54,10 +54,12 @@ class ClaimLost(ClientError):
 @attrs.frozen
 class Item:
     """
-    One item of a queue.
+    An item in a queue.
 
-    :ivar name: name of its key. In the v2 API names sort in the order in which items were put.
-    :ivar attempts: number of times that it was claimed.
+    :ivar name: the unique name of its key. With the v2 API, names sort in insertion
+        order.
+    :ivar text: the content of the item.
+    :ivar attempts: the number of times that it has been claimed.
 
     .. versionadded:: 1.0
     """
@@ -101,12 +103,12 @@ class Entry:
 @attrs.define(eq=False, repr=False)
 class Claim(Held):
     """
-    A claimed item, which this client alone works on as long as the claim is not lost.
+    A worker's exclusive claim on a queue item.
 
-    ``release()`` gives it back: it is the next one that is taken, unless older ones are.
+    ``release()`` returns the item to the queue, ahead of all newer items.
 
-    :ivar item: the item with the number of attempts, this one among them.
-    :ivar token: the claim's; each later claim on the same item has a greater one.
+    :ivar item: the claimed item. Its ``attempts`` includes this claim.
+    :ivar token: the fencing token, which increases with each claim on the item.
 
     .. versionadded:: 1.0
     """
@@ -117,15 +119,16 @@ class Claim(Held):
 
     def done(self) -> Deferred[None]:
         """
-        Finish the item; fires when it is removed from the queue, and will not come
-        again.
+        Mark the item as finished and remove it from the queue.
 
-        Tried as long as the claim is held, and once if it is not.
+        The request is retried while the claim is held. If the claim is already lost, it
+        is tried once.
 
-        :raises ClaimLost: the claim was lost; another client works on it, too.
-        :raises OutcomeUnknown: the outcome is unknown, and the claim was lost; it may come
-            again.
-        :raises NoResponse: the claim was lost; it will come again.
+        :raises ClaimLost: another worker has claimed the item.
+        :raises kvd.client.OutcomeUnknown: the claim was lost, and the item may be
+            delivered again.
+        :raises kvd.client.NoResponse: the claim was lost, and the item will be
+            delivered again.
         """
         return Deferred.fromCoroutine(self._done())
 
@@ -277,25 +280,18 @@ def _is_limit(_: object, __: object, limit: int | None) -> None:
 @attrs.define(eq=False, repr=False)
 class Queue(RenewedDirectory):
     """
-    A queue: items in the order in which they were put, each claimed by one client at a
-    time.
+    A first-in, first-out work queue with at-least-once delivery.
 
     Guarantees:
 
-    * An item whose ``put()`` has fired stays until a worker's ``done()``, or until it
-      was claimed ``attempts_max`` times and is set aside. So it is worked on at least
-      once; again if a claim was lost, or if a worker died before its ``done()``.
-    * No other client can claim an item while its claim is held; a worker that runs is
-      told before its claim is lost. As with a :class:`Lock`, members' clocks may differ
-      by less than ``margin_seconds``, and a suspended worker cannot be told in time:
-      then its ``done()`` fails with :class:`ClaimLost` if another one has claimed the
-      item. A resource that the work changes can compare ``claim.token``.
-    * First in, first out: in the order of the cluster's log no item is claimed before
-      all that were put earlier have been. One that comes again, because its claim was
-      released or ran out, is taken before all that were put later, by every worker that
-      has learned of it.
-    * A put that fails with :class:`NoResponse` or :class:`Full` put nothing; one with
-      :class:`OutcomeUnknown` may have, and putting again may put it twice.
+    * After ``put()`` succeeds, the item stays until a worker calls ``done()``, or until
+      it has been claimed ``attempts_max`` times and is set aside. It is delivered again
+      if its worker crashes or loses the claim.
+    * No other worker can claim an item while its claim is held. A worker is notified
+      before it loses a claim, under the same conditions as for a :class:`Lock`. Use
+      ``claim.token`` as a fencing token.
+    * Items are first claimed in insertion order. If a claim is released or expires,
+      workers take that item before newer ones, as soon as they learn of it.
 
     ::
 
@@ -304,15 +300,16 @@ class Queue(RenewedDirectory):
         ...  # claim.item.text, claim.item.attempts, claim.when_lost()
         await claim.done()
 
-    :param path: a directory of its own.
-    :param ttl: seconds after which a dead worker's claim runs out.
-    :param margin_seconds: None: a tenth of ``ttl``.
-    :param size_max: items, those set aside among them; a put looks before it puts, so
-        there can be as many more as put at one time. None: no limit, and no check.
-    :param attempts_max: claims of one item, after which it is set aside. None: no limit.
-    :param retry_seconds: time for which a put whose answer was lost is looked for.
-    :param unique: makes unique texts without spaces.
-    :raises ValueError: times that leave nothing to hold, or limits below one.
+    :param path: a path that is used only by this queue.
+    :param ttl: the seconds after which a crashed worker's claim expires.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :param size_max: the maximum number of items, including failed ones. Concurrent puts
+        can exceed it. None disables the check.
+    :param attempts_max: the number of claims after which an item is set aside as
+        failed, or None for no limit.
+    :param retry_seconds: how long ``put()`` looks for its item after a lost response.
+    :param unique: generates unique strings without spaces.
+    :raises ValueError: ``ttl`` is too short for the margin, or a limit is less than 1.
 
     .. versionadded:: 1.0
     """
@@ -325,39 +322,38 @@ class Queue(RenewedDirectory):
 
     def put(self, text: str) -> Deferred[str]:
         """
-        Put an item at the end; fires with its name.
+        Append an item, and fire with its name.
 
-        :raises Full: there are ``size_max`` already.
-        :raises NoResponse: no member answers; nothing was put.
-        :raises OutcomeUnknown: it is not in the queue now: it was not put, or will be yet, or it
-            was done already.
+        :raises Full: the queue has reached ``size_max``.
+        :raises kvd.client.NoResponse: no member responded. The item was not added.
+        :raises kvd.client.OutcomeUnknown: the item is not in the queue now, but it may
+            be added later or may already have been processed. Retrying can create a
+            duplicate.
         """
         return Deferred.fromCoroutine(self._put(text))
 
     def take(self) -> Deferred[Claim]:
         """
-        Wait for an item and claim it, through failures; cancelling gives it up.
+        Wait for an item and claim it. Cancel the Deferred to stop waiting.
 
-        :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`LimitExceeded`, :class:`Closed`.
+        :raises kvd.client.ClientError: an error that cannot be retried, such as a
+            denied permission or a closed client.
         """
         return Deferred.fromCoroutine(self._take())
 
     def items(self) -> Deferred[tuple[Item, ...]]:
-        """
-        All items that are not done, oldest first, whether they are claimed or not.
-        """
+        """List all unfinished items, claimed or not, oldest first."""
         return Deferred.fromCoroutine(self._items("items"))
 
     def failed(self) -> Deferred[tuple[Item, ...]]:
-        """The items that were set aside after too many attempts, oldest first."""
+        """List the items that were set aside after too many attempts, oldest first."""
         return Deferred.fromCoroutine(self._items("failed"))
 
     def discard(self, item: Item) -> Deferred[None]:
         """
-        Remove an item that was set aside; fires when it is gone.
+        Delete an item that was set aside.
 
-        :raises OutcomeUnknown: it may be.
+        :raises kvd.client.OutcomeUnknown: the item may or may not have been deleted.
         """
         key = f"{self._in('failed')}/{item.name}"
         return Deferred.fromCoroutine(forget(self._client, key))

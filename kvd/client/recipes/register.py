@@ -22,9 +22,9 @@ from kvd.client.values import Node, Response
 
 class AmbiguousWrite(OutcomeUnknown):
     """
-    Another client changed the key since: before the change was made, or after it.
+    Another client has changed the key, which hides the outcome of a write.
 
-    It was made or it was not; it will not be made any more.
+    The write may or may not have been applied, but it cannot be applied later.
 
     .. versionadded:: 1.0
     """

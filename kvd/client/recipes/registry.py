@@ -63,12 +63,12 @@ def _is_address(_: object, __: object, value: str) -> None:
 @attrs.frozen
 class Instance:
     """
-    One instance of a service: its id, address and data.
+    An instance of a service.
 
-    :ivar id: its own among all of that name.
-    :ivar address: host and port, or a URL, as its readers expect.
-    :ivar metadata: more about it: a zone, a version, a weight.
-    :raises ValueError: what cannot be a key, an address, or metadata.
+    :ivar id: an ID that is unique within the service.
+    :ivar address: a URL or a ``host:port`` pair.
+    :ivar metadata: additional information, such as a zone, version or weight.
+    :raises ValueError: the ID, address or metadata is invalid.
 
     .. versionadded:: 1.0
     """
@@ -78,7 +78,11 @@ class Instance:
     metadata: Mapping[str, str] = attrs.field(factory=dict, converter=_texts)
 
     def written(self, session: str) -> str:
-        """The value of its key; the session makes it this registration's own."""
+        """
+        Return the value of the instance's key for one registration session.
+
+        :meta private:
+        """
         said = {
             "address": self.address,
             "metadata": self.metadata,
@@ -99,18 +103,17 @@ def _read(node: Node) -> Instance | None:
 @attrs.define(eq=False, repr=False)
 class Instances(LiveDirectory):
     """
-    The list of all instances that are registered under one name; it keeps itself up to
-    date.
+    A live list of the registered instances of one service.
 
-    It is the list as of one index after another; none is skipped unless history was
-    lost, then it is the present one. A dead instance is on it until its time to live is
-    over. While the cluster cannot be reached the list stays as it was, and
-    ``age_seconds`` is the time since it was known to be up to date.
+    Changes are applied in order, and are skipped only if the list falls behind the
+    retained history. A crashed instance stays listed until its TTL expires. While the
+    cluster is unreachable, the list keeps its last contents, and ``age_seconds`` tells
+    how old they may be.
 
-    :param changed: called with the new list if it differs from the last one; what it
-        raises is logged.
-    :ivar now: instances, sorted by id; empty before the first list is known.
-    :ivar index: index of the newest change that the list has; at first, 0.
+    :param changed: called with the new list after each change. Exceptions are logged.
+    :ivar now: the current instances, sorted by ID. Empty until the first list is
+        loaded.
+    :ivar index: the index or revision of the latest applied change. Initially 0.
 
     .. versionadded:: 1.0
     """
@@ -125,7 +128,7 @@ class Instances(LiveDirectory):
 
     @property
     def unreadable(self) -> tuple[str, ...]:
-        """Keys in the directory that were not written by a registration."""
+        """The keys under the service's path that are not valid registrations."""
         return tuple(key for key, (_, read) in self._by_key.items() if read is None)
 
     def _take(self, followed: DirectoryView, _: Change | None) -> None:
@@ -147,7 +150,7 @@ class Instances(LiveDirectory):
 
 class Replaced(ClientError):
     """
-    Another client has registered under the same id.
+    Another client has registered an instance with the same ID.
 
     .. versionadded:: 1.0
     """
@@ -157,7 +160,7 @@ class Replaced(ClientError):
 @attrs.define(eq=False, repr=False)
 class Registration:
     """
-    The registration of an instance, until it is stopped or replaced.
+    Keeps an instance registered until it is stopped or replaced.
 
     ::
 
@@ -166,8 +169,7 @@ class Registration:
                           |                                        |
                           `--- stopped, replaced ---> over <-------'
 
-    Made by :meth:`ServiceRegistry.register`; :class:`ServiceRegistry` has the
-    guarantees.
+    Create one with :meth:`ServiceRegistry.register`.
 
     .. versionadded:: 1.0
     """
@@ -191,21 +193,22 @@ class Registration:
 
     @property
     def is_finished(self) -> bool:
-        """True if it was stopped or replaced, and will not be registered again."""
+        """True if the registration was stopped or replaced, and will not be renewed."""
         return self._over is not None
 
     def when_lost(self) -> Deferred[str]:
-        """Fires with the reason when the instance is not registered, or no longer."""
+        """Fire with the reason as soon as the instance is not registered."""
         if not self.is_registered:
             return succeed(self._why)
         return self._to_be_lost.add()
 
     def when_registered(self) -> Deferred[None]:
         """
-        Fires once the instance is registered, or is so again.
+        Fire as soon as the instance is registered.
 
-        :raises Replaced: another client has registered its id.
-        :raises Closed: it was stopped, or the client was closed.
+        :raises Replaced: another client has registered the same ID.
+        :raises kvd.client.Closed: the registration was stopped or the client was
+            closed.
         """
         if self._over is not None:
             return fail(self._over)
@@ -215,10 +218,10 @@ class Registration:
 
     def stop(self) -> Deferred[None]:
         """
-        Remove the instance from the list; fires when that is done. Never fails.
+        Unregister the instance, and fire when it is removed. Never fails.
 
-        If no member responds it fires after the client's ``release_seconds``. Cancelling
-        it does not stop the removal.
+        If no member responds, the Deferred fires after the client's
+        ``release_seconds``. Canceling it does not stop the removal.
         """
         returning, self._returning = self._returning, None
         self._end(Closed("the registration was stopped"))
@@ -228,9 +231,10 @@ class Registration:
 
     async def enter(self) -> None:
         """
-        Register the instance; an older one with this id is replaced.
+        Register the instance, replacing any older one with the same ID.
 
-        :raises ClientError: what waiting does not help against.
+        :raises ClientError: an error that cannot be retried.
+        :meta private:
         """
         try:
             while not await self._tried(replaces=True):
@@ -301,22 +305,20 @@ class Registration:
 @attrs.define(eq=False, repr=False)
 class ServiceRegistry(RenewedDirectory):
     """
-    The registry of services: a directory for each, in which each instance has a key.
+    A service registry that stores one expiring key for each instance.
 
     Guarantees:
 
-    * A registered instance that runs is in the list. If its key is lost (no member
-      could be reached for ``ttl`` seconds, or the key was removed) it is told so, and
-      registered again as soon as possible. It is told ``margin_seconds`` before clients
-      can miss it, as long as the members' clocks differ by less than that; if its key
-      was removed, at the next refresh, after a third of ``ttl`` at the latest.
-    * An instance that dies leaves the list ``ttl`` seconds after its last refresh, as
-      soon as there is a leader to remove it; one that stops leaves at once.
-    * Of two with one id the one that registered later is in the list, and the other one
-      is told that it was replaced and does not come back. Writes of an older one that
-      arrive late never replace a newer one.
-    * Every list converges: it is the directory as of one index after another, whichever
-      members answer. It says how old it is when it cannot be kept up to date.
+    * A running instance stays listed. If its key expires or is deleted, it is notified
+      and registered again as soon as possible. The timing of the notification is the
+      same as for a :class:`Lock`.
+    * A crashed instance is removed ``ttl`` seconds after its last renewal, provided
+      that the cluster has a leader. An instance that stops cleanly is removed
+      immediately.
+    * If two instances use the same ID, the later one replaces the earlier one
+      permanently. Delayed writes from the earlier instance cannot undo that.
+    * Lists of instances never return to an older state, even when the client switches
+      members, unless the cluster is restored from a backup.
 
     ::
 
@@ -325,12 +327,12 @@ class ServiceRegistry(RenewedDirectory):
         instances = registry.instances("web")
         await instances.start()  # instances.now
 
-    :param path: a directory of the registry's own.
-    :param ttl: seconds; a third of it passes between two refreshes.
-    :param margin_seconds: None: a tenth of ``ttl``.
-    :param instances_max: maximum number for one service; a longer list is not followed.
-    :param unique: makes unique texts.
-    :raises ValueError: times that leave nothing to hold.
+    :param path: a path that is used only by this registry.
+    :param ttl: the TTL in seconds. Keys are renewed every third of it.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :param instances_max: the maximum number of instances to track for one service.
+    :param unique: generates unique strings.
+    :raises ValueError: ``ttl`` is too short for the margin.
 
     .. versionadded:: 1.0
     """
@@ -340,7 +342,7 @@ class ServiceRegistry(RenewedDirectory):
 
     @property
     def clock(self) -> IReactorTime:
-        """The clock of the client."""
+        """The client's clock."""
         return self._client.clock
 
     def register(
@@ -351,15 +353,14 @@ class ServiceRegistry(RenewedDirectory):
         metadata: Mapping[str, str] | None = None,
     ) -> Deferred[Registration]:
         """
-        Register an instance; fires when it is registered, through failures of members
-        too.
+        Register an instance, retrying through failures.
 
-        Cancelling gives it up.
+        Cancel the Deferred to give up.
 
-        :param address: host and port, or a URL.
-        :raises ValueError: what cannot be a key or an address.
-        :raises ClientError: what waiting does not help against: a :class:`KeysError`,
-            :class:`LimitExceeded`, :class:`Closed`.
+        :param address: a URL or a ``host:port`` pair.
+        :raises ValueError: the service name, ID or address is invalid.
+        :raises kvd.client.ClientError: an error that cannot be retried, such as a
+            denied permission or a closed client.
         """
         key = f"{self._folder(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})
@@ -374,9 +375,9 @@ class ServiceRegistry(RenewedDirectory):
         changed: Callable[[tuple[Instance, ...]], object] | None = None,
     ) -> Instances:
         """
-        The list of a service's instances; it follows them once it is started.
+        Create a live list of a service's instances. Call its ``start()`` method.
 
-        :param changed: called with each list that differs from the one before.
+        :param changed: called with the new list after each change.
         """
         return Instances(
             self._client,

@@ -35,10 +35,11 @@ T = TypeVar("T")
 @attrs.frozen
 class Message:
     """
-    A message that was published in a topic.
+    A message in a topic.
 
-    :ivar offset: greater than that of every message published before; an index of the
-        cluster, so offsets have gaps.
+    :ivar offset: the etcd index at which it was published. Offsets increase but are not
+        consecutive.
+    :ivar text: the content of the message.
 
     .. versionadded:: 1.0
     """
@@ -48,16 +49,16 @@ class Message:
 
     @property
     def position(self) -> int:
-        """The offset up to which a client that has this message has seen everything."""
+        """The position of a subscription that has just delivered this message."""
         return self.offset
 
 
 @attrs.frozen
 class Missed:
     """
-    Messages may have been removed by their retention before this subscription saw them.
+    A notice that messages may have expired before the subscription read them.
 
-    Those would have had offsets greater than ``after`` and less than ``before``.
+    Their offsets would be greater than ``after`` and less than ``before``.
 
     .. versionadded:: 1.0
     """
@@ -67,7 +68,7 @@ class Missed:
 
     @property
     def position(self) -> int:
-        """The offset up to which everything was seen or is gone."""
+        """The position of a subscription that has just delivered this notice."""
         return self.before - 1
 
 
@@ -171,8 +172,10 @@ Delivery: TypeAlias = Message | Missed
 
 class PositionLost(ClientError):
     """
-    The saved position of a durable subscription has changed: another subscription with
-    its name goes on, or it was removed. Or this cluster has not come to that position.
+    The saved position of a durable subscription is no longer valid.
+
+    Another subscription with the same name has changed it, it was deleted, or it is
+    ahead of the cluster's current index.
 
     .. versionadded:: 1.0
     """
@@ -181,7 +184,7 @@ class PositionLost(ClientError):
 @attrs.define(eq=False, repr=False)
 class Subscription(Stream[Delivery]):
     """
-    The messages of a topic from some point on; made by :meth:`Topic.subscribe`.
+    A stream of a topic's messages. Created by :meth:`Topic.subscribe`.
 
     ::
 
@@ -190,8 +193,8 @@ class Subscription(Stream[Delivery]):
                 case Message(): ...
                 case Missed(): ...
 
-    Nothing is fetched before it is asked for; only after history was lost, what is
-    retained is read at once.
+    Messages are fetched on demand. If the subscription falls behind the event history,
+    it reads all retained messages at once.
 
     .. versionadded:: 1.0
     """
@@ -210,26 +213,25 @@ class Subscription(Stream[Delivery]):
 
     @property
     def position(self) -> int:
-        """
-        The offset up to which every message was delivered, or was reported as missed.
-        """
+        """The offset up to which every message was delivered or reported as missed."""
         return self._delivered if self._ready else self._seen
 
     def start(self) -> Deferred[int]:
         """
-        Settle the offset after which messages are delivered; fires with it.
+        Determine the offset after which messages are delivered, and fire with it.
 
-        A subscription begins here, or with the first message that is asked for.
+        A subscription starts at this call or at the first call to :meth:`next`.
         """
         return self._alone(self._start())
 
     def next(self) -> Deferred[Delivery]:
         """
-        Wait for the next message, or the report that some were missed; one call at a
-        time.
+        Wait for the next :class:`Message` or :class:`Missed`.
 
-        :raises Closed: the subscription or its client was closed.
-        :raises KeysError: the server refuses.
+        Only one call may be pending at a time.
+
+        :raises kvd.client.Closed: the subscription or its client was closed.
+        :raises kvd.client.KeysError: the server rejected the request.
         """
         return self._alone(self._next())
 
@@ -319,7 +321,9 @@ class Subscription(Stream[Delivery]):
 @attrs.define(eq=False, repr=False)
 class DurableSubscription(Subscription):
     """
-    A subscription whose position is kept in the cluster; made by :meth:`Topic.durable`.
+    A subscription that stores its position in the cluster.
+
+    Create one with :meth:`Topic.durable`.
 
     ::
 
@@ -338,12 +342,13 @@ class DurableSubscription(Subscription):
 
     def done(self, item: Delivery) -> Deferred[None]:
         """
-        Save that this message and all before it need not come again, through failures.
+        Record that this message and all earlier ones have been processed.
 
-        It costs a write, so call it for every hundredth item only if there are many.
+        Each call costs a write, so call it only occasionally if there are many
+        messages.
 
-        :raises PositionLost: another subscription saved another position.
-        :raises ClientError: what waiting does not help against.
+        :raises PositionLost: another subscription has saved a different position.
+        :raises kvd.client.ClientError: an error that cannot be retried.
         """
 
         def save() -> Deferred[None]:

@@ -29,28 +29,24 @@ from kvd.client.recipes.subscription import (
 @attrs.define(eq=False, repr=False)
 class Topic:
     """
-    A topic: a directory of messages in the order in which they were published.
+    An ordered log of messages for publish and subscribe. Requires a v2 client.
 
     Guarantees:
 
-    * A message whose ``publish`` has fired is in the topic once, after all that were in
-      it before, until its retention is over. If ``publish`` raises :class:`OutcomeUnknown`, it
-      is there once, or will be, or never.
-    * A subscription delivers messages in the order of their offsets, none twice, and
-      none is left out that is still retained when the subscription gets to it, whichever
-      members answer and however often connections break.
-    * Members remember the newest 1000 events of the whole store. A subscription that
-      falls behind them reads what is retained, and goes on after that. If retention can
-      have removed messages that it did not see, it says so by :class:`Missed` in their
-      place. It always does so after a loss; it may also do so when no message was
-      published for long.
-    * A durable subscription goes on after what was ``done``; what was delivered and not
-      done comes again, with the same offset: each message at least once.
+    * After ``publish()`` succeeds, the message is stored exactly once, after all
+      earlier messages, until its retention expires.
+    * A subscription delivers every retained message once and in offset order, across
+      reconnections and member failures.
+    * If messages expire before a subscription reads them, it delivers :class:`Missed`
+      in their place. This can be a false alarm if nothing has been published for a long
+      time.
+    * A durable subscription resumes after the last message that was marked as done, so
+      each message is delivered at least once.
 
-    For that, all programs have to use a topic with the same retention, no other client
-    may remove messages, clocks may differ by a tenth of ``retain_seconds``, and the
-    reactor's is not set back. All messages that are retained have to fit into one
-    answer (``Limits.body_bytes_max``).
+    All processes must use the same retention settings, and no other client may delete
+    messages. Clocks may differ by at most a tenth of ``retain_seconds``, and the
+    reactor's clock must not be set back. All retained messages must fit in one response
+    (``Limits.body_bytes_max``).
 
     ::
 
@@ -61,14 +57,15 @@ class Topic:
                 case Message(): ...
                 case Missed(): ...
 
-    :param path: a directory of the topic's own.
-    :param retain_seconds: least time for which a message is kept; None: the number decides.
-    :param retain_max: least number of the newest messages that are kept; the oldest of more are
-        removed by the publishers, each after every tenth part of it. None: the time
-        decides.
-    :param unique: makes unique texts.
-    :raises ValueError: neither a time nor a number.
-    :raises TypeError: a client of the v3 API, which needs no topic.
+    :param path: a directory that is used only by this topic.
+    :param retain_seconds: the minimum time for which a message is kept. If None, only
+        ``retain_max`` applies.
+    :param retain_max: the minimum number of recent messages to keep. Publishers delete
+        older ones in batches of a tenth of this number. If None, only
+        ``retain_seconds`` applies.
+    :param unique: generates unique strings.
+    :raises ValueError: neither retention setting is given.
+    :raises TypeError: the client uses the v3 API.
 
     .. versionadded:: 1.0
     """
@@ -93,25 +90,26 @@ class Topic:
 
     def publish(self, text: str) -> Deferred[int]:
         """
-        Publish a message; fires with its offset once it is there.
+        Publish a message, and fire with its offset.
 
-        To publish several in order, wait for each before the next. If too many are
-        retained, it fires when the oldest are gone, too.
+        To preserve the order of several messages, wait for each call before making the
+        next. If the call also has to delete old messages, it fires after that.
 
-        :raises NoResponse: nothing was published.
-        :raises OutcomeUnknown: it is not there, and may yet come; to publish it again may make
-            two of it.
-        :raises ClientError: what the server or a limit refuses.
+        :raises kvd.client.NoResponse: the message was not published.
+        :raises kvd.client.OutcomeUnknown: the message may still appear. Retrying can
+            create a duplicate.
+        :raises kvd.client.ClientError: the server rejected the request, or a limit was
+            reached.
         """
         return Deferred.fromCoroutine(self._publish(text))
 
     def subscribe(self, *, after: int | None = None) -> Subscription:
         """
-        Subscribe to the messages of the topic.
+        Subscribe to the topic.
 
-        :param after: an offset, after which the first message comes; 0: with all that
-            are retained; None: what is published after it has started.
-        :raises ValueError: there is nothing before the beginning.
+        :param after: start after this offset. Use 0 for all retained messages, or None
+            for new messages only.
+        :raises ValueError: the offset is negative.
         """
         if after is not None and after < 0:
             raise ValueError("the offset passed as 'after' must not be negative")
@@ -119,14 +117,14 @@ class Topic:
 
     def durable(self, name: str, *, oldest: bool = False) -> DurableSubscription:
         """
-        Subscribe by a name, and go on after the last message that was done under it.
+        Create a named subscription that resumes from its saved position.
 
-        Use only one subscription with that name at a time, for example by a
+        Only one subscription at a time may use a name. You can enforce that with a
         :class:`Lock`.
 
-        :param oldest: if there was none by that name yet, begin with all messages that
-            are retained, and not with what is published from now on.
-        :raises ValueError: a name that can be no key.
+        :param oldest: if there is no saved position, start with the oldest retained
+            message instead of the next new one.
+        :raises ValueError: the name is not valid in a key.
         """
         return DurableSubscription(
             self._client,
@@ -138,9 +136,9 @@ class Topic:
 
     def forget(self, name: str) -> Deferred[None]:
         """
-        Remove the saved position of a durable subscription, if there is one.
+        Delete the saved position of a durable subscription, if there is one.
 
-        :raises ClientError: whatever a deletion raises.
+        :raises kvd.client.ClientError: the deletion failed.
         """
         return Deferred.fromCoroutine(forget(self._client, self._position_key(name)))
 

@@ -1,8 +1,8 @@
 """
-A client for the v3 API of kvd and of etcd, on Twisted.
+A Twisted client for the v3 API of kvd and etcd.
 
-What is named here may be relied on; the modules below may change between releases.
-``TLS``, ``Limits`` and the errors that are not named here are those of :mod:`kvd.client`.
+``TLS``, ``Limits`` and the general errors are in :mod:`kvd.client`. The names exported
+here are stable. The submodules may change between releases.
 
 .. versionadded:: 1.0
 """

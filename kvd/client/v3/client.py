@@ -41,27 +41,32 @@ T = TypeVar("T")
 @attrs.define(eq=False, repr=False, slots=False)
 class Client(ClusterClient):
     """
-    A client of the v3 API, of kvd or of etcd from 3.4 on.
+    A client for the v3 API of kvd, or of etcd 3.4 or later.
 
-    Every method that sends a request returns a Deferred, which can be awaited.
-    Cancelling it only stops the waiting: a write may be carried out all the same. Each
-    raises :class:`~kvd.client.ClientError`, of which :class:`~kvd.client.RequestRejected` is the
-    server's own refusal, :class:`~kvd.client.NoResponse` means that nothing was changed,
-    and :class:`~kvd.client.OutcomeUnknown` that a write may or may not have been carried out.
+    Every method that sends a request returns a Deferred. Canceling the Deferred only
+    stops the wait, so a write may still be applied.
 
-    Keys and values are text, which is UTF-8 there, or bytes; they come back as bytes.
+    Requests fail with a :class:`~kvd.client.ClientError`.
+    :class:`~kvd.client.RequestRejected` means that the server rejected the request, and
+    :class:`~kvd.client.NoResponse` means that it had no effect.
+    :class:`~kvd.client.OutcomeUnknown` means that a write may have been applied.
 
-    :param reactor: connections and time; not imported, so any one will do.
-    :param endpoints: URLs of client ports; the last that answered is asked first.
-    :param tls: certificates for https; None: those that the system trusts.
-    :param auth: a user's name and password.
-    :param sync_seconds: ask for the cluster's members before a request if it was not
-        done for so long; None: only when :meth:`sync` is called.
-    :param http: something like ``treq.client.HTTPClient`` instead of its own one.
-    :param observe: called with an endpoint and a request before each is sent.
-    :param namespace: put before every key, and taken off again: of others the client
-        knows nothing.
-    :raises ValueError: an endpoint, or a certificate, that cannot be used.
+    Keys and values can be ``bytes`` or ``str``, which is encoded as UTF-8. Results
+    contain bytes.
+
+    :param reactor: the reactor to use for connections and timers.
+    :param endpoints: the members' client URLs. The one that responded last is tried
+        first.
+    :param tls: certificates for HTTPS. By default, the system's CAs are trusted.
+    :param auth: a user name and password.
+    :param sync_seconds: update the endpoints before a request if they are older than
+        this. If None, they are updated only by :meth:`sync`.
+    :param http: a replacement for the built-in ``treq.client.HTTPClient``.
+    :param observe: called with the endpoint and the request before each request is
+        sent.
+    :param namespace: a prefix that is added to every key sent and removed from every
+        key received. The client does not see keys outside it.
+    :raises ValueError: an endpoint or certificate is invalid.
 
     .. versionadded:: 1.0
     """
@@ -78,7 +83,11 @@ class Client(ClusterClient):
 
     @property
     def tree(self) -> Tree:
-        """The keys as :mod:`kvd.client.recipes` need them."""
+        """
+        The view of the keys that recipes use.
+
+        :meta private:
+        """
         return Tree(self, self._gateway)
 
     # -- keys -----------------------------------------------------------------------------
@@ -86,7 +95,7 @@ class Client(ClusterClient):
     def get(
         self, key: Text, *, revision: int = 0, serializable: bool = False
     ) -> Deferred[KeyValue | None]:
-        """Read a key, as :meth:`range` does; None: it does not exist."""
+        """Read one key, or fire with None if it does not exist. See :meth:`range`."""
         asked = self.range(only_key(key), revision=revision, serializable=serializable)
         return asked.addCallback(lambda found: found.kvs[0] if found.kvs else None)
 
@@ -100,14 +109,14 @@ class Client(ClusterClient):
         serializable: bool = False,
     ) -> Deferred[Listing]:
         """
-        Read keys, in the order of their bytes.
+        Read a range of keys, sorted in byte order.
 
-        :param limit: at most so many; 0: all.
-        :param revision: time at which they are read; 0: now.
-        :param keys_only: True: the values are left out.
-        :param serializable: True: the member that is asked tells what it knows; it may lag
-            behind, but needs no quorum.
-        :raises Compacted: the revision is no longer kept.
+        :param limit: the maximum number of keys, or 0 for no limit.
+        :param revision: the revision to read at, or 0 for the latest.
+        :param keys_only: omit the values.
+        :param serializable: read from one member's local state. This needs no quorum,
+            but the result may be stale.
+        :raises Compacted: the revision has been compacted.
         """
         get = Get(
             keys,
@@ -126,10 +135,10 @@ class Client(ClusterClient):
 
     async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[KeyValue]:
         """
-        Read any number of keys, some at a time and all as they were at one revision.
+        Iterate over a range of keys in pages, all at the same revision.
 
-        :param page: number of keys that one request reads.
-        :raises Compacted: while they were read, that revision was given up.
+        :param page: the number of keys to read in each request.
+        :raises Compacted: the revision was compacted during the scan.
         """
         async for listing in self._pages(keys, page):
             for kv in listing.kvs:
@@ -144,21 +153,21 @@ class Client(ClusterClient):
         when: Sequence[Compare] = (),
     ) -> Deferred[int]:
         """
-        Write a key; fires with the revision.
+        Write a key, and fire with the new revision.
 
-        :param lease: the key goes when the lease ends; None: it stays.
-        :param when: conditions that have to hold.
-        :raises CompareFailed: one does not; nothing was changed.
-        :raises LeaseNotFound: the lease has ended.
+        :param lease: a lease to attach the key to. If None, the key does not expire.
+        :param when: conditions that must all be true.
+        :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
+        :raises LeaseNotFound: the lease has expired or was revoked.
         """
         return self._write(Put(key, value, lease=lease), key, when)
 
     def delete(self, keys: Keys, *, when: Sequence[Compare] = ()) -> Deferred[int]:
         """
-        Remove keys; fires with their number.
+        Delete keys, and fire with the number that were deleted.
 
-        :param when: conditions that have to hold.
-        :raises CompareFailed: one does not; nothing was changed.
+        :param when: conditions that must all be true.
+        :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
         """
         return self._write(Delete(keys), keys, when)
 
@@ -171,10 +180,10 @@ class Client(ClusterClient):
         idempotent: bool = False,
     ) -> Deferred[TxnResult]:
         """
-        Carry out some operations if all conditions hold, else others, at one revision.
+        Atomically run ``then`` if all conditions are true, or else ``otherwise``.
 
-        :param idempotent: a second time would change nothing more, so that the request goes
-            on to the next endpoint when its answer is lost.
+        :param idempotent: the transaction is safe to apply twice, so the client may
+            retry it on another endpoint if the response is lost.
         """
         txn = Txn(when=when, then=then, otherwise=otherwise)
         reads = all(isinstance(each, Get) for each in (*then, *otherwise))
@@ -188,20 +197,20 @@ class Client(ClusterClient):
 
     def lease(self, ttl: int) -> Deferred[Lease]:
         """
-        Get a lease, which keeps itself alive from then on.
+        Create a lease that the client renews automatically.
 
-        If the Deferred is cancelled the lease is given up, or runs out.
+        If you cancel the Deferred, the lease is revoked or left to expire.
 
-        :param ttl: seconds that it lasts without the client; short ones are raised, by
-            default to 2.
+        :param ttl: the seconds until the lease expires if it is not renewed. The server
+            enforces a minimum, which is 2 by default.
         """
         return Deferred.fromCoroutine(grant_lease(self._gateway, self.retries, ttl))
 
     def compact(self, revision: int) -> Deferred[None]:
         """
-        Give up the history before a revision, for all clients.
+        Discard the history before a revision. This affects all clients.
 
-        :raises Compacted: that was done already.
+        :raises Compacted: the revision has already been compacted.
         """
         return self._ask("kv/compaction", {"revision": revision}, lambda _: None)
 
@@ -216,16 +225,15 @@ class Client(ClusterClient):
         relist: bool = True,
     ) -> Watch:
         """
-        Watch a key, or all in an interval: each revision that changes them once, whole and
-        in order.
+        Watch a key or a range. Each revision is delivered once and in order.
 
-        :param after: only changes after this revision, such as that of a :class:`Listing`;
-            None: those after the watch has started.
-        :param previous: tell also what was there before each change.
-        :param puts: tell of keys that are written.
-        :param deletes: tell of keys that are removed.
-        :param relist: False: when history was lost the watch fails with :class:`Compacted`
-            instead of reading all keys into one :class:`Relisted`.
+        :param after: deliver only changes after this revision, such as that of a
+            :class:`Listing`. If None, deliver changes from the time the watch starts.
+        :param previous: include each key's state before the change.
+        :param puts: deliver put events.
+        :param deletes: deliver delete events.
+        :param relist: what to do if the watch falls behind a compaction. If true,
+            deliver a :class:`Relisted`. If false, fail with :class:`Compacted`.
         """
         filters = {"NOPUT": puts, "NODELETE": deletes}
         left_out = [name for name, is_wanted in filters.items() if not is_wanted]
@@ -252,15 +260,15 @@ class Client(ClusterClient):
         self, method: str, message: Mapping[str, Any], *, reads: bool = False
     ) -> Deferred[dict[str, Any]]:  # of any method
         """
-        Call any other method of the v3 API, such as ``maintenance/status``.
+        Call any other v3 method, such as ``maintenance/status``.
 
-        :param method: its path in the JSON gateway, below ``/v3/``.
-        :param message: the request, by the names of etcd's ``rpc.proto``; bytes are sent as
-            bytes. The client's namespace is not put before keys in it.
-        :param reads: True if the method changes nothing, so that the request goes on to the
-            next endpoint when its answer is lost.
-        :return: the response as JSON has it: numbers of 64 bits are text, bytes are base64,
-            and what is zero, false or empty is left out.
+        :param method: the method's path in the JSON gateway, relative to ``/v3/``.
+        :param message: the request, with the field names of etcd's ``rpc.proto``. Pass
+            binary fields as bytes. The client's namespace is not added to keys.
+        :param reads: the method is read-only, so the client may retry it on another
+            endpoint if the response is lost.
+        :return: the decoded JSON response. 64-bit numbers are strings, bytes are
+            base64-encoded, and fields that are zero, false or empty are omitted.
         """
         return self._ask(method, message, dict, idempotent=reads)
 

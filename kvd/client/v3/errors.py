@@ -11,7 +11,7 @@ from kvd.client.wire import Answer
 
 class Compacted(RequestRejected):
     """
-    The requested revision is older than the history that the cluster keeps.
+    The requested revision has been compacted.
 
     .. versionadded:: 1.0
     """
@@ -19,7 +19,7 @@ class Compacted(RequestRejected):
 
 class LeaseNotFound(RequestRejected):
     """
-    There is no such lease, or no longer.
+    The lease does not exist or has expired.
 
     .. versionadded:: 1.0
     """
@@ -27,7 +27,7 @@ class LeaseNotFound(RequestRejected):
 
 class PermissionDenied(RequestRejected):
     """
-    The user has no right to do this.
+    The user does not have the required permission.
 
     .. versionadded:: 1.0
     """
@@ -35,7 +35,7 @@ class PermissionDenied(RequestRejected):
 
 class NoSpace(RequestRejected):
     """
-    The cluster's quota is used up: it takes no writes until its alarm is cleared.
+    The storage quota is exceeded. Writes fail until the alarm is cleared.
 
     .. versionadded:: 1.0
     """
@@ -43,7 +43,7 @@ class NoSpace(RequestRejected):
 
 class AuthenticationFailed(RequestRejected):
     """
-    The client's user does not exist, or has another password.
+    The user name or password is wrong.
 
     .. versionadded:: 1.0
     """

@@ -38,14 +38,13 @@ class _LeaseRenewal(Renewal):
 @attrs.define(eq=False, repr=False)
 class Lease(Tenure):
     """
-    A lease, renewed until it is lost or released; made by :meth:`Client.lease`.
+    A lease that is renewed until it is lost or released.
 
-    The keys that were written with it go at one revision when it ends: after
-    :meth:`release`, or by themselves when the client is gone for longer than ``ttl``.
+    Create one with :meth:`Client.lease`. Its keys are deleted atomically when you call
+    :meth:`release`, or when it has not been renewed for ``ttl`` seconds.
 
-    :ivar id: the lease's id in the cluster; ``etcdctl lease list`` shows it in hexadecimal.
-    :ivar ttl: seconds that the cluster keeps it without a renewal; more than was asked for
-        if that was too short.
+    :ivar id: the lease ID. ``etcdctl lease list`` shows it in hexadecimal.
+    :ivar ttl: the granted TTL in seconds, which can be longer than the requested one.
 
     .. versionadded:: 1.0
     """

@@ -30,9 +30,9 @@ _NO_END: Final = b"\0"
 @attrs.frozen
 class Interval:
     """
-    All keys from ``first`` on and before ``end``, in the order of their bytes.
+    The keys from ``first`` (inclusive) to ``end`` (exclusive), in byte order.
 
-    :ivar end: a zero byte: there is no end.
+    :ivar end: the upper bound. A single zero byte means that there is none.
 
     .. versionadded:: 1.0
     """
@@ -61,7 +61,7 @@ def first_of(keys: Keys) -> bytes:
 
 def prefix(text: Text) -> Interval:
     """
-    All keys that begin with a text; all that there are, if it is empty.
+    Select all keys that start with a prefix. An empty prefix selects all keys.
 
     .. versionadded:: 1.0
     """
@@ -75,12 +75,12 @@ def prefix(text: Text) -> Interval:
 @attrs.frozen
 class KeyValue:
     """
-    A key with its value.
+    A key with its value and metadata.
 
-    :ivar create_revision: revision at which the key was made.
-    :ivar mod_revision: revision of its last change.
-    :ivar version: number of times that it was written since then, that included.
-    :ivar lease: the id of the lease that it goes with; 0: none.
+    :ivar create_revision: the revision at which the key was created.
+    :ivar mod_revision: the revision at which the key was last modified.
+    :ivar version: the number of writes to the key, starting at 1 when it is created.
+    :ivar lease: the ID of the key's lease, or 0 if it has none.
 
     .. versionadded:: 1.0
     """
@@ -94,23 +94,25 @@ class KeyValue:
 
     @property
     def name(self) -> str:
-        """The key as text; a byte that is no UTF-8 has become U+FFFD."""
+        """The key decoded as UTF-8. Invalid bytes are replaced with U+FFFD."""
         return self.key.decode(errors="replace")
 
     @property
     def text(self) -> str:
-        """The value as text; a byte that is no UTF-8 has become U+FFFD."""
+        """The value decoded as UTF-8. Invalid bytes are replaced with U+FFFD."""
         return self.value.decode(errors="replace")
 
 
 @attrs.frozen
 class Listing:
     """
-    Keys as they were at one revision, in the order of their bytes.
+    The result of a range read.
 
-    :ivar revision: the cluster's when it was read: a watch after it misses nothing.
-    :ivar count: number of all keys, also beyond the limit.
-    :ivar more: True if there are more than the limit allowed.
+    :ivar kvs: the keys, in byte order.
+    :ivar revision: the store's revision at the time of the read. Watch after this
+        revision to receive every later change.
+    :ivar count: the total number of keys in the range, regardless of the limit.
+    :ivar more: True if the limit cut off some keys.
 
     .. versionadded:: 1.0
     """
@@ -146,12 +148,13 @@ def _one_of(
 @attrs.frozen
 class Compare:
     """
-    A condition on a key, or on each one in an interval.
+    A condition on a key, or on every key in a range.
 
-    :ivar field: name of a field of :class:`KeyValue`. All numbers of an absent key are 0;
-        no condition on its value holds.
-    :ivar result: ``=``, ``!=``, ``>`` or ``<``, with the key's field on the left.
-    :raises ValueError: another word.
+    :ivar field: the name of a :class:`KeyValue` field. If the key does not exist, its
+        numeric fields are 0 and every condition on its value is false.
+    :ivar result: the operator: ``=``, ``!=``, ``>`` or ``<``. The key's field is the
+        left operand.
+    :raises ValueError: the field or operator is unknown.
 
     .. versionadded:: 1.0
     """
@@ -166,7 +169,7 @@ class Compare:
 
 def absent(keys: Keys) -> Compare:
     """
-    The condition that a key, or each one in an interval, does not exist.
+    Build the condition that a key, or any key in a range, does not exist.
 
     .. versionadded:: 1.0
     """
@@ -175,7 +178,7 @@ def absent(keys: Keys) -> Compare:
 
 def unchanged(kv: KeyValue) -> Compare:
     """
-    The condition that a key is still as it was read.
+    Build the condition that a key has not been modified since it was read.
 
     .. versionadded:: 1.0
     """
@@ -184,10 +187,12 @@ def unchanged(kv: KeyValue) -> Compare:
 
 def owned(held: Held) -> Compare:
     """
-    The condition that a lock, a leadership or a claim is still held, in the transaction that
-    writes: safer than :attr:`Held.is_held`, which is about the moment before it.
+    Build the condition that a lock, leadership or queue claim is still held.
 
-    :param held: lock, leadership or claim of a recipe that has a client of the v3 API.
+    The server evaluates it atomically with the write. This is safer than checking
+    ``held.is_held`` before sending the request.
+
+    :param held: the result of a recipe that uses a v3 client.
 
     .. versionadded:: 1.0
     """
@@ -197,10 +202,10 @@ def owned(held: Held) -> Compare:
 @attrs.frozen
 class Put:
     """
-    Writes a key; its result is the revision.
+    A transaction operation that writes a key. Its result is the revision.
 
-    :ivar lease: the key goes when the lease ends, which may be given by its id; None: it
-        stays.
+    :ivar lease: a lease or lease ID to attach the key to. If None, the key does not
+        expire.
 
     .. versionadded:: 1.0
     """
@@ -213,13 +218,12 @@ class Put:
 @attrs.frozen
 class Get:
     """
-    Reads keys; its result is a :class:`Listing`.
+    A transaction operation that reads keys. Its result is a :class:`Listing`.
 
-    :ivar limit: at most so many keys; 0: all.
-    :ivar revision: time at which they are read; 0: now.
-    :ivar keys_only: True: the values are left out.
-    :ivar serializable: True: the member that is asked tells what it knows; it may lag
-        behind.
+    :ivar limit: the maximum number of keys, or 0 for no limit.
+    :ivar revision: the revision to read at, or 0 for the latest.
+    :ivar keys_only: omit the values.
+    :ivar serializable: read from one member's local state, which may be stale.
 
     .. versionadded:: 1.0
     """
@@ -234,7 +238,7 @@ class Get:
 @attrs.frozen
 class Delete:
     """
-    Removes keys; its result is their number.
+    A transaction operation that deletes keys. Its result is their number.
 
     .. versionadded:: 1.0
     """
@@ -245,8 +249,9 @@ class Delete:
 @attrs.frozen(kw_only=True)
 class Txn:
     """
-    Carries out some operations if all conditions hold, else others; its result is
-    :class:`TxnResult`.
+    A nested transaction. Its result is a :class:`TxnResult`.
+
+    It runs ``then`` if all conditions in ``when`` are true, or else ``otherwise``.
 
     .. versionadded:: 1.0
     """
@@ -262,11 +267,11 @@ Operation: TypeAlias = Put | Get | Delete | Txn
 @attrs.frozen
 class TxnResult:
     """
-    The outcome of a transaction.
+    The result of a transaction.
 
-    :ivar succeeded: True if all conditions held, so that ``then`` was carried out.
-    :ivar results: one for each operation that was carried out, in their order.
-    :ivar revision: the cluster's after it.
+    :ivar succeeded: True if all conditions were true, so that ``then`` was run.
+    :ivar results: the result of each operation that was run, in order.
+    :ivar revision: the store's revision after the transaction.
 
     .. versionadded:: 1.0
     """

@@ -31,12 +31,13 @@ _PAGE: Final = 1000
 @attrs.frozen
 class Event:
     """
-    A change of one key.
+    A change to one key.
 
-    :ivar kv: the key after it; of a removed one only ``key`` and ``mod_revision`` are known.
-    :ivar removed: True if the key was deleted, or its lease has ended.
-    :ivar previous: the key before it, if the watch was asked for that; None: it did not
-        exist, or its history is gone.
+    :ivar kv: the key after the change. For a deletion, only ``key`` and
+        ``mod_revision`` are set.
+    :ivar removed: True if the key was deleted, directly or with its lease.
+    :ivar previous: the key before the change, if the watch requested it. None if the
+        key did not exist or that revision was compacted.
 
     .. versionadded:: 1.0
     """
@@ -49,7 +50,10 @@ class Event:
 @attrs.frozen
 class Changes:
     """
-    All changes of the watched keys at one revision, such as those of one transaction.
+    All changes to the watched keys at one revision.
+
+    :ivar events: one :class:`Event` for each changed key.
+    :ivar revision: the revision of the changes.
 
     .. versionadded:: 1.0
     """
@@ -61,13 +65,13 @@ class Changes:
 @attrs.frozen
 class Relisted:
     """
-    History was lost to a compaction: changes up to ``revision`` are unknown, only the present
-    keys are known.
+    The current keys, delivered in place of changes that were compacted.
 
-    It comes instead of the changes that were missed; those after it follow.
+    The watch continues with the changes after ``revision``.
 
-    :ivar unwatched_seconds: time since it was last known that nothing was missing;
-        None: it never was.
+    :ivar kvs: the watched keys as of ``revision``.
+    :ivar unwatched_seconds: the time since the watch was last known to be up to date,
+        or None if it never was.
 
     .. versionadded:: 1.0
     """
@@ -87,7 +91,7 @@ class _MemberBehind(ClientError):
 @attrs.define(kw_only=True, eq=False, repr=False)
 class Watch(Stream[Change]):
     """
-    A watch of a key, or of all in an interval; made by :meth:`Client.watch`.
+    A watch on a key or a range of keys. Created by :meth:`Client.watch`.
 
     ::
 
@@ -96,16 +100,16 @@ class Watch(Stream[Change]):
                 case Changes(): ...
                 case Relisted(): ...
 
-    Each revision comes once, whole and in order, whichever members answer and however often
-    connections break. What a compaction took from a watch that had fallen behind is replaced
-    by one :class:`Relisted`. Members send changes unasked: when ``changes_max`` of the
-    client's limits wait for the program, the rest stays with the member.
+    Each revision is delivered once, complete and in order, across reconnections and
+    member failures. If the watch falls behind a compaction, it delivers one
+    :class:`Relisted` instead of the missed changes. It stops reading from the server
+    while ``Limits.changes_max`` changes are buffered.
 
     A :class:`Relisted` also follows a restore from a backup that the watch can detect:
     the cluster has a different ID, or a revision below that of the watch. Only then can
     revisions decrease.
 
-    A watch has a connection of its own, from the first call of :meth:`next` on until
+    Each watch holds its own connection from the first call to :meth:`next` until
     :meth:`close`.
 
     .. versionadded:: 1.0
@@ -149,19 +153,18 @@ class Watch(Stream[Change]):
 
     @property
     def revision(self) -> int | None:
-        """
-        The revision up to which all changes were delivered; None: the watch has not begun.
-        """
+        """The revision up to which changes were delivered, or None before the start."""
         return self._delivered if self._changes.pending else self._received
 
     def start(self) -> Deferred[int]:
         """
-        Settle the revision after which changes are delivered; fires with it.
+        Determine the revision after which changes are delivered, and fire with it.
 
-        A watch that was given no revision begins here, or with the first change asked for.
+        A watch without ``after`` starts at this call or at the first call to
+        :meth:`next`.
 
-        :raises RequestRejected: the server refuses, :class:`PermissionDenied` for instance.
-        :raises Closed: the watch or its client was closed.
+        :raises kvd.client.RequestRejected: the server rejected the request.
+        :raises kvd.client.Closed: the watch or its client was closed.
         """
         return self._until_closed(self._start())
 
@@ -169,10 +172,11 @@ class Watch(Stream[Change]):
         """
         Wait for the next change.
 
-        :raises Closed: the watch or its client was closed.
-        :raises RequestRejected: the server refuses; the next call tries again.
-        :raises Compacted: history was lost, and the watch was made not to list keys anew.
-        :raises LimitExceeded: more watches wait than the client's limit.
+        :raises kvd.client.Closed: the watch or its client was closed.
+        :raises kvd.client.RequestRejected: the server rejected the request. The next
+            call retries.
+        :raises Compacted: the watch fell behind a compaction and ``relist`` is false.
+        :raises kvd.client.LimitExceeded: the client has too many waiting watches.
         """
         return self._until_closed(self._next())
 

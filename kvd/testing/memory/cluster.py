@@ -39,12 +39,11 @@ _REST_SECONDS_MAX = 1.0
 
 class InMemory:
     """
-    The common part of a cluster and a single member in memory: virtual time, and
-    clients.
+    The base class of in-memory clusters and members.
 
-    Time stands still until the test lets it pass, with :meth:`advance`, :meth:`settle` or
-    :meth:`result_of`; then members, clients, time-outs and the program's own timers all
-    go by it. The same seed and the same calls give the same course of events.
+    Virtual time passes only in methods such as :meth:`advance`, :meth:`settle` and
+    :meth:`result_of`. It drives the members, the clients and the application's own
+    timers. A run is deterministic for a given seed and sequence of calls.
 
     .. versionadded:: 1.0
     """
@@ -70,15 +69,12 @@ class InMemory:
 
     @property
     def reactor(self) -> MemoryReactor:
-        """
-        The reactor for the program under test, in place of Twisted's: time, and TCP in
-        memory.
-        """
+        """The reactor for the application under test, with virtual time and TCP."""
         return self._world.reactor
 
     @property
     def clock(self) -> IReactorTime:
-        """The reactor as a clock, for programs that need only time."""
+        """The reactor as a clock, for code that needs only timers."""
         return cast(IReactorTime, self._world.reactor)
 
     @property
@@ -89,24 +85,25 @@ class InMemory:
     # Client's options have many types.
     def client(self, *members: Member, **options: Any) -> Client:  # noqa: ANN401
         """
-        Make a :class:`kvd.client.Client` of these members, or of all; closed by
-        :meth:`close`.
+        Create a :class:`kvd.client.Client` for the given members, or for all.
 
-        :param options: options of the client: ``auth``, ``limits``, ...
+        :meth:`close` closes the client.
+
+        :param options: arguments for the client, such as ``auth`` and ``limits``.
         """
         return self._connect(Client, members, options)
 
     def v3_client(self, *members: Member, **options: Any) -> V3Client:  # noqa: ANN401
-        """Make a :class:`kvd.client.v3.Client`, otherwise as :meth:`client` does."""
+        """Create a :class:`kvd.client.v3.Client`. See :meth:`client`."""
         return self._connect(V3Client, members, options)
 
     @cached_property
     def http(self) -> HTTPClient:
         """
-        Treq in memory, for requests to members, or to web servers of the program under test.
+        A treq client that reaches the members and any in-memory web servers.
 
-        A ``HTTPClient`` of the program's own reads the bodies of its requests by Twisted's
-        global reactor, which is not running here.
+        Use this instead of creating an ``HTTPClient``, which would need Twisted's
+        global reactor to send request bodies.
         """
         agent = Agent(self._world.reactor)
         return HTTPClient(agent, data_to_body_producer=Body)
@@ -115,18 +112,17 @@ class InMemory:
 
     @property
     def seconds(self) -> float:
-        """Virtual time since the members were first started."""
+        """Return the virtual time since the members were first started."""
         return self._world.timeline.now
 
     def advance(self, seconds: float) -> None:
         """
-        Let so many seconds pass, and finish what came due in them.
+        Advance virtual time, and finish all work that became due.
 
-        After ``advance(ttl)`` a key with that time to live is gone, although a leader
-        looks for those only twice a second: that takes up to a second more. The same
-        holds for what is on its way at the end.
+        Finishing that work can take up to one more virtual second. For example, after
+        ``advance(ttl)`` a key with that TTL has been deleted.
 
-        :raises TooManyIterations: an endless loop.
+        :raises TooManyIterations: the reactor is in an infinite loop.
         """
         self._check_open()
         if seconds < 0:
@@ -137,13 +133,13 @@ class InMemory:
 
     def settle(self, seconds: float = 10.0) -> None:
         """
-        Finish what is under way, without waiting for timers.
+        Run for a few virtual milliseconds, until no messages are in flight.
 
-        Requests are answered, unless their members wait for others; what was written
-        reaches every member that can be reached. It takes some milliseconds.
+        Requests complete unless they are waiting for unreachable members, and writes
+        are replicated to all reachable members. This method does not wait for timers.
 
-        :raises WaitTimeout: something moves after so many virtual seconds.
-        :raises TooManyIterations: an endless loop.
+        :raises WaitTimeout: there is still activity after ``seconds`` of virtual time.
+        :raises TooManyIterations: the reactor is in an infinite loop.
         """
         self._check_open()
         world = self._world
@@ -159,10 +155,10 @@ class InMemory:
         seconds: float = RESULT_SECONDS,
     ) -> T:
         """
-        Let time pass until a Deferred has a result, and return it, or raise it.
+        Run until an awaitable completes, and return its result or raise its error.
 
-        :raises WaitTimeout: there is none within so many virtual seconds.
-        :raises TooManyIterations: an endless loop.
+        :raises WaitTimeout: there is no result after ``seconds`` of virtual time.
+        :raises TooManyIterations: the reactor is in an infinite loop.
         """
         self._check_open()
         got: list[T | Failure] = []
@@ -185,12 +181,10 @@ class InMemory:
 
     def close(self) -> None:
         """
-        Close members and clients, and warn of what is left over.
+        Close the members, and the clients that were created by :meth:`client`.
 
-        Open watches, connections, ports and timers, and planned faults that no request
-        has met, each lead to a :class:`LeftoverWarning`.
-
-        Clients that :meth:`client` made are closed here.
+        Each remaining watch, connection, port, timer or untriggered fault causes a
+        :class:`LeftoverWarning`.
         """
         if self._closed:
             return
@@ -247,7 +241,7 @@ class InMemory:
 @renamed(turns_max="iterations_max")
 class InMemoryCluster(InMemory, Faults):
     """
-    A cluster in memory, started and serving.
+    An in-memory cluster that is already started and serving.
 
     ::
 
@@ -257,10 +251,11 @@ class InMemoryCluster(InMemory, Faults):
             cluster.drop_leader()
             cluster.result_of(client.get("/greeting", quorum=True))
 
-    :param members: number of members, from 1 to 9.
-    :param seed: everything that is random comes out of it.
-    :param iterations_max: maximum number in one second of virtual time; more are an endless loop.
-    :ivar members: ``m1``, ``m2``, ...
+    :param members: the number of members, from 1 to 9.
+    :param seed: the seed for all random behavior.
+    :param iterations_max: the number of reactor iterations per virtual second above
+        which an infinite loop is reported.
+    :ivar members: the members, named ``m1``, ``m2`` and so on.
 
     .. versionadded:: 1.0
     """
@@ -274,7 +269,9 @@ class InMemoryCluster(InMemory, Faults):
 
     @property
     def leader(self) -> Member | None:
-        """The leader; of two, the one with the higher term."""
+        """
+        The leader, if any. If two members claim to be, the one with the higher term.
+        """
         host = self._world.leader()
         return None if host is None else self.members[self._world.hosts.index(host)]
 
@@ -282,9 +279,9 @@ class InMemoryCluster(InMemory, Faults):
         self, *, other_than: Member | None = None, seconds: float = 30.0
     ) -> Member:
         """
-        Let time pass until there is a leader.
+        Run until there is a leader, and return it.
 
-        :raises WaitTimeout: there is none within so many virtual seconds.
+        :raises WaitTimeout: there is no leader after ``seconds`` of virtual time.
         """
         self._check_open()
 
@@ -299,16 +296,16 @@ class InMemoryCluster(InMemory, Faults):
 
     def drop_leader(self) -> Member:
         """
-        Kill the leader, and return it; waits for one first, if there is none.
+        Kill the leader and return it. If there is no leader, wait for one first.
 
-        The others elect another one when time passes.
+        The other members elect a new leader once time passes.
         """
         leader = self.wait_for_leader()
         leader.kill()
         return leader
 
     def split(self, *members: Member) -> None:
-        """Cut the network between these and the other members, until :meth:`heal`."""
+        """Partition the given members from the others until :meth:`heal` is called."""
         names = {each.name for each in members}
         for host in self._world.hosts:
             for other, line in self._world.peer_lines(host).items():
@@ -317,13 +314,15 @@ class InMemoryCluster(InMemory, Faults):
 
     def heal(self) -> None:
         """
-        Repair all networks and disks, and resume paused members; killed ones stay down.
+        Repair the network and all disks, and resume paused members.
+
+        Killed members stay down.
         """
         for member in self.members:
             member.heal()
 
     def clear_history(self) -> None:
-        """Forget all events, on all running members."""
+        """Discard the event history on all running members."""
         for member in self.members:
             if member.is_running:
                 member.clear_history()
@@ -332,7 +331,7 @@ class InMemoryCluster(InMemory, Faults):
 @renamed(turns_max="iterations_max")
 class InMemoryMember(InMemory, Member):
     """
-    A cluster of one member in memory, started and serving.
+    An in-memory single-member cluster that is already started and serving.
 
     ::
 
@@ -341,8 +340,9 @@ class InMemoryMember(InMemory, Member):
             member.result_of(client.set("/session", "ann", ttl=30))
             member.advance(30)
 
-    :param seed: everything that is random comes out of it.
-    :param iterations_max: maximum number in one second of virtual time; more are an endless loop.
+    :param seed: the seed for all random behavior.
+    :param iterations_max: the number of reactor iterations per virtual second above
+        which an infinite loop is reported.
 
     .. versionadded:: 1.0
     """

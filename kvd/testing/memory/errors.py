@@ -5,9 +5,9 @@ from __future__ import annotations
 
 class WaitTimeout(AssertionError):
     """
-    The awaited result did not come in the given time.
+    The awaited result did not arrive within the given virtual time.
 
-    The text lists requests under way, faults, and the waiting coroutine.
+    The message lists the pending requests, the active faults and the waiting coroutine.
 
     .. versionadded:: 1.0
     """
@@ -15,9 +15,9 @@ class WaitTimeout(AssertionError):
 
 class TooManyIterations(AssertionError):
     """
-    Calls repeat and time does not pass: an endless loop.
+    The reactor is in an infinite loop, so virtual time cannot pass.
 
-    The text says which calls they were.
+    The message names the functions that are called repeatedly.
 
     .. versionadded:: 1.0
     """
@@ -25,7 +25,7 @@ class TooManyIterations(AssertionError):
 
 class LeftoverWarning(UserWarning):
     """
-    The program under test left something open, or never met a planned fault.
+    The test left a resource open, or did not trigger an injected fault.
 
     .. versionadded:: 1.0
     """

@@ -84,10 +84,10 @@ class FaultPlan:
 @renamed(lose_next_answer="lose_next_response")
 class Faults:
     """
-    Plans faults of single requests, of one member or of whichever is asked next.
+    Injects faults into individual requests to a member or a cluster.
 
-    Each is for the next ``count`` requests; with a ``method`` (of HTTP) or a ``key``, for
-    those that have it. A watch asks with GET, too.
+    Each fault applies to the next ``count`` requests that match the optional HTTP
+    ``method`` and ``key``. A v2 watch counts as a GET.
     """
 
     _plan: FaultPlan
@@ -102,7 +102,7 @@ class Faults:
         key: str | None = None,
     ) -> None:
         """
-        Answer the next requests with this status, from 500 to 599, and do nothing.
+        Fail the next requests with a status from 500 to 599, without applying them.
         """
         if not 500 <= status <= 599:
             raise ValueError(
@@ -113,15 +113,13 @@ class Faults:
     def lose_next_request(
         self, count: int = 1, *, method: str | None = None, key: str | None = None
     ) -> None:
-        """Break the connection when the next requests arrive, and do nothing."""
+        """Drop the connection when the next requests arrive, without applying them."""
         self._next(FaultKind.LOSE_REQUEST, count, method, key)
 
     def lose_next_response(
         self, count: int = 1, *, method: str | None = None, key: str | None = None
     ) -> None:
-        """
-        Carry the next requests out, and break the connection instead of answering.
-        """
+        """Apply the next requests, and drop the connection instead of responding."""
         self._next(FaultKind.LOSE_ANSWER, count, method, key)
 
     def delay_next(
@@ -132,7 +130,7 @@ class Faults:
         method: str | None = None,
         key: str | None = None,
     ) -> None:
-        """Delay the next requests; one whose sender is gone by then is dropped."""
+        """Delay the next requests. A request is dropped if its client disconnects."""
         self._next(FaultKind.DELAY, count, method, key, seconds=seconds)
 
     def _next(

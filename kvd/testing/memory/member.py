@@ -16,12 +16,12 @@ T = TypeVar("T")
 @renamed(cut_off="isolate")
 class Member(Faults):
     """
-    A whole member: the service is the real one, its clock, disk and network are simulated.
+    A real kvd service that runs on a simulated clock, disk and network.
 
-    Methods let no time pass, unless they say so.
+    Methods do not advance virtual time unless their documentation says so.
 
-    :ivar name: such as ``m1``.
-    :ivar url: its client URL, which the reactor in memory can reach.
+    :ivar name: the member's name, such as ``m1``.
+    :ivar url: its client URL, which is reachable through the in-memory reactor.
 
     .. versionadded:: 1.0
     """
@@ -41,27 +41,28 @@ class Member(Faults):
     @property
     def member_id(self) -> int:
         """
-        The id by which its cluster knows it.
+        The member's ID in the cluster.
 
-        :raises RuntimeError: it is down.
+        :raises RuntimeError: the member is not running.
         """
         return self._running(self._host.parts).node.member_id
 
     @property
     def is_running(self) -> bool:
-        """True if its process runs."""
+        """True if the member is running."""
         return self._host.process is not None
 
     @property
     def is_serving(self) -> bool:
-        """True if it answers clients: it runs, and has had a leader since it began."""
+        """True if the member is running and has had a leader since it started."""
         return self._host.is_serving
 
     @property
     def is_leader(self) -> bool:
         """
-        True if it takes itself for the leader; one that was cut off may be wrong for a
-        while.
+        True if the member believes that it is the leader.
+
+        A partitioned member can be wrong about this for a short time.
         """
         parts = self._host.parts
         return parts is not None and parts.node.is_leader
@@ -69,9 +70,9 @@ class Member(Faults):
     @property
     def etcd_index(self) -> int:
         """
-        The member's etcd index; one that lags has a smaller one than the others.
+        The member's etcd index, which is lower than the leader's if it is lagging.
 
-        :raises RuntimeError: it is down.
+        :raises RuntimeError: the member is not running.
         """
         return self._running(self._host.parts).v2.index
 
@@ -85,27 +86,25 @@ class Member(Faults):
 
     def kill(self) -> None:
         """
-        Kill its process, as SIGKILL does; what it has written is still there.
+        Kill the member, like SIGKILL. Data that it has written is preserved.
 
-        A millisecond passes, in which its clients lose their connections.
+        One virtual millisecond passes, during which its clients are disconnected.
         """
         self._host.end()
         self._world.let_know()
 
     def power_cut(self) -> None:
-        """
-        Cut its power: as kill, and of what no sync has covered some is lost, maybe a
-        part.
-        """
+        """Kill the member, and lose some or all writes that were not fsynced."""
         self._host.end(loses_power=True)
         self._world.let_know()
 
     def stop(self, seconds: float = 30.0) -> None:
         """
-        Stop it, as SIGTERM does: leadership is handed over, what is under way answered;
-        time passes.
+        Stop the member cleanly, like SIGTERM, and run until it has exited.
 
-        :raises WaitTimeout: it did not end within so many virtual seconds.
+        The member transfers its leadership and finishes in-flight requests.
+
+        :raises WaitTimeout: it has not exited after ``seconds`` of virtual time.
         """
         service = self._host.service
         if service is None:
@@ -119,43 +118,42 @@ class Member(Faults):
         self.kill()
 
     def start(self) -> None:
-        """Start it again on its disk; :meth:`wait_until_serving` follows."""
+        """Start the member from its disk. See also :meth:`wait_until_serving`."""
         self._host.start()
 
     def restart(self) -> None:
-        """Kill it, start it, and let time pass until it serves."""
+        """Kill and start the member, and run until it is serving."""
         self.kill()
         self.start()
         self.wait_until_serving()
 
     def wait_until_serving(self, seconds: float = 30.0) -> None:
         """
-        Let time pass until it does.
+        Run until the member is serving.
 
-        :raises WaitTimeout: it has not within so many virtual seconds.
+        :raises WaitTimeout: it is not serving after ``seconds`` of virtual time.
         """
         self._world.wait(
             f"{self.name} to start serving", lambda: self.is_serving, seconds
         )
 
     def pause(self) -> None:
-        """Pause its process, as SIGSTOP does; its connections stay."""
+        """Suspend the member, like SIGSTOP. Its connections stay open."""
         self._running(self._host.process).pause()
 
     def resume(self) -> None:
-        """
-        Resume its process, as SIGCONT does: everything that came due meanwhile happens.
-        """
+        """Resume the member, like SIGCONT. Overdue timers fire immediately."""
         self._running(self._host.process).resume()
 
     # -- its network, disk and history --------------------------------------------------
 
     def isolate(self, *, members: bool = True, clients: bool = False) -> None:
         """
-        Cut the network between it and the other members, until :meth:`heal`.
+        Partition the member from the network until :meth:`heal` is called.
 
-        :param members: the others of its cluster.
-        :param clients: its clients, too; their connections stay open, and are silent.
+        :param members: partition it from the other members.
+        :param clients: partition it from its clients. Their connections stay open but
+            carry no data.
         """
         if members:
             self._host.is_cut_off = True
@@ -166,9 +164,10 @@ class Member(Faults):
 
     def heal(self) -> None:
         """
-        Repair its network and its disk, and resume its process.
+        Repair the member's network and disk, and resume it if it is paused.
 
-        One that is down stays down. What is cut off itself stays cut off from it.
+        This does not restart a stopped member, or reconnect other members that are
+        isolated.
         """
         self._host.is_cut_off = False
         for other, line in self._world.peer_lines(self._host).items():
@@ -181,17 +180,17 @@ class Member(Faults):
 
     @renamed(sync_seconds="fsync_seconds")
     def slow_disk(self, fsync_seconds: float) -> None:
-        """Slow its disk down: each sync takes about so long, from now on."""
+        """Make each later fsync take about the given time."""
         if fsync_seconds < 0:
             raise ValueError(f"fsync_seconds must not be negative, got {fsync_seconds}")
         self._host.disk.sync_seconds = fsync_seconds
 
     def clear_history(self) -> None:
         """
-        Forget all events, as after a thousand others.
+        Discard the member's event history.
 
-        Watches from an older index get an error. After a restart the member has those
-        events again that are in its log.
+        Watches from an older index then fail. A restart restores the events that are
+        still in the member's WAL.
         """
         store = self._running(self._host.parts).v2._store  # noqa: SLF001 -- nothing else needs a way to it
         store.history = EventHistory(store.history.events_max)

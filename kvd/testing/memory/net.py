@@ -238,15 +238,15 @@ class _Names:
 @implementer(IReactorTCP, IReactorPluggableNameResolver)
 class MemoryReactor(SimulatedProcess):
     """
-    A reactor with time and TCP in memory, for the program under test; members have others.
+    A reactor with virtual time and in-memory TCP, for the application under test.
 
-    It has ``seconds``, ``callLater`` and ``getDelayedCalls``, ``connectTCP`` and
-    ``listenTCP`` (on localhost), and the names of the members; no threads, files,
-    signals, and no TLS.
+    It implements ``seconds``, ``callLater``, ``getDelayedCalls``, ``connectTCP`` and
+    ``listenTCP`` (on localhost), and resolves the members' host names. It does not
+    support threads, files, signals or TLS.
 
-    :ivar address: address of the host on which the program runs.
-    :ivar pipes: connections that were made from here, and are open.
-    :ivar ports: ports that are listened on.
+    :ivar address: the address of the application's simulated host.
+    :ivar pipes: the open outgoing connections.
+    :ivar ports: the listening ports.
 
     .. versionadded:: 1.0
     """
@@ -303,11 +303,11 @@ class MemoryReactor(SimulatedProcess):
         *args: object,
         **kwargs: object,
     ) -> None:
-        """There is one thread; in a later turn of it."""
+        """Call a function in a later reactor iteration. There is only one thread."""
         self.callLater(0, partial(callable, *args, **kwargs))
 
     def end(self) -> None:
-        """End the process: its ports close, and all its connections break."""
+        """Simulate the exit of the process, closing its ports and connections."""
         super().end()
         for port in tuple(self.ports):
             port.close()
