@@ -569,7 +569,7 @@ def test_r24_a_read_from_the_local_state():
 
 def test_r26_a_forwarded_write_that_is_proposed_twice():
     class Forgetful:
-        def admit(self, message, *, handing_over):
+        def admit(self, message, **_):
             return message
 
     class Twice(Node):
@@ -731,7 +731,7 @@ def goes_without_asking(monkeypatch):
 
 def test_m05_a_removed_member_that_goes_without_asking(monkeypatch):
     goes_without_asking(monkeypatch)
-    assert not all(struck_meanwhile(seed, members=2) for seed in range(40))
+    assert not all(struck_meanwhile(seed, members=2) for seed in range(120))
     expect(
         "liveness: no write",
         members=2,
