@@ -32,7 +32,7 @@ CONNECTION_ERROR = re.compile(
 # What is wrong with a flag's value, a URL or a document is told in each program's own words.
 BAD_SYNTAX = re.compile(
     r"invalid (?:boolean )?value [^\n]*|^(?:parse |URL must |URL address |URL scheme |endpoint |expected a peer URL "
-    r"|invalid character |unexpected end of JSON|the answer is no JSON: )[^\n]*",
+    r"|invalid character |unexpected end of JSON|the response is not valid JSON: )[^\n]*",
     re.MULTILINE,
 )
 

@@ -223,7 +223,7 @@ def test_a_limit_that_no_answer_could_keep_is_refused(server):
     for number in ("0", "-5"):
         done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", number, "ls")
         assert done.returncode == 1
-        assert b"--response-bytes-max: expected a number above 0" in done.stderr
+        assert b"--response-bytes-max must be greater than 0" in done.stderr
 
 
 def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):

@@ -41,7 +41,10 @@ def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
 
 def as_text(figures: Mapping[str, Any]) -> list[str]:
     """The report as lines of text."""
-    head = "{kind}: {clients} clients, {keys} keys, {sizeBytes}-byte values, {endpoints} endpoints"
+    head = (
+        "{kind}: {clients} clients, {keys} keys, {sizeBytes}-byte values, "
+        "{endpoints} endpoints"
+    )
     lines = [
         head.format(**figures),
         f"completed   {figures['completed']} requests in {figures['seconds']:.2f} s",

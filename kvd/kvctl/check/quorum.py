@@ -52,8 +52,8 @@ def _users(seen: Sequence[Observation]) -> Iterator[Finding]:
 
 
 _ADVICE: Final = {
-    "v2": "create v2 users too (kvctl --username root user add root), or disable the v2 "
-    "API (enable-v2: false)",
+    "v2": "create v2 users too (kvctl --username root user add root), or disable the "
+    "v2 API (enable-v2: false)",
     "v3": "create v3 users too (ETCDCTL_API=3 etcdctl --user root user add root)",
 }
 
