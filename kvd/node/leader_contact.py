@@ -9,7 +9,6 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.errors import Unavailable
 from kvd.node.context import NodeContext
 from kvd.node.linearizable_reads import Reads
 
@@ -66,11 +65,7 @@ class LeaderContact:
         self._in_doubt = True
 
     def _start_probe(self, now: float) -> None:
-        try:
-            probe = self._reads.wait(now=now, needs_apply=False)
-        except Unavailable:
-            return  # too many reads are waiting; the next check tries again
-        self._probe = probe
+        probe = self._probe = self._reads.wait(now=now, needs_apply=False)
         probe.addBoth(self._probe_completed)
 
     def _probe_completed(self, result: int | Failure) -> None:

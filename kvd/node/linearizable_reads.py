@@ -66,10 +66,12 @@ class Reads:
         Queue a read; fires with the applied index once it may be answered.
 
         :param needs_apply: if false, fire with the read index as soon as a quorum has
-            confirmed it, however far this member is from applying it.
+            confirmed it, however far this member is from applying it. The member makes
+            only a few such requests, so they are exempt from the limit: reads that wait
+            for a slow apply must not block lease renewals.
         :raises Unavailable: too many wait already.
         """
-        if self._count >= self._pending_max:
+        if needs_apply and self._count >= self._pending_max:
             raise Unavailable(
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )

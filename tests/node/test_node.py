@@ -391,6 +391,16 @@ def test_a_request_too_large_is_refused_at_once():
     assert isinstance(error, RequestError)
 
 
+def test_waiting_reads_do_not_keep_a_leader_from_confirming_its_leadership():
+    """Reads pile up while apply lags, and lease renewals must not fail with them."""
+    world = World(1, proposals_pending_max=2).start()
+    node = world[1].node
+    reads = [node.read_index() for _ in range(3)]
+    confirmed = node.confirm_leadership()
+    assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert world.result(confirmed) == node.commit_index
+
+
 def test_too_many_waiting_requests_are_refused_at_once():
     world = World(1, proposals_pending_max=2).start()
     answers = [put(world[1], "/a", "1") for _ in range(3)]
