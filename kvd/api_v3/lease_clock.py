@@ -485,8 +485,13 @@ class LeaseClock:
             self._checkpoint_at = now + CHECKPOINT_SECONDS
             self._cursor = LeaseDeadlines.cursor(now + CHECKPOINT_SECONDS)
         page, cursor = self._deadlines.page(self._cursor, CHECKPOINTS_MAX)
-        leases = self._machine.leases
-        left = {each: min(ceil(end - now), leases[each].ttl) for each, end in page}
+        leases, last_index = self._machine.leases, self._member.last_index
+        # After an unapplied revocation or grant, the ID may belong to a newer lease.
+        left = {
+            lease_id: min(ceil(end - now), leases[lease_id].ttl)
+            for lease_id, end in page
+            if not self._unapplied.is_undecided(lease_id, last_index)
+        }
         if not left or self._member.submit_as_leader("v3", [_checkpoint(left)]):
             self._cursor = cursor
 

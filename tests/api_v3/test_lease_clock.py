@@ -305,6 +305,22 @@ def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
     assert len(member.log) == 1
 
 
+def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
+    member = counting(checkpoints=True)
+    member.grant(7, 700)
+    member.grant(8, 700)
+    member.run(299)
+    member.lagging = True
+    member.revoke(7)
+    member.grant(7, 5000)
+    member.run(2)
+    member.apply_all()
+    member.lead(is_leader=False)
+    member.lead()
+    assert left(member, 7) >= 5000
+    assert left(member, 8) < 500
+
+
 def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
