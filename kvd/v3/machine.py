@@ -516,12 +516,15 @@ class V3:
 
     def changes_at(self, revision: int) -> ChangeMap:
         """Return a copy of a revision's changes; empty if it is 0 or was compacted."""
-        log, found = self._store.log, ChangeMap()
-        if log.first <= revision < log.end:
-            changes = log.at(revision)
-            if not isinstance(changes, bytes):
-                return changes.copy()
-            found[key_of(changes)] = changes
+        found = ChangeMap()
+        # An import later in the same batch of entries may have replaced the store.
+        for store in [self._store, *reversed(self._replaced)]:
+            if store.log.first <= revision < store.log.end:
+                changes = store.log.at(revision)
+                if not isinstance(changes, bytes):
+                    return changes.copy()
+                found[key_of(changes)] = changes
+                break
         return found
 
     def note_changes(self, note: Callable[[PastRevision | Missed], object]) -> None:

@@ -43,6 +43,18 @@ def publish(subject):
         pass
 
 
+def test_changes_stay_available_to_the_audit_log_after_imports_in_their_batch(subject):
+    first = subject.put(b"a").revision
+    imported = import_keys(subject, kv(b"b")).revision
+    second = subject.put(b"c").revision
+    import_keys(subject, kv(b"d"))
+    keys = [
+        [key for key, _ in subject.v3.changes_at(revision).items()]
+        for revision in (first, imported, second)
+    ]
+    assert keys == [[b"a"], [], [b"c"]]
+
+
 def test_imported_keys_keep_their_revisions_and_later_writes_continue_them(subject):
     kvs = [kv(b"a", value=b"1"), kv(b"b", 300, 900, 41)]
     assert import_keys(subject, *kvs).revision == 900
