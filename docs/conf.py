@@ -22,6 +22,7 @@ exclude_patterns = ["_build"]
 
 html_theme = "furo"
 html_title = f"kvd {release}"
+html_search_scorer = str(HERE / "search-scorer.js")
 
 # In a console example, copy the commands without their prompts and output.
 copybutton_prompt_text = "$ "
@@ -29,7 +30,6 @@ copybutton_line_continuation_character = "\\"
 
 autodoc_default_options = {"members": True, "inherited-members": True}
 autodoc_inherit_docstrings = False
-autodoc_preserve_defaults = True
 python_use_unqualified_type_names = True
 maximum_signature_line_length = 88
 toc_object_entries_show_parents = "hide"
@@ -40,7 +40,9 @@ def skip_member(app, what, name, obj, skip, options):
     module = app.env.current_document.autodoc_module
     if what == "module":
         return True if f"{module}.{name}" in RENAMED else None
-    owner = getattr(getattr(obj, "fget", obj), "__module__", None) or ""
+    # A property keeps its function in fget, and a cached_property in func.
+    function = getattr(obj, "fget", None) or getattr(obj, "func", obj)
+    owner = getattr(function, "__module__", None) or ""
     return None if owner.startswith("kvd.") else True
 
 
@@ -49,6 +51,12 @@ def name_base_exception(app, what, name, obj, options, lines):
     if what == "exception":
         base = obj.__bases__[-1]
         lines += ["", f":Base class: :exc:`~{base.__module__}.{base.__name__}`", ""]
+
+
+def elide_defaults(app, what, name, obj, options, signature, returns):
+    """Show ``...`` for default values that are functions or made by a factory."""
+    unprintable = r"<(?:function|class) [^,]*>|\bNOTHING\b"
+    return signature and re.sub(unprintable, "...", signature), returns
 
 
 def ignore_external_reference(app, domain, node):
@@ -63,4 +71,5 @@ def ignore_external_reference(app, domain, node):
 def setup(app):
     app.connect("autodoc-skip-member", skip_member)
     app.connect("autodoc-process-docstring", name_base_exception)
+    app.connect("autodoc-process-signature", elide_defaults)
     app.connect("warn-missing-reference", ignore_external_reference)

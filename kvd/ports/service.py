@@ -74,6 +74,7 @@ class PortService(MultiService):
     # -- start ----------------------------------------------------------------------
 
     def startService(self) -> None:
+        """Begin starting the service. Wait for ``serving`` to know when it is ready."""
         super().startService()
         self._starting = Deferred.fromCoroutine(self._start())
         self._starting.addErrback(self._start_failed)

@@ -73,6 +73,7 @@ class MemberProcess:
 
     @property
     def host(self) -> str:
+        """The address on which the member listens."""
         return HOST
 
     @property

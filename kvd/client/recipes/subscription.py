@@ -236,6 +236,7 @@ class Subscription(Stream[Delivery]):
         return self._alone(self._next())
 
     def close(self) -> None:
+        """Close the subscription. An ``async for`` loop over it exits."""
         super().close()
         if self._watch is not None:
             self._watch.close()

@@ -1,0 +1,23 @@
+// Ranks the manual's search results. The weights are Sphinx's defaults.
+var Scorer = {
+  objNameMatch: 11,
+  objPartialMatch: 6,
+  objPrio: { 0: 15, 1: 5, 2: -5 },
+  objPrioDefault: 0,
+  title: 15,
+  partialTitle: 7,
+  term: 5,
+  partialTerm: 2,
+
+  score([docname, title, anchor, description, score, filename, kind]) {
+    // Sphinx gives a glossary entry up to 100. List it right after the guides whose
+    // headings contain the term.
+    if (kind === "index") return Math.min(score, Scorer.title - 1);
+    // Design documents are for contributors, so the user manual comes first.
+    if (docname.startsWith("design/")) return score / 2;
+    // Sphinx does not distinguish a page's title from its section headings.
+    const query = new URLSearchParams(window.location.search).get("q");
+    const inTitle = !anchor && title.toLowerCase().includes(query.trim().toLowerCase());
+    return inTitle ? score + Scorer.title : score;
+  },
+};
