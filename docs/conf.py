@@ -53,8 +53,10 @@ def name_base_exception(app, what, name, obj, options, lines):
         lines += ["", f":Base class: :exc:`~{base.__module__}.{base.__name__}`", ""]
 
 
-def elide_defaults(app, what, name, obj, options, signature, returns):
-    """Show ``...`` for default values that are functions or made by a factory."""
+def tidy_signature(app, what, name, obj, options, signature, returns):
+    """Replace the reprs of interfaces, functions and factory-made default values."""
+    if signature:
+        signature = re.sub(r"<InterfaceClass ([\w.]+)>", r"\1", signature)
     unprintable = r"<(?:function|class) [^,]*>|\bNOTHING\b"
     return signature and re.sub(unprintable, "...", signature), returns
 
@@ -71,5 +73,5 @@ def ignore_external_reference(app, domain, node):
 def setup(app):
     app.connect("autodoc-skip-member", skip_member)
     app.connect("autodoc-process-docstring", name_base_exception)
-    app.connect("autodoc-process-signature", elide_defaults)
+    app.connect("autodoc-process-signature", tidy_signature)
     app.connect("warn-missing-reference", ignore_external_reference)
