@@ -250,7 +250,7 @@ class Revisioned(Protocol):
         """
         Continue at a higher revision with the same keys, and discard all history.
 
-        Watchers that wait for this revision or an earlier one are cancelled.
+        Watchers that wait for an earlier revision are canceled.
         """
 
 

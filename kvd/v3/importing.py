@@ -6,6 +6,7 @@ from collections.abc import Generator, Mapping
 from typing import Final
 
 from kvd.v3 import refusals
+from kvd.v3.change_log import ChangeMap
 from kvd.v3.leases import Lease
 from kvd.v3.messages import KeyValue
 from kvd.v3.records import encode_record, lease_of
@@ -58,7 +59,12 @@ def import_keys(
     :param revision: the revision of the new store, which is compacted there.
     :param has_readers: True if ``old`` must stay readable. Otherwise it loses its keys.
     """
-    store = Store(revision, revision)
+    if kvs:
+        store = Store(revision, revision)
+    else:
+        # No key changes at this revision, so watchers may start there.
+        store = Store(revision - 1, revision)
+        store.complete(ChangeMap(), turnover=False)
     if has_readers:
         store.live = yield from old.live.copy()
     else:

@@ -552,6 +552,8 @@ class V3:
                     for key, change in islice(each_item(changes), room)
                 ]
             )
+            if not noted:  # a revision bump, before which there is no history
+                break
             count = 1 if isinstance(changes, bytes) else len(changes)
             found.append(PastRevision(revision, 0, count, noted))
             room -= len(noted)

@@ -16,6 +16,7 @@ Numbers are big-endian. A section is a row of items (``docs/design/snapshots.rst
     9 user                                                              was ever changed
    10 role, or a permission of the role before it
    11 owned lease   id:8 ttl:8 remaining:8 created:8 user    from feature level 5 on
+   12 empty revision    a revision bump, which changes no key   from feature level 5 on
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ _ACCOUNTS_KIND: Final = 8
 _USER_KIND: Final = 9
 _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
+_EMPTY_REVISION_KIND: Final = 12
 _NOTHING: Final = _ITEM.pack(_SEVERAL_KIND, _COUNT.size) + _COUNT.pack(0)
 # The heads of short changes, by their sizes.
 _CHANGE_HEADS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
@@ -187,7 +189,11 @@ def _items(
     for logged in range(first, revision + 1):
         changes = store.log.at(logged)
         if not isinstance(changes, bytes):
-            parts[count] = _item(_SEVERAL_KIND, _COUNT.pack(len(changes)))
+            parts[count] = (
+                _item(_SEVERAL_KIND, _COUNT.pack(len(changes)))
+                if changes
+                else _item(_EMPTY_REVISION_KIND, b"")
+            )
             count += 1
             size += len(_NOTHING)
         for change in each_change(changes):
@@ -283,6 +289,8 @@ def _read(source: _Reader) -> Generator[None, None, State]:
             _restore_record(store, content[_COUNT.size :], place)
         elif kind == _SEVERAL_KIND:
             (several,) = _COUNT.unpack(content)
+        elif kind == _EMPTY_REVISION_KIND:
+            store.complete(ChangeMap(), turnover=False)
         elif kind == _CHANGE_KIND:
             key = key_of(content)
             turnover = _restore_change(store, key, content) or turnover

@@ -6,6 +6,7 @@ import pytest
 
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
+from kvd.v3.change_log import PastRevision
 from kvd.v3.importing import BAD_KEY_COUNT, BAD_REVISIONS, KEYS_MAX, REVISION_MAX
 from kvd.v3.intervals import EVERYTHING
 from kvd.v3.machine import CORRUPT, NO_SPACE
@@ -195,7 +196,7 @@ def test_members_agree_whatever_they_have_freed_or_restored(seed):
     assert eager.v3.size == eager.v3.live_size
 
 
-@pytest.mark.parametrize("position", [2, 3, 22, 900, 901])
+@pytest.mark.parametrize("position", [2, 3, 22, 899, 900, 901])
 def test_a_revision_bump_keeps_keys_and_compacts_everything_before_it(
     subject, position
 ):
@@ -206,4 +207,30 @@ def test_a_revision_bump_keeps_keys_and_compacts_everything_before_it(
     assert everything(subject) == before
     subject.put(b"b")
     publish(subject)
-    assert [len(changes) for changes in received] == [1 if position == 901 else 0]
+    assert [len(changes) for changes in received] == [1 if position >= 900 else 0]
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes):
+    """Patroni watches from the revision of its listing, not from the next one."""
+    subject.put(b"a")
+    finished(subject.v3.bump_revision(900))
+    for _ in range(writes):
+        subject.put(b"a")
+    subject.tidy()
+    original, noted = subject, []
+    if from_snapshot:
+        section, subject = original.v3.snapshot(), Subject()
+        subject.v3.note_changes(noted.append)
+        finished(subject.v3.restoring(version=section.version, chunks=section.chunks))()
+    assert all(past.changes for past in noted if isinstance(past, PastRevision))
+    assert finished(subject.v3.checking()) == finished(original.v3.checking())
+    assert subject.v3.first_watched_revision == subject.v3.compacted_revision == 900
+    received = watch(subject, 900)
+    subject.put(b"b")
+    publish(subject)
+    assert [len(changes) for changes in received] == [writes + 1]
+    subject.compact(901)
+    subject.tidy()
+    assert everything(subject.restored()) == everything(subject)
