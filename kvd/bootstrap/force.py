@@ -83,10 +83,7 @@ async def force(
             f"force-new-cluster: this member's Raft term ({found.hard_state.term}) is "
             f"implausibly high, so no other member could ever join it{_WAY_OUT}"
         )
-    cluster = ClusterMachine(feature_level_max=feature_level_max)
-    if found.snapshot is not None:
-        await _restore(opened, cluster)
-    follow(cluster, found.entries)
+    cluster = await read_membership(opened, feature_level_max)
     if identity.member_id in cluster.removed:
         raise ConfigError(
             f"force-new-cluster: member {identity.member_id:x} was removed from its "
@@ -122,6 +119,19 @@ async def force(
     _log_bump(bool(requests))
     _log_result(found.backup_of, changes, names, cluster)
     return Log(hard_state=hard_state, snapshot=found.snapshot, entries=entries)
+
+
+async def read_membership(opened: Opened, feature_level_max: int) -> ClusterMachine:
+    """
+    Return the cluster machine at the end of the log, committed or not.
+
+    :raises UpgradeRequired: the cluster's feature level is above ``feature_level_max``.
+    """
+    cluster = ClusterMachine(feature_level_max=feature_level_max)
+    if opened.recovered.snapshot is not None:
+        await _restore(opened, cluster)
+    follow(cluster, opened.recovered.entries)
+    return cluster
 
 
 def _revision_bump(

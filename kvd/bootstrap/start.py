@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from kvd.bootstrap.discover import FounderDiscovery, lines_about
 from kvd.bootstrap.folders import storage_settings
-from kvd.bootstrap.force import FORCED, backup_problem, force
+from kvd.bootstrap.force import FORCED, backup_problem, force, read_membership
 from kvd.bootstrap.founding import Founding
 from kvd.bootstrap.identity import Log, bootstrap_log, founders, identity_of
 from kvd.bootstrap.join import JoinRequest
@@ -172,9 +172,13 @@ class Bootstrap:
             return has_option
         was_forced = await opened.persistence.has_registered(FORCED)
         if was_forced and has_option:
+            cluster = await read_membership(opened, self._feature_level_max)
+            if len(cluster.members()) == 1:
+                # No member is at risk, and an older copy of the data needs the bump.
+                return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "
-                "last start, and repeating it would remove any members added since. "
+                "last start, and repeating it would remove the members added since. "
                 "Remove it from the environment or the configuration file. To force a "
                 "new cluster again, delete {folder}/member/discovery and restart this "
                 "member",

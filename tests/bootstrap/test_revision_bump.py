@@ -84,6 +84,23 @@ def test_a_backup_of_a_restored_cluster_can_be_restored(house, clock_step_second
     restore_and_check(house, "/backup")
 
 
+def copy_directory(disk, source, target):
+    for directory in ("/member", "/member/snap", "/member/wal"):
+        disk.make_folder(target + directory)
+        for name in set(disk.list(source + directory)) - {"snap", "wal"}:
+            path = f"{directory}/{name}"
+            file = disk.create(target + path)
+            file.append(disk.read(source + path, 0, disk.size(source + path)))
+            file.close()
+
+
+def test_a_file_copy_of_a_restored_member_can_be_restored(house):
+    """The copy also says that the last start was forced."""
+    restore_and_check(house, "/data")
+    copy_directory(house.disk, "/data", "/copy")
+    restore_and_check(house, "/copy")
+
+
 def test_a_number_is_added_to_the_revision(house):
     _, revision = write(house)
     restart(house, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
