@@ -8,6 +8,7 @@ from typing import TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.client.documents import index_of
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import (
     Attempt,
@@ -40,6 +41,8 @@ class Failover:
         any other answer            the answer      the answer
 
     :param observe: called with endpoint and request before each try.
+    :ivar highest_revision: the highest v3 revision or v2 index that is known to have
+        existed. A watch that starts above it may be waiting for the future.
     """
 
     _wire: Wire
@@ -49,6 +52,11 @@ class Failover:
     _pending: int = attrs.field(default=0, init=False)
     _long_polls: set[Deferred[Answer]] = attrs.field(factory=set, init=False)
     closed: bool = attrs.field(default=False, init=False)
+    highest_revision: int = attrs.field(default=0, init=False)
+
+    def note_revision(self, revision: int) -> None:
+        """Record that the cluster has reached a v3 revision or v2 index."""
+        self.highest_revision = max(self.highest_revision, revision)
 
     async def ask(self, request: Request, only: Sequence[str] = ()) -> Answer:
         """
@@ -120,6 +128,7 @@ class Failover:
                 is_final = answer.status < 500 or answer.status in request.final
                 if is_final:
                     self.endpoints.answered(endpoint)
+                    self.note_revision(index_of(answer))
                     # A refusal does not tell whether an earlier attempt took effect.
                     if answer.status == 200 or not may_be_done:
                         return answer

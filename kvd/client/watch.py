@@ -22,6 +22,7 @@ from kvd.client.errors import (
     EventIndexCleared,
     KeyNotFound,
     NoResponse,
+    NotADirectory,
     Unacknowledged,
     WatcherCleared,
 )
@@ -80,7 +81,8 @@ class Watch(Stream[Change]):
 
     A :class:`Relisted` also follows a restore from a backup that the watch can detect:
     the cluster has a different ID, or an index below that of the watch. Only then can
-    indexes decrease.
+    indexes decrease. A watch waits for an ``after_index`` that is higher than any that
+    its client has seen.
 
     Events are fetched on demand and are not buffered. Hidden keys under the watched
     directory are omitted.
@@ -126,6 +128,14 @@ class Watch(Stream[Change]):
         :raises Closed: the watch or its client was closed.
         """
         return self._until_closed(self._start())
+
+    def assume_reached(self) -> None:
+        """
+        Declare that ``after_index`` has existed, so a lower index means a restore.
+
+        :meta private:
+        """
+        self._failover.note_revision(self.index or 0)
 
     def next(self) -> Deferred[Change]:
         """
@@ -187,6 +197,7 @@ class Watch(Stream[Change]):
             return None
         self._backoff.reset()
         self.index = event.index
+        self._failover.note_revision(event.index)
         if 0 < accepted <= event.index:
             # The event is new, not from the member's history, in which more might follow.
             self._is_known_to(endpoint)
@@ -199,7 +210,8 @@ class Watch(Stream[Change]):
         if cluster_id not in {None, self._cluster_id}:
             return False
         index = headers.get("x-etcd-index", "")
-        return not index.isdecimal() or int(index) >= (self.index or 0)
+        reached = min(self.index or 0, self._failover.highest_revision)
+        return not index.isdecimal() or int(index) >= reached
 
     async def _check_not_restored(self, answer: Answer, index: int) -> None:
         """
@@ -212,9 +224,9 @@ class Watch(Stream[Change]):
             try:
                 found = await self._failover.ask(get_request(self._key, quorum=True))
                 current = response_of(found).etcd_index
-            except KeyNotFound as absent:
+            except (KeyNotFound, NotADirectory) as absent:
                 current = absent.index
-            if current >= index:
+            if current >= min(index, self._failover.highest_revision):
                 return
         message = "the cluster was restored or replaced"
         raise EventIndexCleared(EventIndexCleared.CODE, message, "", current)

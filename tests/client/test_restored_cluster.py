@@ -26,8 +26,56 @@ def created(gateway, revision, cluster_id="1"):
     return response
 
 
+def v3_at(gateway, revision):
+    """Return a client that has seen a revision."""
+    client = gateway.client()
+    client.get("/k")
+    gateway.respond(revision)
+    return client
+
+
+def v2_at(cluster, index):
+    """Return a client that has seen an index."""
+    client = cluster.client()
+    client.get("/k")
+    cluster.last.answer(200, event("get"), Etcd_Index=index)
+    return client
+
+
+def test_a_v3_watch_waits_for_a_future_revision(gateway):
+    change = v3_at(gateway, 3).watch("/k", after=22).next()
+    created(gateway, 3).piece(line(23, {"kv": kv("/k", "new", 23)}))
+    assert result(change).revision == 23
+
+
+def test_a_v3_watch_detects_a_restore_once_its_revision_was_reached(gateway):
+    change = gateway.client().watch("/k", after=22).next()
+    created(gateway, 22).end(ConnectionLost())
+    gateway.clock.advance(0.05)
+    created(gateway, 3)
+    gateway.respond(3)
+    gateway.respond(3)
+    assert result(change) == v3_client.Relisted((), 3)
+
+
+def test_a_v2_watch_waits_for_a_future_index_and_then_detects_a_restore(cluster):
+    watch = v2_at(cluster, 3).watch("/k", after_index=22)
+    change = watch.next()
+    cluster.last.answer(200, event(index=23), Etcd_Index=3)
+    assert result(change).index == 23
+    watch.next()
+    assert cluster.last.begin(Etcd_Index=3).dropped
+
+
+def test_a_v2_watch_below_a_key_survives_a_lagging_member(cluster):
+    change = v2_at(cluster, 22).watch("/k/below", after_index=22).next()
+    cluster.last.begin(Etcd_Index=3)
+    cluster.last.answer(400, refusal(104, index=22))
+    assert waiting(change)
+
+
 def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
-    watch = gateway.client().watch("/k", after=22)
+    watch = v3_at(gateway, 22).watch("/k", after=22)
     change = watch.next()
     assert created(gateway, 3).dropped
     assert not gateway.message.get("serializable")
@@ -42,7 +90,7 @@ def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
 
 
 def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
-    change = gateway.client().watch("/k", after=22).next()
+    change = v3_at(gateway, 22).watch("/k", after=22).next()
     created(gateway, 3)
     gateway.respond(22)
     gateway.clock.advance(0.05)
@@ -52,7 +100,7 @@ def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
 
 
 def test_a_v3_watch_relists_in_another_cluster_that_has_passed_it(gateway):
-    change = gateway.client().watch("/k", after=22).next()
+    change = v3_at(gateway, 22).watch("/k", after=22).next()
     created(gateway, 22).end(ConnectionLost())
     gateway.clock.advance(0.05)
     created(gateway, 30, cluster_id="2")
@@ -62,7 +110,7 @@ def test_a_v3_watch_relists_in_another_cluster_that_has_passed_it(gateway):
 
 
 def test_a_v3_watch_that_must_not_relist_fails(gateway):
-    change = gateway.client().watch("/k", after=22, relist=False).next()
+    change = v3_at(gateway, 22).watch("/k", after=22, relist=False).next()
     created(gateway, 3)
     gateway.respond(3)
     with pytest.raises(v3_client.Compacted):
@@ -70,7 +118,7 @@ def test_a_v3_watch_that_must_not_relist_fails(gateway):
 
 
 def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
-    watch = cluster.client().watch("/k", after_index=22)
+    watch = v2_at(cluster, 22).watch("/k", after_index=22)
     change = watch.next()
     assert cluster.last.begin(Etcd_Index=3).dropped
     for _ in range(2):
@@ -82,7 +130,7 @@ def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
 
 
 def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
-    change = cluster.client().watch("/k", after_index=22).next()
+    change = v2_at(cluster, 22).watch("/k", after_index=22).next()
     cluster.last.begin(Etcd_Index=3)
     cluster.last.answer(200, event("get"), Etcd_Index=22)
     cluster.clock.advance(0.05)
@@ -93,7 +141,7 @@ def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
 
 
 def test_a_v2_watch_relists_in_another_cluster_that_has_passed_it(cluster):
-    watch = cluster.client().watch("/k", after_index=22)
+    watch = v2_at(cluster, 22).watch("/k", after_index=22)
     watch.next()
     cluster.last.answer(200, event(index=23), Etcd_Index=22, Etcd_Cluster_Id="1")
     change = watch.next()
@@ -105,7 +153,7 @@ def test_a_v2_watch_relists_in_another_cluster_that_has_passed_it(cluster):
 
 
 def test_a_v2_watch_that_must_not_relist_fails(cluster):
-    change = cluster.client().watch("/k", after_index=22, relist=False).next()
+    change = v2_at(cluster, 22).watch("/k", after_index=22, relist=False).next()
     cluster.last.begin(Etcd_Index=3)
     cluster.last.answer(200, event("get"), Etcd_Index=3)
     with pytest.raises(EventIndexCleared):

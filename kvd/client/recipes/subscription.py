@@ -277,6 +277,7 @@ class Subscription(Stream[Delivery]):
         self._watch = self._client.watch(
             self._path, recursive=True, after_index=position
         )
+        self._watch.assume_reached()
         return self._watch
 
     async def _first(self) -> int:

@@ -81,6 +81,14 @@ class Gateway:
         """True if the client was closed."""
         return self._failover.closed
 
+    @property
+    def highest_revision(self) -> int:
+        """The highest revision in any response so far."""
+        return self._failover.highest_revision
+
+    def _note_revision(self, found: Message) -> None:
+        self._failover.note_revision(int(found.get("header", {}).get("revision", 0)))
+
     async def call(
         self,
         method: str,
@@ -97,8 +105,12 @@ class Gateway:
         :raises ClientError:
         """
 
+        def take(found: Message) -> T:
+            self._note_revision(found)
+            return read(found)
+
         async def ask(request: Request) -> T:
-            return _read(await self._failover.ask(request), read)
+            return _read(await self._failover.ask(request), take)
 
         return await self._authorized(_request(method, message, **options), ask)
 
@@ -124,6 +136,7 @@ class Gateway:
 
         def take(found: Message, responses: Responses) -> None:
             nonlocal has_begun
+            self._note_revision(found)
             received(found, responses)
             has_begun = True
 

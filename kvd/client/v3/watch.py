@@ -107,7 +107,8 @@ class Watch(Stream[Change]):
 
     A :class:`Relisted` also follows a restore from a backup that the watch can detect:
     the cluster has a different ID, or a revision below that of the watch. Only then can
-    revisions decrease.
+    revisions decrease. A watch waits for an ``after`` that is higher than any revision
+    that its client has seen.
 
     Each watch holds its own connection from the first call to :meth:`next` until
     :meth:`close`.
@@ -255,9 +256,14 @@ class Watch(Stream[Change]):
         except _MemberBehind:
             # A linearizable read tells a lagging member from a restored cluster.
             listing = await anext(self._pages(self._keys, 1))
-            if listing.revision < (self._received or 0):
+            if listing.revision < self._reached:
                 raise Compacted(200, "the cluster is behind the watch") from None
             await self._backoff.wait()
+
+    @property
+    def _reached(self) -> int:
+        """The watch's revision, as far as the cluster is known to have reached it."""
+        return min(self._received or 0, self._gateway.highest_revision)
 
     def _check_member(self, header: Message) -> None:
         """Check that a new stream continues the history that the watch has seen."""
@@ -265,7 +271,7 @@ class Watch(Stream[Change]):
         if self._cluster_id not in {None, cluster_id}:
             raise Compacted(200, "the cluster ID has changed")
         self._cluster_id = cluster_id
-        if int(header["revision"]) < (self._received or 0):
+        if int(header["revision"]) < self._reached:
             raise _MemberBehind
 
     def _take(self, found: Message, responses: Responses) -> None:
