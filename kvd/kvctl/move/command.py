@@ -273,10 +273,6 @@ def _report(context: Context, move: Move, target: Side) -> int:
         context.warn(f"kvctl: warning: {line}")
     if any(mover.source.title == "v2" for mover in move.movers):
         context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
-    if all(mover.imports for mover in move.movers):
-        result = "keys, values and revisions match"
-    else:
-        result = "keys and values match, but revisions are not preserved"
-    context.say(f"{result}; the switchover took {move.read_only_seconds:.1f} s")
+    context.say(f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s")
     context.say(f"point the clients to: {','.join(sorted(target.v3.endpoints))}")
     return 0

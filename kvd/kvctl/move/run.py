@@ -143,6 +143,15 @@ class Move:
         return not any(names.count for each in self.movers for names in each.problems)
 
     @property
+    def summary(self) -> str:
+        """The result of a move that ended with equal keys."""
+        if all(mover.imports for mover in self.movers):
+            return "keys, values and revisions match"
+        if all(mover.is_ahead for mover in self.movers):
+            return "keys and values match, but revisions are not preserved"
+        return "keys and values match, but revisions are LOWER than on the source"
+
+    @property
     def warnings(self) -> list[str]:
         """Sentences on the revisions that the target does not preserve."""
         lines = []

@@ -228,6 +228,7 @@ def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
     assert (position(clusters.target, api) > RESTORED) == imports
     assert any("LOWER" in line for line in move.warnings) != imports
     assert any("LOWER" in line for line in clusters.told[:-1]) != imports
+    assert ("LOWER" in move.summary) != imports
 
 
 @apis
