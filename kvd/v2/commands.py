@@ -203,7 +203,9 @@ def decode_command(body: bytes) -> Command:
         raise _undecodable("it is truncated") from None
     op = _OPS.get(number)
     if version != _VERSION or op is None or flags > _ALL_FLAGS:
-        raise _undecodable("unknown version, operation or flags")
+        raise _undecodable(
+            f"its version {version}, operation {number} or flags {flags} are unknown"
+        )
     path_end = _HEAD.size + path_size
     prev_at = path_end + value_size
     if prev_at + prev_size != len(body):
