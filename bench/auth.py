@@ -140,7 +140,7 @@ def first_look(server: Server, user: str) -> float:
 
 def row(name: str, ratios: list[float]) -> str:
     spread = f"{min(ratios):.2f} .. {max(ratios):.2f}"
-    return f"{name:55}  {statistics.median(ratios):5.2f}  {spread}"
+    return f"{name:57}  {statistics.median(ratios):5.2f}  {spread}"
 
 
 def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
@@ -183,14 +183,14 @@ def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
     finally:
         kill_all([off, on])
     return [
-        row("GETs a processor second: with a password / switch off", cost),
-        row("GETs with a password: during a flood / before", flooded),
-        row("time for somebody's first password: the same", first),
+        row("GET throughput, with / without authentication", cost),
+        row("Authenticated GET throughput, during / before the attack", flooded),
+        row("Time to verify a new password, during / before the attack", first),
     ]
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="what authentication costs")
+    parser = argparse.ArgumentParser(description="measure the cost of authentication")
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--seconds", type=int, default=1)
     arguments = parser.parse_args()

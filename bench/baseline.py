@@ -40,7 +40,7 @@ class Baseline:
         have = "".join(f"\n  {each}" for each in self.builds) or " nothing"
         return (
             f"cannot compare {build}; there is a baseline for:{have}\n"
-            "bench/instructions.py --write makes one"
+            "bench/instructions.py --write records one"
         )
 
 
@@ -65,6 +65,6 @@ class Comparison:
         for path, count in self.now.items():
             before = self.before.get(path)
             change = "new" if before is None else f"{count / before - 1:+.1%}"
-            mark = "  DEARER" if path in self.dearer else ""
+            mark = "  REGRESSION" if path in self.dearer else ""
             lines.append(f"{path:14}{before or '':>12}{count:>10}  {change:>6}{mark}")
         return "\n".join(lines)

@@ -50,8 +50,8 @@ class Build:
     def __str__(self) -> str:
         return ", ".join(
             (
-                "compiled" if self.compiled else "plain source",
-                self.python + ("" if self.optimised else " (not optimised)"),
+                "native build" if self.compiled else "pure-Python build",
+                self.python + ("" if self.optimised else " (not optimized)"),
                 f"Twisted {self.twisted}",
             )
         )
@@ -126,13 +126,11 @@ class Machine:
 
     def __str__(self) -> str:
         verdict = (
-            "quiet"
-            if self.quiet
-            else "NOT QUIET, measure again when nothing else runs there"
+            "quiet" if self.quiet else "NOT QUIET, repeat the run on an idle machine"
         )
         return (
-            f"{verdict}: other programs took {self.others:.0%} of {self.processors} "
-            f"processors; load average before: {self.load:.1f}"
+            f"{verdict}: other processes used {self.others:.0%} of {self.processors} "
+            f"cores; load average before the run: {self.load:.1f}"
         )
 
 

@@ -140,13 +140,13 @@ def measure(folder: Path) -> dict[str, int]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="instructions for each request")
-    parser.add_argument("--write", action="store_true", help="make a new baseline")
+    parser = argparse.ArgumentParser(description="count instructions per request")
+    parser.add_argument("--write", action="store_true", help="record a new baseline")
     parser.add_argument(
         "--build",
         default="",
-        metavar="FOLDER",
-        help="a compiled kvd to measure in place of the source",
+        metavar="DIR",
+        help="measure the native build in this directory instead of the source",
     )
     arguments = parser.parse_args()
     missing = missing_tools("valgrind", "vgdb")

@@ -145,14 +145,14 @@ def _memory(server: Server, _scale: Scale) -> Iterator[float | None]:
 
 PHASES: dict[str, tuple[str, Phase]] = {
     "load": ("s", _load),
-    "processor time of the minute after it": ("s", _rest),
-    "processor time of both": ("s", _work_so_far),
+    "CPU time, minute after load": ("s", _rest),
+    "CPU time, total so far": ("s", _work_so_far),
     "memory": ("bytes", _memory),
-    "lists in pages at one revision": ("s", _list),
+    "paginated list": ("s", _list),
     "compaction": ("s", _compact),
-    "leases that end together": ("s", _end_leases),
+    "mass lease expiry": ("s", _end_leases),
     "restart after kill -9": ("s", _restart),
-    "memory after the restart": ("bytes", _memory),
+    "memory after restart": ("bytes", _memory),
 }
 
 

@@ -1,5 +1,5 @@
 """
-kvd beside etcd, on the same machine, in turn.
+Benchmark kvd against etcd on the same machine.
 
 Run from the root of the project::
 
@@ -9,13 +9,12 @@ Run from the root of the project::
     .venv/bin/python bench/run.py --etcd /usr/bin --etcd /opt/etcd-3.5
     .venv/bin/python bench/run.py --large
 
-Both are started beside each other on loopback and loaded in interleaved rounds: what
-the machine does meanwhile meets both alike, and a ratio is of two runs that followed
-each other. The servers' data lies under ``--folder``, which should be on a real disk.
-Absolute figures go into the JSON file only; they say more of the machine than of the
-servers.
+Both servers run on the loopback interface and are loaded in alternating rounds, so
+background activity affects them about equally. They keep their data in ``--data-dir``,
+which should be on a real disk. The table shows ratios. Absolute numbers depend mostly
+on the machine, so they are written only to the JSON file.
 
-Before the table stands whether the machine was quiet, and which kvd was measured.
+Two lines above the table say whether the machine was quiet and which build was used.
 """
 
 from __future__ import annotations
@@ -413,41 +412,50 @@ def _restart(server: Server) -> Load:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="kvd beside etcd: a table of ratios")
-    parser.add_argument("--quick", action="store_true", help="less of everything")
+    parser = argparse.ArgumentParser(description="benchmark kvd against etcd")
+    parser.add_argument("--quick", action="store_true", help="run a shorter benchmark")
     parser.add_argument(
-        "--large", action="store_true", help="a store with a million keys, and no more"
+        "--large", action="store_true", help="run only the million-key benchmark"
     )
     parser.add_argument(
         "--etcd",
         action="append",
         default=[],
-        metavar="FOLDER",
-        help="where the program of a release of etcd is, in place of the one in PATH; "
-        "may be given for several releases, each of which gets its columns",
+        metavar="DIR",
+        help="use the etcd binary in this directory instead of the one on PATH; "
+        "repeat the flag to compare with several releases",
     )
-    parser.add_argument("--rounds", type=int, help="of each measurement")
+    parser.add_argument("--rounds", type=int, help="number of rounds per measurement")
     parser.add_argument(
-        "--only", default="", metavar="NAME", help="rows with this word"
-    )
-    parser.add_argument(
-        "--json", type=Path, default=RESULTS / "latest.json", metavar="FILE"
+        "--only", default="", metavar="TEXT", help="run only rows containing this text"
     )
     parser.add_argument(
-        "--folder", type=Path, default=RESULTS, help="where servers keep their data"
+        "--json",
+        type=Path,
+        default=RESULTS / "latest.json",
+        metavar="FILE",
+        help="write the absolute numbers to this file",
+    )
+    parser.add_argument(
+        "--data-dir",
+        "--folder",
+        type=Path,
+        default=RESULTS,
+        metavar="DIR",
+        help="directory for the servers' data; --folder is a deprecated alias",
     )
     parser.add_argument(
         "--subject",
         type=Make,
         default=Make.KVD,
         metavar="etcd|kvd",
-        help="etcd: measure etcd against itself, to know the noise",
+        help="server to measure; etcd compares etcd with itself to show the noise",
     )
     parser.add_argument(
         "--build",
         default="",
-        metavar="FOLDER",
-        help="a compiled kvd to measure in place of the source",
+        metavar="DIR",
+        help="measure the native build in this directory instead of the source",
     )
     return parser.parse_args()
 
@@ -457,7 +465,7 @@ def main() -> int:
     try:
         etcds = _find_etcds(arguments.etcd)
     except (OSError, subprocess.CalledProcessError) as problem:
-        print(f"no etcd ({problem}); --etcd says where one is", file=sys.stderr)
+        print(f"cannot run etcd ({problem}); set --etcd DIR", file=sys.stderr)
         return 2
     missing = missing_tools("wrk", "h2load")
     if missing:
@@ -468,8 +476,8 @@ def main() -> int:
         size = attrs.evolve(size, rounds=arguments.rounds, rounds_max=arguments.rounds)
     build = use_build(arguments.build)
     load, before = os.getloadavg()[0], ProcessorTime.now()
-    arguments.folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=arguments.folder) as folder:
+    arguments.data_dir.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=arguments.data_dir) as folder:
         place = Path(folder).resolve()
         bench = Bench(size, arguments.only, etcds, arguments.subject, place)
         try:
@@ -481,7 +489,7 @@ def main() -> int:
             print(failed, file=sys.stderr)
             return 1
     if not bench.figures:
-        print(f"nothing is called {arguments.only!r}", file=sys.stderr)
+        print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2
     others = ProcessorTime.now().others_share(before)
     machine = Machine(os.cpu_count() or 1, load, others)
@@ -497,7 +505,7 @@ def main() -> int:
     arguments.json.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
     print(f"machine  {machine}\nkvd      {build}\n\n{table(bench.figures)}")
     for name, seconds in bench.longest_turns.items():
-        print(f"Longest turn of kvd's event loop, {name}: below {seconds * 1e3:g} ms")
+        print(f"Longest event-loop iteration ({name}): under {seconds * 1e3:g} ms")
     return 0
 
 

@@ -142,7 +142,7 @@ class Soak:
             memory = f"{self.servers[make][0].resident_bytes() / 2**20:.0f} MiB"
             say(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")
             if load.broken:
-                say(f"{make.value} takes part no more: {load.broken}")
+                say(f"{make.value} is excluded from further rounds: {load.broken}")
 
     async def _disturb(self, make: Make, number: int, seconds: float) -> None:
         """Leave the members alone for most of the time; then stop one, or its disk."""
@@ -151,11 +151,11 @@ class Soak:
         await asyncio.sleep(seconds - FAULT_SECONDS - AFTER_SECONDS)
         load.disturbed = True
         if number % 2:
-            say(f"{make.value}: the disk of {victim.name} stops")
+            say(f"{make.value}: stalling the disk of {victim.name}")
             await asyncio.to_thread(stop_disk, victim.pid, FAULT_SECONDS)
         else:
             await load.hand_over(servers.index(victim))
-            say(f"{make.value}: the leader {victim.name} is killed")
+            say(f"{make.value}: killing the leader {victim.name}")
             await asyncio.to_thread(kill, victim, FAULT_SECONDS / 2)
         await asyncio.sleep(AFTER_SECONDS)
         load.disturbed = False
@@ -178,20 +178,20 @@ class Soak:
         self.longest_turn = max(self.longest_turn, longest)
         if longest > TURN_MAX_SECONDS:
             raise Violation(
-                f"a turn of {server.name} took more than {TURN_MAX_SECONDS} s of "
-                f"processor time: up to {longest} s"
+                f"an event-loop iteration of {server.name} used more than "
+                f"{TURN_MAX_SECONDS} s of CPU time: up to {longest} s"
             )
 
     def growth(self) -> str:
         """:raises Violation: the memory grows."""
         times, sizes = zip(*self.memory[len(self.memory) // 3 :], strict=True)
         if times[-1] - self.memory[0][0] < JUDGED_MINUTES * 60:
-            return "not judged in so short a time"
+            return "not checked, because the run was too short"
         growth = statistics.linear_regression(times, sizes).slope * 3600
         mean = statistics.fmean(sizes)
-        text = f"{mean / 2**20:.0f} MiB, {growth / 2**20:+.1f} MiB an hour"
+        text = f"{mean / 2**20:.0f} MiB, {growth / 2**20:+.1f} MiB per hour"
         if growth > GROWTH_MAX * mean:
-            raise Violation(f"the memory of the first member grows: {text}")
+            raise Violation(f"the first member leaks memory: {text}")
         return text
 
     def table(self) -> str:
@@ -208,7 +208,7 @@ class Soak:
         kinds = {kind for load in self.loads.values() for kind in load.seconds}
         rows = [
             (
-                f"{name}, in faults" if disturbed else name,
+                f"{name}, during faults" if disturbed else name,
                 *(
                     cell
                     for load in self.loads.values()
@@ -232,10 +232,12 @@ def say(text: str) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="three members under load, and faults")
+    parser = argparse.ArgumentParser(
+        description="run three members under load and inject faults"
+    )
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--build", default="", help="a compiled kvd, not the source")
+    parser.add_argument("--build", default="", help="directory of a native build")
     arguments = parser.parse_args()
     if missing := missing_tools("etcd"):
         parser.error(f"not installed: {', '.join(missing)}")
@@ -265,9 +267,9 @@ def main() -> int:
             kill_all(servers)
     others = ProcessorTime.now().others_share(before)
     print(f"machine {Machine(os.cpu_count() or 1, load, others)}\n\n{soak.table()}\n")
-    print(f"longest turn of an event loop: {soak.longest_turn * 1e3:.0f} ms at most")
+    print(f"longest event-loop iteration: at most {soak.longest_turn * 1e3:.0f} ms")
     if Make.ETCD in soak.loads and soak.loads[Make.ETCD].broken:
-        print(f"etcd's times end where it broke: {soak.loads[Make.ETCD].broken}")
+        print(f"etcd was measured only until it failed: {soak.loads[Make.ETCD].broken}")
     if status == 1:
         print(f"logs and data: {folder}")
     else:

@@ -51,12 +51,12 @@ def read_wrk(output: str, busy: float = 0.0) -> Load:
         for percent, number, unit in LATENCIES.findall(output)
     }
     if rate is None or len(times) < 2:
-        raise BenchFailed(f"wrk printed no figures:\n{output}")
+        raise BenchFailed(f"wrk printed no results:\n{output}")
     if not float(rate[1]):
-        raise BenchFailed(f"no request was answered in time:\n{output}")
+        raise BenchFailed(f"no request completed in time:\n{output}")
     refused, broken = REFUSED.search(output), BROKEN.search(output)
     if refused is not None or broken is not None:
-        raise BenchFailed(f"not every request was answered well:\n{output}")
+        raise BenchFailed(f"some requests failed:\n{output}")
     return Load(float(rate[1]), times["50"], times["99"], busy)
 
 
@@ -153,11 +153,11 @@ def table(figures: Sequence[Figure]) -> str:
     for figure in figures:
         if figure.release not in headings:
             headings += [figure.release, "spread", "p50", "p99", "ahead"]
-        name = f"{figure.name}{' (less is better)' * figure.less_is_better}"
+        name = f"{figure.name}{' (lower is better)' * figure.less_is_better}"
         rows.setdefault(name, [name]).extend(_cells(figure))
     lines = aligned([headings, *rows.values()])
     limited = (
-        f"The load was the limit, {' and '.join(figure.limited)} could do more: "
+        f"The load generator was the bottleneck for {' and '.join(figure.limited)}: "
         f"{figure.name}"
         for figure in figures
         if figure.limited

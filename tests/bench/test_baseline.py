@@ -25,7 +25,7 @@ def test_a_comparison_shows_each_path() -> None:
     shown = str(Comparison(BEFORE, {"GET": 104_000, "PUT": 270_000, "event": 5}))
     assert shown.splitlines() == [
         "instructions        before       now",
-        "GET                 100000    104000   +4.0%  DEARER",
+        "GET                 100000    104000   +4.0%  REGRESSION",
         "PUT                 300000    270000  -10.0%",
         "event                              5     new",
     ]

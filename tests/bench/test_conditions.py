@@ -42,13 +42,13 @@ def test_own_time_that_is_counted_late_is_no_time_of_others() -> None:
 def test_a_machine_is_quiet_while_others_take_little(others, verdict) -> None:
     said = str(Machine(processors=2, load=1.5, others=others))
     assert said.startswith(verdict)
-    assert f"took {others:.0%} of 2 processors; load average before: 1.5" in said
+    assert f"used {others:.0%} of 2 cores; load average before the run: 1.5" in said
 
 
 def test_a_build_is_told_with_its_interpreter() -> None:
     build = Build("CPython 3.11.2", optimised=False, twisted="26.10.0", compiled=False)
     assert str(build) == (
-        "plain source, CPython 3.11.2 (not optimised), Twisted 26.10.0"
+        "pure-Python build, CPython 3.11.2 (not optimized), Twisted 26.10.0"
     )
 
 

@@ -23,10 +23,10 @@ Transfer/sec:      2.75MB
 
 
 TABLE = """\
-kvd / etcd                3.4.23        spread   p50   p99  ahead  3.5.30        spread  p50  p99  ahead
-------------------------  ------  ------------  ----  ----  -----  ------  ------------  ---  ---  -----
-PUT, 64 connections         0.62  0.50 .. 0.75  1.50  1.00   etcd    2.00  1.00 .. 3.00              kvd
-restart (less is better)    3.00  3.00 .. 3.00               etcd    0.88  0.75 .. 1.00                -"""
+kvd / etcd                 3.4.23        spread   p50   p99  ahead  3.5.30        spread  p50  p99  ahead
+-------------------------  ------  ------------  ----  ----  -----  ------  ------------  ---  ---  -----
+PUT, 64 connections          0.62  0.50 .. 0.75  1.50  1.00   etcd    2.00  1.00 .. 3.00              kvd
+restart (lower is better)    3.00  3.00 .. 3.00               etcd    0.88  0.75 .. 1.00                -"""
 
 
 @pytest.mark.parametrize(
@@ -47,18 +47,18 @@ def test_rate_and_times_of_answers_are_read(slowest, milliseconds) -> None:
     ],
 )
 def test_a_run_with_refusals_or_broken_connections_counts_for_nothing(more) -> None:
-    with pytest.raises(BenchFailed, match="not every request"):
+    with pytest.raises(BenchFailed, match="some requests failed"):
         read_wrk(WRK.format(slowest="1.00ms", more=more))
 
 
 def test_a_run_without_figures_counts_for_nothing() -> None:
-    with pytest.raises(BenchFailed, match="no figures"):
+    with pytest.raises(BenchFailed, match="no results"):
         read_wrk("unable to connect to 127.0.0.1:1 Connection refused\n")
 
 
 def test_a_server_that_answers_nothing_fails_the_bench() -> None:
     silent = WRK.format(slowest="0.00us", more="").replace("8931.48", "0.00")
-    with pytest.raises(BenchFailed, match="no request was answered"):
+    with pytest.raises(BenchFailed, match="no request completed"):
         read_wrk(silent)
 
 
@@ -96,7 +96,7 @@ def test_a_load_that_took_its_whole_processor_is_told_as_the_limit() -> None:
     figure = Figure("GET", "requests/s", idle, busy)
     assert figure.limited == ["kvd"]
     last = table([figure]).splitlines()[-1]
-    assert last == "The load was the limit, kvd could do more: GET"
+    assert last == "The load generator was the bottleneck for kvd: GET"
 
 
 @pytest.mark.parametrize(
