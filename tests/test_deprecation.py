@@ -7,6 +7,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from kvd.api import Embedded
 from kvd.client import TLS, Limits, NoResponse
 from kvd.deprecation import RENAMED
 from kvd.testing import InMemoryMember
@@ -74,6 +75,24 @@ def test_old_methods_and_their_old_keywords_work():
             pytest.raises(ValueError, match="-1"),
         ):
             member.slow_disk(sync_seconds=-1)
+
+
+def test_old_retry_method_accepts_its_old_keywords():
+    with InMemoryMember() as member:
+        client = member.client()
+        with pytest.deprecated_call() as warnings:
+            retried = client.retries.until_answered(
+                ask=lambda: client.set("/a", "1"), again=bool, until_seconds=0
+            )
+        assert len(warnings) == 4
+        assert member.result_of(retried).node.value == "1"
+
+
+def test_embedded_accepts_its_old_keyword():
+    statuses = []
+    with pytest.deprecated_call(match="use on_exit"):
+        Embedded(ended=statuses.append).end(78)
+    assert statuses == [78]
 
 
 def test_promises_lists_exactly_the_renamed_names():

@@ -173,10 +173,10 @@ async def remove(
     :param ask: asks the cluster to do it.
     """
     with suppress(ClientError):
-        await retries.until_answered(
+        await retries.until_response(
             ask,
-            again=lambda problem: isinstance(
+            retry_if=lambda problem: isinstance(
                 problem, NoResponse | OutcomeUnknown | LimitExceeded
             ),
-            until_seconds=retries.clock.seconds() + ttl,
+            deadline_seconds=retries.clock.seconds() + ttl,
         )

@@ -19,6 +19,7 @@ from kvd.client.errors import (
     RequestRejected,
     Unacknowledged,
 )
+from kvd.deprecation import renamed
 
 T = TypeVar("T")
 AGAIN_SECONDS: Final = 0.2
@@ -32,6 +33,7 @@ def is_unanswered(problem: ClientError) -> bool:
     return isinstance(problem, NoResponse | Unacknowledged)
 
 
+@renamed(until_answered="until_response")
 class Retries:
     """
     Retries requests until a member responds. Available as ``client.retries``.
@@ -56,32 +58,33 @@ class Retries:
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 
-    async def until_answered(
+    @renamed(ask="request", again="retry_if", until_seconds="deadline_seconds")
+    async def until_response(
         self,
-        ask: Callable[[], Awaitable[T]],
+        request: Callable[[], Awaitable[T]],
         *,
-        again: Callable[[ClientError], bool] = is_unanswered,
-        until_seconds: float = inf,
+        retry_if: Callable[[ClientError], bool] = is_unanswered,
+        deadline_seconds: float = inf,
     ) -> T:
         """
         Repeat a request until a member responds, and return the result.
 
-        :param ask: sends the request. The request must be safe to repeat.
-        :param again: returns True for an error that should be retried.
-        :param until_seconds: the deadline for retries, on the client's clock.
+        :param request: sends the request. The request must be safe to repeat.
+        :param retry_if: returns True for an error that should be retried.
+        :param deadline_seconds: the deadline for retries, on the client's clock.
         :raises kvd.client.Unacknowledged: retrying stopped, and one of the attempts may
             have been applied.
         """
         doubt: ClientError | None = None
         while True:
             try:
-                result = await ask()
+                result = await request()
             except ClientError as problem:
                 if isinstance(problem, Unacknowledged):
                     doubt = problem
                 if isinstance(problem, KeysError | RequestRejected):
                     self.answered()
-                if not again(problem) or self.clock.seconds() >= until_seconds:
+                if not retry_if(problem) or self.clock.seconds() >= deadline_seconds:
                     if doubt is None or not is_unanswered(problem):
                         raise
                     raise doubt from None

@@ -108,7 +108,7 @@ class Process(Protocol):
         """Processor time of the event loop's turns; None if it is not measured."""
 
 
-@renamed(log_from="set_log_level")
+@renamed(ended="on_exit", log_from="set_log_level")
 @attrs.define(eq=False, repr=False)
 class Embedded:
     """
@@ -117,8 +117,8 @@ class Embedded:
     The service then leaves signals, resource limits, the garbage collector and the
     reactor's clock unchanged.
 
-    :param ended: called with an exit status if the member has to stop. The status is 78
-        if the member was removed and must not be restarted, and 1 otherwise.
+    :param on_exit: called with an exit status if the member has to stop. The status is
+        78 if the member was removed and must not be restarted, and 1 otherwise.
     :param set_log_level: called with the new level when a client requests a change of
         log level. If omitted, such requests are rejected.
     """
@@ -126,7 +126,7 @@ class Embedded:
     gc_pauses: ClassVar[Sequence[Histogram]] = ()
     turns: ClassVar[Histogram | None] = None
 
-    end: Callable[[int], None] = attrs.field(alias="ended")
+    end: Callable[[int], None] = attrs.field(alias="on_exit")
     _set_log_level: Callable[[str], None] | None = None
 
     def set_log_level(self, level: str) -> bool:

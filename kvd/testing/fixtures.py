@@ -46,5 +46,5 @@ def kvd_server(kvd_process: MemberProcess) -> MemberProcess:
     """
     Provide a member on a real port that is running and empty when the test starts.
     """
-    kvd_process.renew()
+    kvd_process.reset()
     return kvd_process

@@ -32,7 +32,7 @@ _KEYS = "/v2/keys/"
 _ZERO = "AA=="  # a zero byte in base64; from it to itself are all keys
 
 
-@renamed(folder="directory")
+@renamed(folder="directory", renew="reset")
 @attrs.define(eq=False, repr=False)
 class MemberProcess:
     """
@@ -222,7 +222,7 @@ class MemberProcess:
         if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
             raise ServerFailed(f"{key} cannot be removed: {status} {body!r}")
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """
         Ensure that the member is running and empty.
 

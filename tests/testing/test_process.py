@@ -40,7 +40,7 @@ def running():
 
 @pytest.fixture
 def member(running):
-    running.renew()
+    running.reset()
     return running
 
 
@@ -91,7 +91,7 @@ def test_it_is_empty_and_running_when_it_is_renewed(member):
     assert keys(member)
     member.kill()
 
-    member.renew()
+    member.reset()
 
     assert keys(member) == []
 
@@ -107,7 +107,7 @@ def test_its_keys_and_leases_of_v3_are_gone_when_it_is_renewed(member):
     ask_v3(member, "kv/put", key="YQ==", value="Yg==", lease=lease)
     ask_v3(member, "kv/put", key="Yg==")
 
-    member.renew()
+    member.reset()
 
     assert "count" not in ask_v3(member, "kv/range", key="AA==", range_end="AA==")
     assert "leases" not in ask_v3(member, "lease/leases")
@@ -128,7 +128,7 @@ def test_another_one_takes_its_place_when_it_cannot_be_cleared(member):
     with pytest.raises(ServerFailed, match="cannot be listed: 401"):
         member.clear()
 
-    member.renew()
+    member.reset()
 
     assert keys(member) == []
 

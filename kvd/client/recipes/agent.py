@@ -46,7 +46,11 @@ class NoInstance(ClientError):
     """
 
 
-@renamed(answer_seconds="response_seconds")
+@renamed(
+    answer_seconds="response_seconds",
+    failing="failure_statuses",
+    tries_max="attempts_max",
+)
 @implementer(IAgent)
 @attrs.define(eq=False, repr=False)
 class ServiceAgent:
@@ -73,12 +77,12 @@ class ServiceAgent:
     :param picker: creates the picker for each service, such as :class:`RoundRobin` or
         :class:`LeastRequests`.
     :param outliers: the policy for ejecting failing instances.
-    :param failing: the HTTP statuses that count as failures. The caller still receives
-        these responses.
+    :param failure_statuses: the HTTP statuses that count as failures. The caller still
+        receives these responses.
     :param response_seconds: the timeout for the response headers, or None for no
         timeout. It raises ``twisted.internet.defer.TimeoutError``.
     :param ready_seconds: how long a request waits for the first list of instances.
-    :param tries_max: the maximum number of instances to try for one request.
+    :param attempts_max: the maximum number of instances to try for one request.
     :param services_max: the maximum number of services to track.
     :param pending_max: the maximum number of requests that are waiting for a response.
 
@@ -89,10 +93,10 @@ class ServiceAgent:
     _agent: IAgent
     _picker: Callable[[], Picker] = attrs.field(default=RoundRobin, kw_only=True)
     _outliers: Outliers | None = attrs.field(default=None, kw_only=True)
-    _failing: frozenset[int] = attrs.field(default=FAILING, kw_only=True)
+    _failure_statuses: frozenset[int] = attrs.field(default=FAILING, kw_only=True)
     _response_seconds: float | None = attrs.field(default=None, kw_only=True)
     _ready_seconds: float = attrs.field(default=5.0, kw_only=True)
-    _tries_max: int = attrs.field(default=3, kw_only=True)
+    _attempts_max: int = attrs.field(default=3, kw_only=True)
     _services_max: int = attrs.field(default=100, kw_only=True)
     _pending_max: int = attrs.field(default=1000, kw_only=True)
     _services: dict[str, _Service] = attrs.field(factory=dict, init=False)
@@ -160,7 +164,7 @@ class ServiceAgent:
                 return await self._asked(load, method, url, headers, offered)
             except Exception:
                 begun = offered is not None and offered.begun
-                if begun or len(tried) >= self._tries_max or not not_sent(Failure()):
+                if begun or len(tried) >= self._attempts_max or not not_sent(Failure()):
                     raise
                 problem = Failure()
         if tried:
@@ -188,7 +192,7 @@ class ServiceAgent:
             if not isinstance(problem, CancelledError):
                 load.failed()
             raise
-        if response.code in self._failing:
+        if response.code in self._failure_statuses:
             load.failed()
         else:
             load.succeeded()

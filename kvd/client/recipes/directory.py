@@ -91,7 +91,7 @@ class DirectoryView:
             return await self._client.get(folder, recursive=self._deep, quorum=True)
 
         try:
-            found = await self._client.retries.until_answered(listed)
+            found = await self._client.retries.until_response(listed)
         except KeyNotFound as absent:
             index = absent.index
         else:

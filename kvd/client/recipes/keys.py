@@ -88,9 +88,9 @@ async def read(
     :raises KeyNotFound: nothing.
     :raises NoResponse: no member answered until then.
     """
-    return await tree.retries.until_answered(
+    return await tree.retries.until_response(
         lambda: tree.get(key, recursive=recursive, quorum=True),
-        until_seconds=until_seconds,
+        deadline_seconds=until_seconds,
     )
 
 

@@ -159,9 +159,9 @@ class TicketedDirectory(RenewedDirectory):
         :param wait: waits for the ticket's turn; raises :class:`Gone` if the ticket is lost.
         :param hold: makes what is held then.
         """
-        queueing = self._client.retries.until_answered(
+        queueing = self._client.retries.until_response(
             lambda: self._once(folder, value(), wait, hold),
-            again=lambda problem: isinstance(problem, NoResponse | Gone),
+            retry_if=lambda problem: isinstance(problem, NoResponse | Gone),
         )
         return Deferred.fromCoroutine(queueing)
 

@@ -257,11 +257,11 @@ class Claiming:
     async def _removed(self, index: int, goes_on: Callable[[], bool]) -> None:
         """Remove the item if this claim is the latest on it; done if it is gone."""
         try:
-            await self._client.retries.until_answered(
+            await self._client.retries.until_response(
                 lambda: self._client.compare_and_delete(
                     self._node.key, prev_index=index
                 ),
-                again=lambda problem: is_unanswered(problem) and goes_on(),
+                retry_if=lambda problem: is_unanswered(problem) and goes_on(),
             )
         except KeyNotFound:
             return

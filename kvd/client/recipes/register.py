@@ -112,10 +112,10 @@ class Register:
 
         while True:
             try:
-                made = await self._client.retries.until_answered(
+                made = await self._client.retries.until_response(
                     ask,
-                    again=lambda problem: isinstance(problem, NoResponse),
-                    until_seconds=until_seconds,
+                    retry_if=lambda problem: isinstance(problem, NoResponse),
+                    deadline_seconds=until_seconds,
                 )
                 return Seen.of(made.node, made.etcd_index)
             except (CompareFailed, KeyExists, KeyNotFound):

@@ -393,7 +393,7 @@ class DurableSubscription(Subscription):
         while position > self.saved:
             try:
                 # The swap is safe to repeat: a second one changes nothing more than the first.
-                await self._client.retries.until_answered(
+                await self._client.retries.until_response(
                     lambda: self._client.compare_and_swap(
                         self._key, str(position), prev_value=str(self.saved)
                     )

@@ -189,7 +189,7 @@ async def reach(flag: str, side: Side) -> None:
     until = retries.clock.seconds() + _FIRST_SECONDS
     ask = partial(side.v3.range, MARKER, serializable=True)  # without a leader, too
     try:
-        await retries.until_answered(ask, until_seconds=until)
+        await retries.until_response(ask, deadline_seconds=until)
     except (NoResponse, OutcomeUnknown) as problem:
         line, _, _ = str(problem).partition("\n")  # a web server sends a page
         raise Failed(f"move: --{flag}: {line}", SERVER_ERROR) from None

@@ -56,7 +56,7 @@ class Side:
         :raises ClientError: a refusal that time does not mend.
         """
         again = partial(request, *args, **named)
-        return await self.v3.retries.until_answered(again, again=self._may_pass)
+        return await self.v3.retries.until_response(again, retry_if=self._may_pass)
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
         """Call a method of the v3 API, whose fields have many types; it may be done twice."""

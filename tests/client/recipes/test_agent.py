@@ -190,7 +190,7 @@ def test_the_last_ones_failure_is_told(cluster, agent, network):
 
 
 def test_no_more_are_tried_than_allowed(cluster, registry, network):
-    agent = ServiceAgent(registry, network, tries_max=2)
+    agent = ServiceAgent(registry, network, attempts_max=2)
     asked = known(cluster, agent, *(node(f"w{each}", 7) for each in range(5)))
     network.last.refuse()
     network.last.refuse()
@@ -387,7 +387,10 @@ def test_an_agent_that_is_closed_follows_nothing(cluster, agent, network):
 
 def test_outliers_are_the_callers_choice(cluster, registry, network):
     agent = ServiceAgent(
-        registry, network, outliers=Outliers(failures_max=2), failing=frozenset({500})
+        registry,
+        network,
+        outliers=Outliers(failures_max=2),
+        failure_statuses=frozenset({500}),
     )
     known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(503)
