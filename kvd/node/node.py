@@ -249,7 +249,8 @@ class Node:
 
     def _state_differs(self, why: str) -> None:
         """Stop serving, even if the disk cannot be marked: this state is wrong."""
-        noted = self._persistence.quarantine(why)
+        reason = f"{why} (docs/recovery.rst, Inconsistent data)"
+        noted = self._persistence.quarantine(reason)
         noted.addBoth(lambda _: self.driver.fail(StateDiffers(why)))
 
     def _stopped_for_good(self, error: BaseException) -> None:
@@ -257,7 +258,8 @@ class Node:
             # Only the present leader knows what this member acknowledged. Restarted
             # under another one, it could vote twice in a term, or elect a candidate
             # that lacks committed entries. The job runs before the storage closes.
-            self._persistence.quarantine(str(error)).addErrback(lambda _: None)
+            reason = f"{error} (docs/recovery.rst, Lost log entries)"
+            self._persistence.quarantine(reason).addErrback(lambda _: None)
         self._halt()
         self._on_fatal(error)
 

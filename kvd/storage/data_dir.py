@@ -198,8 +198,7 @@ class DataDir:
             data = self._disk.read(path, 0, _IDENTITY_BYTES_MAX)
             raise StorageError(
                 f"{data.decode('utf-8', 'replace').strip()}; the other members have "
-                "all data, so move data-dir aside and replace this member "
-                "(docs/recovery.rst, Inconsistent data)",
+                "all data, so move data-dir aside and replace this member",
                 path=path,
             )
 

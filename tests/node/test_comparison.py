@@ -70,7 +70,7 @@ def test_a_member_that_differs_from_two_others_stops_after_a_second_comparison(
     (error,) = odd.fatal
     assert isinstance(error, StateDiffers)
     assert "2 of 3 voting members agree on a different checksum" in str(error)
-    assert odd.disk.quarantined == str(error)
+    assert odd.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
     told = "\n".join(errors(log_lines))
     assert (
         "is corrupt: 2 of 3 voting members agree on a different checksum; repeating the "

@@ -1126,6 +1126,8 @@ def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house)
     house.run(0.1)
     line = house.line(level="critical", text="member/quarantine: index 9 is committed")
     assert "replace" in line
+    assert "Lost log entries" in line
+    assert "Inconsistent data" not in line
     house.stop()
 
 
