@@ -215,7 +215,7 @@ def report(done: BackedUp, folder: str) -> str:
     return (
         f"backup of member {whose} in {folder}\n"
         f"{snapshot}\n{log}\nsha256 {done.checksum}\n"
-        f"start it with: kvd --force-new-cluster --data-dir {folder}"
+        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
     )
 
 

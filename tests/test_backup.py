@@ -75,7 +75,9 @@ def test_a_running_member_is_backed_up(shell, running):
         "2 log entries, 34 bytes, up to index 6 of term 1",
     ]
     assert lines[3].startswith("sha256 ")
-    assert lines[4] == f"start it with: kvd --force-new-cluster --data-dir {folder}"
+    assert lines[4] == (
+        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
+    )
     assert shell.err == "kvd: verifying the backup\n"
     for found, _, files in os.walk(folder):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
@@ -304,7 +306,7 @@ def test_dated_backups_are_kept_up_to_a_number(shell, running):
         "mine",
     ]
     assert f"removed {shell.path('b/19700102T000000Z')}\n" in shell.err
-    assert f"--data-dir {shell.path('b/19700104T000000Z')}\n" in shell.out
+    assert f" in {shell.path('b/19700104T000000Z')}\n" in shell.out
     # One that fails removes none.
     assert shell.backup("--keep=1", data="nothing") == 1
     assert len(os.listdir(shell.path("b"))) == 3

@@ -179,7 +179,7 @@ import <file>|-               import keys from a file written by kvctl export
     --jobs number=16          number of concurrent requests
 
     Without --overwrite or --skip, the import stops at the first existing key whose content differs.
-move                          move all keys to another cluster while programs go on writing
+move                          migrate all keys to another cluster while clients keep writing
     --from urls               client URLs of all members to read from; nothing is written there
     --to urls                 client URLs of all members to write to
     --when-equal              switch as soon as the target has everything, not when Enter is pressed

@@ -53,7 +53,8 @@ _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
 _DAMAGED: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
-    "backup, kvd salvage builds one from the intact data (docs/recovery.rst)"
+    "backup, kvd salvage builds one from the intact data (docs/recovery.rst, "
+    "A corrupt data directory)"
 )
 
 

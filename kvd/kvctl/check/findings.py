@@ -71,8 +71,12 @@ def as_text(findings: Sequence[Finding]) -> list[str]:
         if each.advice:
             lines.append(f"{'':<8} {'':<{wide}}  -> {printable(each.advice)}")
     levels = [each.level for each in findings]
-    counts = ", ".join(f"{levels.count(level)} {level.value}" for level in Level)
-    return [*lines, counts]
+    counts = []
+    for level in Level:
+        count = levels.count(level)
+        suffix = "" if count == 1 or level is Level.OK else "s"
+        counts.append(f"{count} {level.value}{suffix}")
+    return [*lines, ", ".join(counts)]
 
 
 def as_json(findings: Sequence[Finding]) -> str:

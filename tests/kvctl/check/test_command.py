@@ -90,4 +90,4 @@ def test_without_json_it_is_for_reading():
     ended = typed(*NOBODY, "check")
     assert ended.status == 1
     assert ended.out.startswith("problem  quorum  http://127.0.0.1:1 is not responding")
-    assert ended.out.endswith("0 ok, 0 warning, 1 problem\n")
+    assert ended.out.endswith("0 ok, 0 warnings, 1 problem\n")
