@@ -201,10 +201,10 @@ class Keys:
     ) -> Deferred[tuple[_FoundNow, Permit]]:
         items = self._store.size_of(request)
         begin = partial(self._find, caller, request)
-        return self._track(self._responses.find(caller, items, begin), request)
+        return self._responses.find(caller, items, begin, partial(self._track, request))
 
-    def _track(self, result: Deferred[T], request: pb.RangeRequest) -> Deferred[T]:
-        """Limit how long a range may pin its revision."""
+    def _track(self, request: pb.RangeRequest, result: Deferred[T]) -> Deferred[T]:
+        """Limit how long a range may pin its revision, once its evaluation starts."""
         revision = request.revision if request.revision > 0 else self._store.revision
         return self._pinned.track(result, revision, refusals.COMPACTED)
 
@@ -338,8 +338,8 @@ class Keys:
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
-        made = self._responses.make(caller, store.size_of(request), begin)
-        return self._track(made, request) if isinstance(made, Deferred) else made
+        track = partial(self._track, request)
+        return self._responses.make(caller, store.size_of(request), begin, track)
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest

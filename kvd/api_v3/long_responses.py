@@ -17,6 +17,7 @@ from kvd.v3.ranges import ITEM_BYTES
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
+Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 
 SHORT_MAX: Final = 1024
 """Items of a response that needs no permit."""
@@ -44,33 +45,42 @@ class LongResponses:
         self._permits: Final = Permits(clock, KEPT_BYTES_MAX)
 
     def make(
-        self, caller: Caller, items: int, begin: Callable[[], Steps[Encoded]]
+        self,
+        caller: Caller,
+        items: int,
+        begin: Callable[[], Steps[Encoded]],
+        track: Tracker[Encoded] | None = None,
     ) -> Encoded | Deferred[Encoded]:
         """
         Make a response: at once if a few steps are enough, else when there is memory for it.
 
         :param items: approximate number of items that the response keeps.
         :param begin: makes the steps; is called when they are due.
+        :param track: wraps the result of steps that have started but not completed.
         :raises Refused: and what else ``begin`` raises, also in the Deferred.
         """
         if items <= SHORT_MAX:
-            return self._run(begin())
-        return self.find(caller, items, begin).addCallback(_permitted)
+            return self._run(begin(), track)
+        return self.find(caller, items, begin, track).addCallback(_permitted)
 
     def find(
-        self, caller: Caller, items: int, begin: Callable[[], Steps[T]]
+        self,
+        caller: Caller,
+        items: int,
+        begin: Callable[[], Steps[T]],
+        track: Tracker[T] | None = None,
     ) -> Deferred[tuple[T, Permit]]:
         """
         Find what a response is made of, as :meth:`make`; fires with a permit to keep it.
         """
         asking = self._permits.ask(caller.client.address, ITEM_BYTES * items)
-        return asking.addCallback(partial(self._find, begin))
+        return asking.addCallback(partial(self._find, begin, track))
 
     def _find(
-        self, begin: Callable[[], Steps[T]], permit: Permit
+        self, begin: Callable[[], Steps[T]], track: Tracker[T] | None, permit: Permit
     ) -> tuple[T, Permit] | Deferred[tuple[T, Permit]]:
         try:
-            found = self._run(begin())
+            found = self._run(begin(), track)
         except BaseException:
             permit.end()
             raise
@@ -80,7 +90,7 @@ class LongResponses:
             )
         return found, permit
 
-    def _run(self, steps: Steps[T]) -> T | Deferred[T]:
+    def _run(self, steps: Steps[T], track: Tracker[T] | None) -> T | Deferred[T]:
         """Run the first steps now, as far as this iteration's budget allows."""
         try:
             next(steps)
@@ -90,7 +100,8 @@ class LongResponses:
                 next(steps)
         except StopIteration as end:
             return cast(T, end.value)
-        return run_in_slices(self.slices, steps)
+        result = run_in_slices(self.slices, steps)
+        return result if track is None else track(result)
 
 
 def _permitted(made: tuple[Encoded, Permit]) -> Encoded:

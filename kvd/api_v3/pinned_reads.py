@@ -40,12 +40,12 @@ class _Read:
 
 class PinnedReads:
     """
-    Tracks the reads that are waiting or being evaluated.
+    Tracks the reads that pin a revision.
 
-    Such a read pins its revision: the store keeps all later history, even if it is
-    compacted. The client controls how long that lasts, so a read whose revision was
-    compacted is aborted after a grace period, or immediately if history takes
-    more of the quota than is still free.
+    The store keeps all history after a pinned revision, even if it is compacted. The
+    client controls how long that lasts, so a read whose revision was compacted is
+    aborted after a grace period, or immediately if history takes more of the quota
+    than is still free.
     """
 
     def __init__(self, context: ServiceContext) -> None:

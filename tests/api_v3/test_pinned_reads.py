@@ -138,6 +138,28 @@ def test_a_read_behind_a_long_queue_of_slices_is_aborted(store, method):
     assert store.history_bytes() == 0
 
 
+@pytest.mark.parametrize("method", ["Range", "RangeStream"])
+def test_a_range_that_waits_for_a_permit_pins_nothing_and_is_not_aborted(store, method):
+    store.overwrite_and_compact(0)  # a large value, so that the response is long
+    permit = store.take_permit()
+    if method == "RangeStream":
+        outcome = []
+        rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
+        outlet = Outlet(outcome)
+        outlet.blocked = True
+        rpc.open(Caller(), outlet).received(EVERYTHING)
+    else:
+        outcome = store.begin(method, EVERYTHING)
+    store.overwrite_and_compact(1)
+    assert store.history_bytes() == 0
+    store.clock.pump([CHECK_SECONDS, 2 * GRACE_SECONDS])
+    assert not outcome
+    if method == "Range":
+        permit.end()
+        store.clock.advance(0)
+        assert outcome[0].header.revision == store.v3.revision
+
+
 def test_an_unread_snapshot_is_aborted_only_when_it_threatens_the_quota(store):
     outcome = []
     outlet = Outlet(outcome)
