@@ -242,10 +242,10 @@ class _SparseLog:
                 f" {readable} are readable"
                 + ("; --skip-lost-entries includes those" if readable else "")
             )
-        last = max(first - 1, self._last_index)
         if not self._is_end_known:
+            last = max(first - 1, self._last_index)
             self._notes.append(f"left out any log entries after {last}: they are lost")
-        elif last == self._snapshot.index + len(self._entries) < first:
+        elif first > self._last_index and len(entries) == len(self._entries):
             self._notes.append("no log entries were left out")
         return entries
 

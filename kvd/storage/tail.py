@@ -64,38 +64,36 @@ def zeroed_sectors(data: bytes, offset: int) -> list[range]:
     return [part for part in parts if data.count(0, part.start, part.stop) == len(part)]
 
 
-def flipped_byte(data: bytes, expected_crc: int) -> int:
+def flipped_bit(data: bytes, expected_crc: int) -> int:
     """
-    Return the index of the byte in which one flipped bit explains a CRC mismatch.
+    Locate the single flipped bit that explains a CRC mismatch.
 
     CRC-32 is linear: the mismatch depends only on the flipped bit and its distance
     from the end. Feeding a zero byte to the mismatch moves that bit one byte toward
     the start, so the search takes one step per byte.
 
-    :returns: -1 if no single bit explains the mismatch.
+    :returns: 8 times the index of its byte plus its number in that byte, or -1 if no
+        single bit explains the mismatch.
     """
     rest = bytes(max(len(data) - 1, 0))
     baseline = crc32(rest, crc32(b"\0"))
     in_first_byte = {
-        crc32(rest, crc32(bytes([1 << bit]))) ^ baseline for bit in range(8)
+        crc32(rest, crc32(bytes([1 << bit]))) ^ baseline: bit for bit in range(8)
     }
     mismatch = crc32(data) ^ expected_crc
     for index in range(len(data)):
         if mismatch in in_first_byte:
-            return index
+            return 8 * index + in_first_byte[mismatch]
         mismatch = crc32(b"\0", mismatch ^ _ALL_BITS) ^ _ALL_BITS
     return -1
 
 
 def repair_bit(data: bytes, expected_crc: int) -> bytes:
     """Undo a single flipped bit that explains a CRC mismatch, if there is one."""
-    index = flipped_byte(data, expected_crc)
-    if index >= 0:
-        for bit in range(8):
-            fixed = data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
-            if crc32(fixed) == expected_crc:
-                data = fixed
-    return data
+    index, bit = divmod(flipped_bit(data, expected_crc), 8)
+    if index < 0:
+        return data
+    return data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
 
 
 def lost_a_sector(zeroed: list[range], data: bytes, expected_crc: int) -> bool:
@@ -107,5 +105,5 @@ def lost_a_sector(zeroed: list[range], data: bytes, expected_crc: int) -> bool:
     """
     if not zeroed:
         return False
-    index = flipped_byte(data, expected_crc)
+    index = flipped_bit(data, expected_crc) // 8
     return index < 0 or any(index in part for part in zeroed)

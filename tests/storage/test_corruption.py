@@ -11,7 +11,7 @@ import pytest
 from kvd.errors import Damaged, StorageError
 from kvd.storage.contents import read_contents
 from kvd.storage.records import RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES
-from kvd.storage.tail import flipped_byte
+from kvd.storage.tail import flipped_bit
 from tests.storage.fakes import (
     SECTOR,
     WAL,
@@ -357,11 +357,11 @@ def test_sealing_survives_a_full_disk_but_no_other_error():
         seal(machine)
 
 
-def test_flipped_byte_locates_exactly_the_single_bit_errors():
+def test_flipped_bit_locates_exactly_the_single_bit_errors():
     data = seeded(1).randbytes(100)
     for bit in range(8 * len(data)):
         changed = bytearray(data)
         changed[bit // 8] ^= 1 << bit % 8
-        assert flipped_byte(bytes(changed), crc32(data)) == bit // 8
+        assert flipped_bit(bytes(changed), crc32(data)) == bit
         changed[(bit // 8 + 7) % len(data)] ^= 1
-        assert flipped_byte(bytes(changed), crc32(data)) == -1
+        assert flipped_bit(bytes(changed), crc32(data)) == -1
