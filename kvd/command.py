@@ -3,8 +3,8 @@ The console script ``kvd``: the same as ``twistd -n kvd``, without a PID file, a
 log on standard error.
 
 ``twistd`` writes ``twistd.pid`` into the current folder, where a second member would
-find it and refuse to start. ``kvd backup``, ``kvd restore`` and ``kvd salvage`` are other
-programs, and start no member.
+find it and refuse to start. ``kvd backup``, ``kvd restore`` and ``kvd salvage`` are
+other programs, and start no member.
 
 To import the rest takes most of a start. A signal meanwhile ends the process at once: the
 first process of a container would never hear of it, since the kernel drops what such a

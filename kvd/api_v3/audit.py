@@ -42,9 +42,8 @@ from kvd.v3.results import Deleted, Done, Put, TxnResult
 _TXN: Final = "/etcdserverpb.KV/Txn"
 _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 _IMPORT: Final = "/kvdpb.Migration/ImportKeys"
-_CHANGE_BYTES: Final = (
-    200  # memory of a change that waits to be written, besides its key
-)
+# The memory of a change that waits to be written, besides its key.
+_CHANGE_BYTES: Final = 200
 # Traits of methods whose calls are written only if they are refused.
 _UNWRITTEN: Final = frozenset(("reads", "of-others"))
 _FORBIDDEN: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))

@@ -33,8 +33,8 @@ GONE: Final = 0
 LATER: Final = -1
 """
 The result of a renewal that must be retried shortly. The lease has expired and its keys
-are about to be deleted; or a grant or revocation of it has not been applied here yet; or
-it still has a checkpoint, from which another leader would expire it too early.
+are about to be deleted; or a grant or revocation of it has not been applied here yet;
+or it still has a checkpoint, from which another leader would expire it too early.
 """
 
 UNKNOWN: Final = -1
@@ -70,7 +70,7 @@ TICKS_A_CHECKPOINT: Final = 5
 
 class LeaseClock:
     """
-    Tracks the deadlines of all leases while this member leads, and revokes expired ones.
+    Tracks lease deadlines while this member leads, and revokes expired leases.
 
     ::
 
@@ -78,10 +78,11 @@ class LeaseClock:
               ^                               |                                  |
               +-- deposed, or another term ---+----------------------------------+
 
-    A renewal or revocation waits until a quorum has confirmed, after the request arrived,
-    that this member still leads. The next leader restarts every lease at its full TTL, or
-    fetches our deadlines, so a renewal holds there too. Neither waits for this member's disk or state machine,
-    except for a lease that an unapplied entry grants or revokes.
+    A renewal or revocation waits until a quorum has confirmed, after the request
+    arrived, that this member still leads. Only a renewal ever waits for this member's
+    disk or state machine, and only if its batch has a lease with a checkpoint to clear,
+    or with an unapplied grant or revocation. The next leader restarts every lease at
+    its full TTL, or fetches our deadlines, so a renewal holds there too.
 
     :ivar renewed, expired: number of such leases while this member led.
     """

@@ -1,9 +1,10 @@
 """
 Passes lease deadlines to the next leader in a leadership transfer.
 
-Without them, the next leader has to restart every lease at its full TTL. A request is the
-former leader's term followed by lease IDs. The response has the milliseconds left for each
-lease, or -1 if the former leader does not know. All are 64-bit big-endian integers.
+Without them, the next leader has to restart every lease at its full TTL. A request is
+the former leader's term followed by lease IDs. The response has the milliseconds left
+for each lease, or -1 if the former leader does not know. All are 64-bit big-endian
+integers.
 """
 
 from __future__ import annotations

@@ -52,8 +52,8 @@ class Leases:
 
     :param authorize: checks reads; writes are checked where they are applied.
     :ivar later_seconds_max: longest time for which a keep-alive waits for the leader.
-    :ivar grace_seconds: delay of a keep-alive response that is not deducted from its TTL.
-        It must not exceed the election timeout, which a new leader adds to leases.
+    :ivar grace_seconds: delay of a keep-alive response that is not deducted from its
+        TTL. It must not exceed the election timeout, which a new leader adds to leases.
     :ivar clock: the clock of all leases, which counts while this member leads.
     :ivar renewals: questions to the leader, answered as by :meth:`LeaseClock.renew`.
     """

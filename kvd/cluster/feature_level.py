@@ -8,7 +8,7 @@ level  what takes part from it on
 2      machine ``v3``
 3      members that stay learners until they are promoted
 4      users and roles of the v3 API
-5      imports of keys with their revisions; owners of leases
+5      imports of keys with their revisions; owners of leases;
        the revision bump after a restore
 =====  ==================================================================================
 

@@ -53,8 +53,8 @@ class ForwardedRequests:
         room are dropped without an answer, since this leader is about to hand over. A
         membership change is refused with an answer, so that its client may try again.
 
-        :param in_doubt: this member may have been deposed during a pause. Ordinary requests
-            are held then too.
+        :param in_doubt: this member may have been deposed during a pause. Ordinary
+            requests are held then too.
         """
         kept, refused = [], []
         for kind, data in self._fresh(message):

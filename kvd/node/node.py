@@ -414,9 +414,9 @@ class Node:
 
     def confirm_leadership(self) -> Deferred[int]:
         """
-        Have a quorum confirm the leader, in a heartbeat round that starts after the call.
+        Have a quorum confirm the leader, in a heartbeat round sent after this call.
 
-        Unlike :meth:`read_index`, this waits neither for this member's disk nor for apply.
+        Unlike :meth:`read_index`, this waits for neither the local disk nor apply.
 
         :returns: a commit index that covers every write acknowledged before the call.
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.

@@ -21,7 +21,7 @@ SLOWDOWN_FACTOR: Final = 4
 """Ratio of a slow save to the time in which a fast follower acknowledges an append."""
 
 EVIDENCE_ELECTIONS: Final = 3
-"""Total duration of consecutive slow saves that causes a transfer, in election timeouts."""
+"""Total time of consecutive slow saves before a transfer, in election timeouts."""
 
 COOLDOWN_ELECTIONS: Final = 60
 """Minimum time between two transfers by this member, in election timeouts."""
@@ -31,12 +31,12 @@ class SlowDiskDetector:
     """
     Transfers leadership when a quorum of followers saves much faster than the leader.
 
-    The leader applies an entry only once its own copy is durable, so its clients wait for
-    its disk even though the followers commit without it.
+    The leader applies an entry only once its own copy is durable, so its clients wait
+    for its disk even though the followers commit without it.
 
-    A transfer delays writes and extends leases, so it has to be rare. One save counts for
-    at most one election timeout, which keeps a single stall from causing a transfer, and
-    one fast save resets the evidence.
+    A transfer delays writes and extends leases, so it has to be rare. One save counts
+    for at most one election timeout, which keeps a single stall from causing a
+    transfer, and one fast save resets the evidence.
 
     :param transfer: starts a leadership transfer to a member.
     """

@@ -126,8 +126,8 @@ def ready(member: ServedMember, request: Request) -> Response | Deferred[Respons
 
     if not status.leader:
         return read(_NO_LEADER)
-    # Wait as long as any request may, as etcd does. With a shorter timeout, one slow disk
-    # would take every member out of a load balancer at once.
+    # Wait as long as any request may, as etcd does. With a shorter timeout, one slow
+    # disk would take every member out of a load balancer at once.
     read_index = member.node.read_index()
     return read_index.addCallbacks(lambda _: "", _why_not_read).addCallback(read)
 

@@ -42,7 +42,7 @@ CHUNKS_IN_FLIGHT_MAX = 128
 """Maximum number of unacknowledged snapshot chunks; 6 MiB per round trip."""
 
 DEFAULT_WINDOW_CHUNKS = 8
-"""Number of unacknowledged chunks allowed by a receiver that names none, as in kvd 1.0."""
+"""The window of a receiver that advertises none, such as kvd 1.0."""
 
 QUESTION_BYTES_MAX = 60_000
 """Maximum size of a question's body, and of its answer."""

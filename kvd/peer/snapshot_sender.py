@@ -118,8 +118,9 @@ class SnapshotSender:
                         await self._answered(unanswered.popleft())
                     unanswered.append(connection.request(SnapshotChunk, content=chunk))
                     if not self.sent_bytes:
-                        # A receiver without free space rejects the first chunk and closes
-                        # the connection. More data in flight could hide its reason.
+                        # A receiver without free space rejects the first chunk and
+                        # closes the connection. More data in flight could hide its
+                        # reason.
                         await self._answered(unanswered.popleft())
                     self.sent_bytes += len(chunk)
             while unanswered:

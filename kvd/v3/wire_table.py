@@ -12,7 +12,8 @@ ever given another number. ::
 
 A type is ``bytes``, ``str``, ``bool``, ``i64``, ``u64``, ``u32``, an enumeration or a message;
 ``*`` before it: repeated; ``|name`` behind it: member of this oneof. A line that is indented
-by four goes on with the one before. The package ``kvdpb`` is kvd's own: log entries and extensions.
+by four goes on with the one before.
+The package ``kvdpb`` is kvd's own: log entries and extensions.
 
 The traits of a method are what the checks before each call need to know::
 
