@@ -101,6 +101,8 @@ WORST = {
     ],
     "kvd.options.discovery_types._PRINTABLE": [option("a", " ")],
     "kvd.options.discovery_types._SUFFIX": [option("a"), option("a-")],
+    "kvd.storage.tail._SEAL_NAME": [fill("0"), fill("0-")],
+    "kvd.options.values._VERSION": [option("1"), option("1.")],
     "kvd.options.values._NO_PATH": [fill("a")],
     "kvd.options.values._CONTROL": [option("a")],
     "kvd.options.values._DIGITS": [option("1")],

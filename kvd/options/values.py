@@ -36,6 +36,7 @@ _SIGN_METHODS = (
     *(f"{kind}{bits}" for kind in ("RS", "PS", "ES", "HS") for bits in (256, 384, 512)),
     "EdDSA",
 )
+_VERSION = re.compile(r"[1-9][0-9]?(\.(0|[1-9][0-9]{0,3})){2}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}", re.ASCII)
 _PACKAGE = re.compile(r"\*|[A-Za-z0-9_][A-Za-z0-9_./-]*", re.ASCII)
 
@@ -175,7 +176,7 @@ class Version(ValueType):
     metavar = "VERSION"
 
     def read(self, text: str) -> str:
-        if not re.fullmatch(r"[1-9][0-9]?(\.(0|[1-9][0-9]{0,3})){2}", text):
+        if not _VERSION.fullmatch(text):
             raise ValueError("expected MAJOR.MINOR.PATCH, such as 3.5.27")
         return text
 
