@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from sphinx import addnodes
+from zope.interface.interface import InterfaceClass
 
 from kvd.deprecation import RENAMED
 
@@ -34,6 +35,9 @@ python_use_unqualified_type_names = True
 maximum_signature_line_length = 88
 toc_object_entries_show_parents = "hide"
 
+# autodoc shows a Zope interface by its repr, and has no hook for a property's type.
+InterfaceClass.__repr__ = lambda interface: interface.__identifier__
+
 
 def skip_member(app, what, name, obj, skip, options):
     """Omit deprecated aliases, and members inherited from other libraries."""
@@ -54,9 +58,7 @@ def name_base_exception(app, what, name, obj, options, lines):
 
 
 def tidy_signature(app, what, name, obj, options, signature, returns):
-    """Replace the reprs of interfaces, functions and factory-made default values."""
-    if signature:
-        signature = re.sub(r"<InterfaceClass ([\w.]+)>", r"\1", signature)
+    """Replace the reprs of functions and factory-made default values."""
     unprintable = r"<(?:function|class) [^,]*>|\bNOTHING\b"
     return signature and re.sub(unprintable, "...", signature), returns
 
