@@ -45,7 +45,8 @@ def test_ordinary_seeds_find_writes_lost_after_a_pause(monkeypatch):
 
 
 def settled_world(members=3):
-    world = World(members)
+    # A save that outlasts the request timeout causes a transfer by another rule.
+    world = World(members, request_timeout_seconds=7.0)
     world.lead()
     world.settle()
     return world, world.lead()
