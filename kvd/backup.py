@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Final, NoReturn
 
 from kvd.errors import Damaged, StorageError
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.program import run_alone
 from kvd.kvctl.streams import Streams

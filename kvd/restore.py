@@ -19,8 +19,7 @@ from kvd.cluster.machine import ClusterMachine
 from kvd.errors import StorageError
 from kvd.etcd_database.bolt_reader import BoltReader
 from kvd.etcd_database.restoring import REVISION_MAX, history_of
-from kvd.kvctl.command import commands_of
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, commands_of
 from kvd.kvctl.errors import Failed
 from kvd.kvctl.program import run_alone
 from kvd.kvctl.streams import Streams

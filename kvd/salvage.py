@@ -8,8 +8,7 @@ from functools import partial
 from typing import Final
 
 from kvd import backup
-from kvd.kvctl.command import commands_of
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, commands_of
 from kvd.kvctl.program import run_alone
 from kvd.kvctl.streams import Streams
 from kvd.storage.salvage import read_intact

@@ -7,7 +7,7 @@ start fast. Twisted, treq and rich are imported by the functions that need them.
 same reason values here are named tuples: to import attrs takes as long as all the rest.
 
 A command is a :class:`kvd.kvctl.command.Command` in the table of
-:mod:`kvd.kvctl.table`, or of :mod:`kvd.kvctl.v3.table`; it runs with a :class:`kvd.kvctl.context.Context`, asks through
+:mod:`kvd.kvctl.table`, or of :mod:`kvd.kvctl.v3.table`; it runs with a :class:`kvd.kvctl.command.Context`, asks through
 its :class:`kvd.kvctl.cluster.Cluster`, and raises
 :class:`kvd.kvctl.errors.Failed` for the line and the exit status that it ends with.
 """

@@ -8,8 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from kvd.go import strings
 from kvd.kvctl import documents
 from kvd.kvctl.cluster import Cluster
-from kvd.kvctl.command import Run
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, Run
 from kvd.kvctl.endpoint import target_of
 from kvd.kvctl.errors import ClusterError, Failed
 from kvd.kvctl.node import written

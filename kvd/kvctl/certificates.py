@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import Failed
 
 

@@ -17,7 +17,7 @@ from kvd.kvctl.errors import (
     EndpointFailed,
     NoEndpoints,
 )
-from kvd.kvctl.members import MEMBERS, members_of
+from kvd.kvctl.member_list import MEMBERS, members_of
 from kvd.kvctl.wire import JSON, Answer, Request, Wire
 
 ENDPOINTS_MAX: Final = 1024

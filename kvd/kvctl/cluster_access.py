@@ -16,13 +16,13 @@ from kvd.kvctl.errors import (
     NoEndpoints,
     failed,
 )
+from kvd.kvctl.flags import GLOBAL_FLAGS
 from kvd.kvctl.streams import ask_password
-from kvd.kvctl.table import GLOBAL_FLAGS
 from kvd.kvctl.tls import Files
 from kvd.kvctl.wire import Settings, Wire
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 DIAL_SECONDS: Final = 30.0

@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.kvctl import program
 from kvd.kvctl.errors import Failed
+from kvd.kvctl.program import program_of
 from kvd.kvctl.streams import Streams
-from kvd.kvctl.table import HELP_FLAG, program_of
+from kvd.kvctl.table import HELP_FLAG
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 _FILE: Final = ":file"
 _FILES: Final = ("file", "directory", "<file>", "[directory]")

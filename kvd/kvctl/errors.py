@@ -11,6 +11,25 @@ BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2
 SERVER_ERROR: Final = 4
 NOT_HEALTHY: Final = 5
+DEFAULTS: Final = frozenset({"http://127.0.0.1:2379", "http://127.0.0.1:4001"})
+# Words of a failure, in small letters, and what they may mean.
+_MEANINGS: Final = """
+connection refused         nothing is listening there: check that a member is running and that this is its client port
+not known                  the host name does not resolve: check its spelling
+exceeded header timeout    no response: the member may be overloaded, paused or down; --timeout waits longer
+context deadline exceeded  raise --total-timeout to allow more time
+issuer certificate         pass the CA that issued the server's certificate with --ca-file
+self-signed certificate    pass the CA that issued the server's certificate with --ca-file
+certificate required       the server requires a client certificate: use --cert-file and --key-file
+bad certificate            the server rejected the client certificate in --cert-file
+alert internal error       the certificate in --cert-file may be revoked: see the member's log
+certificate has expired    run kvctl check to see which certificate expired, and when
+wrong version number       the server does not use TLS: use http:// instead of https://
+not an http response       the server may use TLS: use https:// instead of http://
+address mismatch           the server's certificate is for a different host name: connect with that name
+hostname mismatch          the server's certificate is for a different host name: connect with that name
+has no leader              the cluster has no leader or no quorum: run kvctl check for details
+"""
 
 
 class Failed(KvdError):
@@ -133,6 +152,24 @@ def failed(error: KvdError, status: int = SERVER_ERROR) -> Failed:
     text = f"Error:  {said}"
     if not isinstance(error, AllFailed):
         return Failed(text, status)
-    from kvd.kvctl.hints import of_failures  # noqa: PLC0415 -- seldom
-
     return Failed(f"{text}\n{error.detail}", status, of_failures(error.failures))
+
+
+def of_failures(failures: Sequence[EndpointFailed]) -> str:
+    """The endpoints that were tried, each one's failure, and what that may mean."""
+    lines = ["kvctl tried these endpoints:"]
+    meanings: dict[str, None] = {}  # each once
+    for each in failures:
+        words = str(each).removeprefix("client: ")
+        lines.append(f"  {each.endpoint}: {words}")
+        for row in _MEANINGS.strip().splitlines():
+            sign, _, meaning = row.partition("  ")
+            if sign in words.lower():
+                meanings[f"  {meaning.strip()}"] = None
+    lines += meanings
+    if failures and {each.endpoint for each in failures} <= DEFAULTS:
+        lines.append(
+            "  these are the default endpoints; set others with --endpoints or "
+            "KVCTL_ENDPOINTS"
+        )
+    return "\n".join(lines)

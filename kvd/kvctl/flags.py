@@ -211,3 +211,24 @@ _READERS: Final[dict[type[Value], Callable[[str], Value]]] = {
     int: _number,
     float: duration_seconds,
 }
+
+
+GLOBAL_FLAGS: Final = flags_of(
+    """\
+--api version               API version: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
+--debug                     print each request to standard error, as a curl command line
+--no-sync                   use only the given endpoints; do not discover the members' client URLs
+--output, -o, --write-out, -w format=simple  output format: simple, extended (v2 only) or json
+--discovery-srv, -D domain  find the endpoints in this domain's DNS SRV records
+--insecure-discovery        also use SRV records of endpoints without TLS
+--peers, -C urls            deprecated alias of --endpoints
+--endpoint urls             deprecated alias of --endpoints
+--endpoints urls            comma-separated client URLs of the members (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
+--cert-file, --cert file            client certificate
+--key-file, --key file             private key of the client certificate
+--ca-file, --cacert file              CA certificates that verify the servers' certificates
+--username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
+--timeout duration=2s       timeout for each request to an endpoint
+--total-timeout, --command-timeout duration=5s  timeout for the whole command; does not apply to watches
+--response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()
+)

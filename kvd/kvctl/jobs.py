@@ -7,7 +7,7 @@ from multiprocessing.pool import ThreadPool
 from typing import TYPE_CHECKING, Final, TypeVar
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 JOBS_MAX: Final = 16
 _WAKE_SECONDS: Final = 0.2

@@ -4,16 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
-from urllib.parse import urlencode
 
-from kvd.kvctl.command import Run
-from kvd.kvctl.context import Context
-from kvd.kvctl.endpoint import target_of
+from kvd.kvctl.command import Context, Run
 from kvd.kvctl.errors import ClusterError, Failed, KeysRefused, failed
-from kvd.kvctl.node import Node, Response, response_of, show, walk
+from kvd.kvctl.node import Node, Response, form, response_of, show, target, walk
 from kvd.kvctl.wire import FORM, Request
-
-KEYS: Final = "/v2/keys"
 
 
 def key_of(context: Context) -> str:
@@ -44,17 +39,6 @@ def value_of(context: Context, missing: Failed | None = None) -> str:
     if not value:
         raise missing or Failed("Error:  value required")
     return value.decode("utf-8", "surrogateescape")
-
-
-def form(fields: Mapping[str, str]) -> str:
-    """Encode the fields of a form, sorted by name."""
-    return urlencode(sorted(fields.items()), errors="surrogateescape")
-
-
-def target(key: str, query: Mapping[str, str] | None = None) -> str:
-    """The request target of a key."""
-    path = target_of(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
-    return f"{path}?{form(query)}" if query else path
 
 
 def ask(

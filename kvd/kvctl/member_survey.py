@@ -15,12 +15,7 @@ from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.errors import BadAnswer, ClusterError
 from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.member_figures import Observation, metrics_of, unreachable
-from kvd.kvctl.members import (
-    MEMBERS,
-    V3_MEMBERS,
-    Member,
-    members_of,
-)
+from kvd.kvctl.member_list import MEMBERS, V3_MEMBERS, Member, members_of
 from kvd.kvctl.tree import printable
 from kvd.kvctl.wire import Answer
 

@@ -1,16 +1,20 @@
-"""Parses answers of the keys API, and prints them in etcdctl's three formats."""
+"""The v2 keys API: request targets, responses, and etcdctl's three output formats."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import urlencode
 
+from kvd.kvctl.command import Context
+from kvd.kvctl.endpoint import target_of
 from kvd.kvctl.errors import EMPTY_BODY, NOT_JSON, BadAnswer, KeysRefused
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
     from kvd.kvctl.wire import Answer
+
+KEYS: Final = "/v2/keys"
 
 
 class Node(NamedTuple):
@@ -192,3 +196,14 @@ def _fields(node: Node) -> dict[str, Any]:  # JSON
         **({"expiration": node.expiration} if node.expiration else {}),
         **({"ttl": node.ttl} if node.ttl else {}),
     }
+
+
+def form(fields: Mapping[str, str]) -> str:
+    """Encode the fields of a form, sorted by name."""
+    return urlencode(sorted(fields.items()), errors="surrogateescape")
+
+
+def target(key: str, query: Mapping[str, str] | None = None) -> str:
+    """The request target of a key."""
+    path = target_of(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
+    return f"{path}?{form(query)}" if query else path

@@ -5,12 +5,10 @@ from __future__ import annotations
 import shlex
 
 from kvd.kvctl.cluster import Cluster
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import ClusterError, Failed, KeysRefused
-from kvd.kvctl.keys import target
-from kvd.kvctl.node import response_of, walk
-from kvd.kvctl.v3.gateway import Gateway
-from kvd.kvctl.v3.keys import as_bytes, end_of
+from kvd.kvctl.gateway import Gateway, as_bytes, end_of
+from kvd.kvctl.node import response_of, target, walk
 from kvd.kvctl.wire import Request
 
 

@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from typing import NoReturn
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvd import __version__
-from kvd.kvctl.command import Command, help_of
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Command, Context, help_of
 from kvd.kvctl.documents import refused
 from kvd.kvctl.errors import BAD_ARGUMENTS, ClusterError, Failed
-from kvd.kvctl.flags import Value, parse, reordered
+from kvd.kvctl.flags import GLOBAL_FLAGS, Value, parse, reordered
 from kvd.kvctl.streams import Streams, of_process
-from kvd.kvctl.table import GLOBAL_FLAGS, HELP, HELP_FLAG, PROGRAM, program_of
+from kvd.kvctl.table import HELP, HELP_FLAG, PROGRAM
+
+if TYPE_CHECKING:
+    from kvd.kvctl.cluster import Cluster
 
 NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
 PIPE_CLOSED = 128 + signal.SIGPIPE
+_ONLY_ETCDCTL: Final = (
+    "alarm auth compaction defrag elect endpoint lock make-mirror migrate move-leader role "
+    "snapshot txn user"
+)
+_NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 
 
 def main() -> None:
@@ -99,9 +107,15 @@ def run_alone(
         if values["help"] or command.run is None:
             own.out.write(help_of(path))
             return 0
-        return command.run(Context(path, args, values, own, environ={})) or 0
+        return command.run(Context(path, args, values, own, {}, _connect)) or 0
 
     return _status_of(parsed_and_run, own)
+
+
+def _connect(context: Context, sync: bool) -> Cluster:
+    from kvd.kvctl.cluster_access import connect  # noqa: PLC0415 -- help needs none
+
+    return connect(context, sync=sync)
 
 
 def _status_of(run: Callable[[], int], streams: Streams) -> int:
@@ -149,7 +163,7 @@ def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> i
         words = words[1:]
     if command.run is None:
         return _explain(path[:-1], words, streams)
-    context = Context(path, words, values, streams, environ)
+    context = Context(path, words, values, streams, environ, _connect)
     with context.closing:
         return command.run(context) or 0
 
@@ -191,8 +205,6 @@ def _explain(path: Sequence[Command], words: Sequence[str], streams: Streams) ->
     if named or not words or not words[0]:
         streams.out.write(help_of([*path, *named]))
         return 0
-    from kvd.kvctl.hints import of_other_api, of_word  # noqa: PLC0415 -- seldom
-
     if len(path) == 1 and (elsewhere := of_other_api(path[0], words)):
         raise Failed(elsewhere, NO_SUCH_COMMAND)
     known = [
@@ -213,3 +225,46 @@ def _api(flag: Value, environ: Mapping[str, str]) -> str:
     if version not in {"2", "3"}:
         raise Failed(f"unsupported API version {version}; use --api 2 or --api 3")
     return str(version)
+
+
+def program_of(api: str) -> Command:
+    """The program with the commands of this API: ``2`` or ``3``."""
+    if api == "2":
+        return PROGRAM
+    from kvd.kvctl.v3 import table  # noqa: PLC0415 -- v2 commands start faster
+
+    return table.PROGRAM
+
+
+def of_word(word: str, known: Iterable[str]) -> str:
+    """The command that is most like the typed word; empty if there is none."""
+    import difflib  # noqa: PLC0415 -- only needed after a typo
+
+    near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
+    return f"did you mean {near[0]}?" if near else ""
+
+
+def of_other_api(program: Command, words: Sequence[str]) -> str:
+    """
+    The command line for an unknown command that another API has; empty if none has it.
+
+    :param program: the program with the commands of the chosen API.
+    :param words: the words that were typed, from the command's name on.
+    """
+    word = words[0]
+    if word in _ONLY_ETCDCTL.split():
+        return (
+            f"kvctl does not implement the v3 command {word}; use: ETCDCTL_API=3 "
+            f"etcdctl {word}"
+        )
+    other = "3" if program is program_of("2") else "2"
+    if not any(each.named(word) for each in program_of(other).subcommands):
+        return ""
+    said = f"{word} is a v{other} command; "
+    if name := _NAMES_IN_V3.get(word):
+        said, words, other = (
+            f"{said}its v3 equivalent is {name}; ",
+            [name, *words[1:]],
+            "3",
+        )
+    return f"{said}use: kvctl --api {other} {shlex.join(words)}"

@@ -18,30 +18,11 @@ from kvd.kvctl import (
     watch_commands,
 )
 from kvd.kvctl.command import Command, Run, commands_of
-from kvd.kvctl.flags import flags_of
+from kvd.kvctl.flags import GLOBAL_FLAGS, flags_of
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
-GLOBAL_FLAGS: Final = flags_of(
-    """\
---api version               API version: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
---debug                     print each request to standard error, as a curl command line
---no-sync                   use only the given endpoints; do not discover the members' client URLs
---output, -o, --write-out, -w format=simple  output format: simple, extended (v2 only) or json
---discovery-srv, -D domain  find the endpoints in this domain's DNS SRV records
---insecure-discovery        also use SRV records of endpoints without TLS
---peers, -C urls            deprecated alias of --endpoints
---endpoint urls             deprecated alias of --endpoints
---endpoints urls            comma-separated client URLs of the members (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
---cert-file, --cert file            client certificate
---key-file, --key file             private key of the client certificate
---ca-file, --cacert file              CA certificates that verify the servers' certificates
---username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
---timeout duration=2s       timeout for each request to an endpoint
---total-timeout, --command-timeout duration=5s  timeout for the whole command; does not apply to watches
---response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()
-)
 HELP_FLAG, VERSION_FLAG = flags_of(
     ("--help, -h  show this help", "--version, -v  show the version")
 )
@@ -216,7 +197,7 @@ def later(module: str) -> Run:
     """
     The function ``run`` of a module that is loaded when its command runs.
 
-    :param module: its name below ``kvd.kvctl``; with a dot before it, below ``kvd``.
+    :param module: its name below ``kvd.kvctl``; with a leading dot, a sibling of it.
     """
 
     def run(context: Context) -> int:
@@ -224,14 +205,6 @@ def later(module: str) -> Run:
         return status
 
     return run
-
-
-def program_of(api: str) -> Command:
-    """The program with the commands of this API: ``2`` or ``3``."""
-    if api == "2":
-        return PROGRAM
-    program: Command = import_module("kvd.kvctl.v3.table").PROGRAM
-    return program
 
 
 PROGRAM: Final = Command(

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rich.console import Group
     from rich.text import Text
 
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 SHORTEST_SECONDS: Final = 0.1
 # Columns that go first where there is no room, the last of them first.

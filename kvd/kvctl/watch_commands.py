@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvd.kvctl.command import Run
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, Run
 from kvd.kvctl.errors import (
     EMPTY_BODY,
     BadAnswer,
@@ -18,8 +17,8 @@ from kvd.kvctl.errors import (
     KeysRefused,
     failed,
 )
-from kvd.kvctl.keys import key_of, target
-from kvd.kvctl.node import Response, response_of, show
+from kvd.kvctl.keys import key_of
+from kvd.kvctl.node import Response, response_of, show, target
 from kvd.kvctl.wire import Request
 
 RUNNING_MAX: Final = 1000

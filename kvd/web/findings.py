@@ -12,7 +12,7 @@ from kvd.kvctl.check.disk import check_members_disks
 from kvd.kvctl.check.findings import Finding, Level, problem, warning
 from kvd.kvctl.check.quorum import NOT_REACHED, check_quorum
 from kvd.kvctl.member_figures import Observation, unreachable
-from kvd.kvctl.members import Member
+from kvd.kvctl.member_list import Member
 from kvd.web.overview import Overview
 
 _CERTIFICATE: Final = "kvd_certificate_days_left"

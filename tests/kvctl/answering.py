@@ -8,13 +8,13 @@ import shlex
 from typing import NamedTuple
 
 from kvd.kvctl.cluster import Cluster
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.documents import refused
 from kvd.kvctl.endpoint import endpoint_of
 from kvd.kvctl.errors import ClusterError, Failed
-from kvd.kvctl.flags import parse, reordered
+from kvd.kvctl.flags import GLOBAL_FLAGS, parse, reordered
 from kvd.kvctl.streams import Streams
-from kvd.kvctl.table import GLOBAL_FLAGS, PROGRAM
+from kvd.kvctl.table import PROGRAM
 from kvd.kvctl.wire import Answer
 
 URL = "http://m1:2379"
@@ -64,18 +64,9 @@ class Wire:
         return Answer(endpoint.url, status, {}, document)
 
 
-class _Context(Context):
-    """With a cluster of one endpoint, behind the wire of the test."""
-
-    wire: Wire
-
-    def connect(self, *, sync=True):
-        return Cluster(
-            [endpoint_of(URL)],
-            self.wire,
-            total_seconds=5.0,
-            shuffle=lambda given: given,
-        )
+def _connect(context, _sync):
+    """Return a cluster of one endpoint behind ``context.wire``, which tests replace."""
+    return Cluster([endpoint_of(URL)], context.wire, total_seconds=5.0, shuffle=list)
 
 
 def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
@@ -87,7 +78,7 @@ def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
     values = {flag.name: flag.unset for flag in GLOBAL_FLAGS} | {"api": "2"}
     given, args = parse(path[-1].flags, reordered(path[-1].flags, words))
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
-    context = _Context(path, args, values | given, streams, environ={})
+    context = Context(path, args, values | given, streams, {}, _connect)
     context.wire = Wire(answers)
     return context
 

@@ -7,8 +7,8 @@ from functools import partial
 
 from kvd.kvctl.errors import EndpointFailed
 from kvd.kvctl.member_figures import Observation
+from kvd.kvctl.member_list import Member
 from kvd.kvctl.member_survey import MemberSurvey
-from kvd.kvctl.members import Member
 from kvd.kvctl.wire import Answer
 
 

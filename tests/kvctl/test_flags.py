@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.kvctl.errors import Failed
-from kvd.kvctl.flags import flags_of, parse, reordered
-from kvd.kvctl.table import GLOBAL_FLAGS
+from kvd.kvctl.flags import GLOBAL_FLAGS, flags_of, parse, reordered
 
 FLAGS = flags_of(
     """\

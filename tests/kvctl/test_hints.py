@@ -7,8 +7,8 @@ import io
 import pytest
 
 from kvd.kvctl import program
-from kvd.kvctl.errors import EndpointFailed
-from kvd.kvctl.hints import of_failures, of_word
+from kvd.kvctl.errors import EndpointFailed, of_failures
+from kvd.kvctl.program import of_word
 from kvd.kvctl.streams import Streams
 
 

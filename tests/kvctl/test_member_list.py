@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.kvctl.errors import BadAnswer
-from kvd.kvctl.members import Member, members_of
+from kvd.kvctl.member_list import Member, members_of
 from tests.kvctl.looks import said
 
 

@@ -3,7 +3,8 @@
 import pytest
 
 from kvd.kvctl.errors import EndpointFailed
-from kvd.kvctl.members import Member, environment
+from kvd.kvctl.member_list import Member
+from kvd.kvctl.members import environment
 from tests.kvctl.answering import run
 
 ONE = {

@@ -10,8 +10,9 @@ import pytest
 import kvd
 from kvd.kvctl import program
 from kvd.kvctl.command import help_of
+from kvd.kvctl.flags import GLOBAL_FLAGS
 from kvd.kvctl.streams import ERRORS, Streams
-from kvd.kvctl.table import GLOBAL_FLAGS, PROGRAM
+from kvd.kvctl.table import PROGRAM
 from tests.certificates import make_certificates
 
 GONE = ["--no-sync", "--endpoints", "unix:///nowhere"]

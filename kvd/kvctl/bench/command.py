@@ -19,7 +19,7 @@ from kvd.kvctl.progress import bar
 from kvd.kvctl.wire import Request
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 WORKLOADS: Final = {"put": 1.0, "get": 0.0, "quorum-get": 0.0, "mixed": 0.2}
 """The part that writes have in each kind of workload."""

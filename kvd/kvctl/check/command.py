@@ -26,7 +26,7 @@ from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.member_survey import FoundCluster, MemberSurvey, NoMemberList
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
     from kvd.kvctl.tls import Files
 
 GLIMPSES: Final = 5

@@ -15,7 +15,7 @@ from kvd.errors import ConfigError
 from kvd.kvctl.check.findings import Finding, findings_about
 from kvd.kvctl.check.names import check_addresses, host_of, is_address
 from kvd.kvctl.check.quorum import check_size
-from kvd.kvctl.members import Member
+from kvd.kvctl.member_list import Member
 
 if TYPE_CHECKING:
     from kvd.config import Config

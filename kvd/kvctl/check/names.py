@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from kvd.go.urls import address_of
 from kvd.kvctl.check.findings import Finding, findings_about
-from kvd.kvctl.members import Member
+from kvd.kvctl.member_list import Member
 
 ok, warning, problem = findings_about("names")
 

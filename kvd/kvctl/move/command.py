@@ -39,7 +39,7 @@ from kvd.kvctl.transfer.v3_store import Leases, V3Store
 from kvd.reactor import Reactor
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 DIFFERENT: Final = 1
 _FIRST_SECONDS: Final = 5.0

@@ -26,10 +26,10 @@ from twisted.web.iweb import IResponse
 from kvd import client
 from kvd.client.v3 import Client as V3Client
 from kvd.kvctl.cluster import Cluster
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import NOT_JSON, BadAnswer
+from kvd.kvctl.gateway import gateway_of
 from kvd.kvctl.transfer.side import P, Side
-from kvd.kvctl.v3.gateway import gateway_of
 from kvd.kvctl.wire import Request
 
 T = TypeVar("T")

@@ -14,6 +14,7 @@ import attrs
 from kvd.client import ClientError
 from kvd.client.v3 import prefix as keys_of
 from kvd.kvctl.errors import SERVER_ERROR, BadAnswer, ClusterError, Failed, failed
+from kvd.kvctl.gateway import ERROR
 from kvd.kvctl.other_api import tell_left_out
 from kvd.kvctl.progress import bar
 from kvd.kvctl.transfer.cluster_side import cluster_of, each_of, result_of, side_of
@@ -21,11 +22,10 @@ from kvd.kvctl.transfer.records import End, Header, Record, encode
 from kvd.kvctl.transfer.side import Side
 from kvd.kvctl.transfer.v2_store import V2Store
 from kvd.kvctl.transfer.v3_store import Leases, V3Store
-from kvd.kvctl.v3.gateway import ERROR
 from kvd.kvctl.wire import error_text
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 LEASES_MAX: Final = 100_000
 """Maximum number of leases whose time an export remembers; that of others is asked for again."""

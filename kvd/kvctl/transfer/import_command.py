@@ -29,7 +29,7 @@ from kvd.kvctl.tree import printable
 from kvd.kvctl.wire import error_text
 
 if TYPE_CHECKING:
-    from kvd.kvctl.context import Context
+    from kvd.kvctl.command import Context
 
 JOBS: Final = (1, 256)
 NOT_ALL: Final = 1

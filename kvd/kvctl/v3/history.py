@@ -7,14 +7,13 @@ from typing import Final
 from urllib.parse import urlencode
 
 from kvd.kvctl.cluster_access import are_endpoints_given
-from kvd.kvctl.command import aligned
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, aligned
 from kvd.kvctl.documents import listed, read, text
 from kvd.kvctl.endpoint import endpoint_of
 from kvd.kvctl.errors import ClusterError, Failed
+from kvd.kvctl.gateway import Message
 from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.tree import Style, beginning, printable, style_for
-from kvd.kvctl.v3.gateway import Message
 from kvd.kvctl.v3.keys import show, wrong
 from kvd.kvctl.wire import Request
 

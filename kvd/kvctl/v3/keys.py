@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvd.go.strings import quote
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import Failed
+from kvd.kvctl.gateway import BAD_ARGUMENTS, Message, as_bytes, end_of, gateway_of
 from kvd.kvctl.keys import value_of
-from kvd.kvctl.v3.gateway import BAD_ARGUMENTS, Message, gateway_of
 
 _BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
 
@@ -108,12 +108,6 @@ def keys_of(context: Context) -> Message:
     return {"key": key or b"\0", "range_end": end_of(key) if is_prefix else b"\0"}
 
 
-def end_of(prefix: bytes) -> bytes:
-    """The first key behind those with a prefix; a zero byte if there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
-
-
 def number_of(text: str, problem: str, base: int = 16) -> int:
     """
     Parse a number of 64 bits.
@@ -144,11 +138,6 @@ def show(context: Context, response: Message, lines: Iterable[str]) -> None:
 def wrong(text: str) -> Failed:
     """Make the error for arguments that cannot be meant."""
     return Failed(f"Error: {text}", BAD_ARGUMENTS)
-
-
-def as_bytes(text: str) -> bytes:
-    """The bytes of a text that was typed, also of one that is no UTF-8."""
-    return text.encode("utf-8", "surrogateescape")
 
 
 def as_text(field: str) -> str:

@@ -6,10 +6,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvd.kvctl.command import Run
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context, Run
 from kvd.kvctl.errors import Failed
-from kvd.kvctl.v3.gateway import BAD_CONNECTION, Message, gateway_of
+from kvd.kvctl.gateway import BAD_CONNECTION, Message, gateway_of
 from kvd.kvctl.v3.keys import as_text, number_of, show, wrong
 
 _BAD_ID: Final = "bad lease ID arg ({}), expecting ID in Hex"

@@ -6,12 +6,12 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import Failed
+from kvd.kvctl.gateway import Gateway, Message, as_bytes, end_of, gateway_of
 from kvd.kvctl.keys import draw
 from kvd.kvctl.node import Node
-from kvd.kvctl.v3.gateway import Gateway, Message, gateway_of
-from kvd.kvctl.v3.keys import as_bytes, as_text, end_of
+from kvd.kvctl.v3.keys import as_text
 
 DEPTH_MAX: Final = 100
 """Maximum number of folders in each other in a tree; further slashes are part of a name."""

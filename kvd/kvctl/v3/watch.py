@@ -7,10 +7,10 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.errors import EndpointFailed, Failed
-from kvd.kvctl.v3.gateway import Message, gateway_of
-from kvd.kvctl.v3.keys import as_bytes, as_text, end_of, show, wrong
+from kvd.kvctl.gateway import Message, as_bytes, end_of, gateway_of
+from kvd.kvctl.v3.keys import as_text, show, wrong
 
 INTERRUPTED: Final = 5
 _COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"

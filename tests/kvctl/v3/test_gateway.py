@@ -9,7 +9,7 @@ import pytest
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.endpoint import endpoint_of
 from kvd.kvctl.errors import EndpointFailed, Failed
-from kvd.kvctl.v3.gateway import Gateway
+from kvd.kvctl.gateway import Gateway
 from tests.kvctl.answering import Wire
 
 OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})

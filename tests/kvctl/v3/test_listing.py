@@ -7,8 +7,8 @@ from base64 import b64encode
 import pytest
 
 from kvd.kvctl.errors import Failed
+from kvd.kvctl.gateway import end_of
 from kvd.kvctl.tree import ASCII, drawn
-from kvd.kvctl.v3.keys import end_of
 from kvd.kvctl.v3.listing import DEPTH_MAX, scan, tree_of
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.cluster_access import connect, settings
-from kvd.kvctl.context import Context
+from kvd.kvctl.command import Context
 from kvd.kvctl.documents import Refused, read, text
 from kvd.kvctl.errors import BadAnswer, ClusterError, Failed, failed
 from kvd.kvctl.wire import JSON, Request
@@ -158,3 +158,14 @@ def _numbered(pairs: list[tuple[str, Any]]) -> Message:
         name: int(value) if isinstance(value, str) and name not in _TEXTS else value
         for name, value in pairs
     }
+
+
+def end_of(prefix: bytes) -> bytes:
+    """The first key behind those with a prefix; a zero byte if there is none."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+
+
+def as_bytes(text: str) -> bytes:
+    """The bytes of a text that was typed, also of one that is no UTF-8."""
+    return text.encode("utf-8", "surrogateescape")

@@ -1,0 +1,77 @@
+"""Parses the member lists of the v2 and v3 APIs."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from kvd.kvctl import documents
+from kvd.kvctl.errors import (
+    BadAnswer,
+)
+from kvd.kvctl.wire import Answer
+
+MEMBERS: Final = "/v2/members"
+V3_MEMBERS: Final = "/v3/cluster/member/list"
+
+
+class Member(NamedTuple):
+    """
+    A member in the cluster's list.
+
+    :ivar member_id: hexadecimal.
+    :ivar name: empty until it has started for the first time.
+    :ivar learner: None if it is not known: ``/v2/members`` does not tell.
+    """
+
+    member_id: str
+    name: str = ""
+    peer_urls: tuple[str, ...] = ()
+    client_urls: tuple[str, ...] = ()
+    learner: bool | None = None
+
+    @property
+    def started(self) -> bool:
+        return bool(self.name)
+
+    @property
+    def shown(self) -> str:
+        return self.name or self.member_id
+
+
+def members_of(answer: Answer) -> list[Member]:
+    """
+    Parse an answer with all members, which are sorted by id.
+
+    :raises BadAnswer: it has another status, or no such list.
+    """
+    documents.check_status(answer, 200)
+    listed = documents.listed(documents.read(answer.body), "members", dict)
+    return [member_of(each) for each in listed]
+
+
+def _id_of_v3(document: dict[str, Any]) -> str:  # JSON
+    """
+    The id of a member as the v3 API writes it: decimal; empty if there is none.
+
+    :raises BadAnswer: it is no number.
+    """
+    text = documents.text(document, "ID")
+    try:
+        return f"{int(text):x}" if text else ""
+    except ValueError:
+        raise BadAnswer("a member ID in the response is not a number") from None
+
+
+def member_of(document: dict[str, Any]) -> Member:  # JSON
+    """
+    Parse a member.
+
+    :raises BadAnswer: it is none.
+    """
+    return Member(
+        documents.text(document, "id") or _id_of_v3(document),
+        documents.text(document, "name"),
+        tuple(documents.listed(document, "peerURLs", str)),
+        tuple(documents.listed(document, "clientURLs", str)),
+        learner=document.get("isLearner") is True if "ID" in document else None,
+    )
