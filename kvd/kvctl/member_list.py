@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from kvd.checks.member import Member
 from kvd.kvctl import documents
 from kvd.kvctl.errors import (
     BadAnswer,
@@ -12,30 +13,6 @@ from kvd.kvctl.wire import Answer
 
 MEMBERS: Final = "/v2/members"
 V3_MEMBERS: Final = "/v3/cluster/member/list"
-
-
-class Member(NamedTuple):
-    """
-    A member in the cluster's list.
-
-    :ivar member_id: hexadecimal.
-    :ivar name: empty until it has started for the first time.
-    :ivar learner: None if it is not known: ``/v2/members`` does not tell.
-    """
-
-    member_id: str
-    name: str = ""
-    peer_urls: tuple[str, ...] = ()
-    client_urls: tuple[str, ...] = ()
-    learner: bool | None = None
-
-    @property
-    def started(self) -> bool:
-        return bool(self.name)
-
-    @property
-    def shown(self) -> str:
-        return self.name or self.member_id
 
 
 def members_of(answer: Answer) -> list[Member]:

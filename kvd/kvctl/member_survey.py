@@ -10,12 +10,13 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from kvd.checks.member import Member
+from kvd.checks.member_figures import Observation, metrics_of, unreachable
 from kvd.kvctl import documents
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.errors import BadAnswer, ClusterError
 from kvd.kvctl.jobs import Jobs
-from kvd.kvctl.member_figures import Observation, metrics_of, unreachable
-from kvd.kvctl.member_list import MEMBERS, V3_MEMBERS, Member, members_of
+from kvd.kvctl.member_list import MEMBERS, V3_MEMBERS, members_of
 from kvd.kvctl.tree import printable
 from kvd.kvctl.wire import Answer
 

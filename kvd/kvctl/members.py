@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from kvd.checks.member import Member
 from kvd.go import strings
 from kvd.kvctl import documents
 from kvd.kvctl.command import Context, Run
@@ -19,12 +20,7 @@ from kvd.kvctl.errors import (
     Failed,
     failed,
 )
-from kvd.kvctl.member_list import (
-    MEMBERS,
-    Member,
-    member_of,
-    members_of,
-)
+from kvd.kvctl.member_list import MEMBERS, member_of, members_of
 from kvd.kvctl.node import written
 from kvd.kvctl.wire import JSON, Request
 

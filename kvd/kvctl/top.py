@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from kvd.checks.member_figures import NOTHING, Observation, in_bytes, lag_of
 from kvd.kvctl.command import aligned
 from kvd.kvctl.errors import BAD_CONNECTION, Failed
 from kvd.kvctl.jobs import Jobs
-from kvd.kvctl.member_figures import NOTHING, Observation, in_bytes, lag_of
 from kvd.kvctl.member_survey import MemberSurvey, NoMemberList
 from kvd.kvctl.tree import printable
 

@@ -25,7 +25,7 @@ from kvd.web.verdict import Health, Verdict, judge
 from kvd.web.words import sentence
 
 if TYPE_CHECKING:
-    from kvd.kvctl.check.findings import Finding
+    from kvd.checks.findings import Finding
 
 HOUR_MS: Final = 3_600_000
 SURVEY_SECONDS: Final = 5.0

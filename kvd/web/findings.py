@@ -7,15 +7,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kvd.checks.disk import check_members_disks
+from kvd.checks.expiry import check_reported
+from kvd.checks.findings import Finding, Level, problem, warning
+from kvd.checks.member import Member
+from kvd.checks.member_figures import Observation, unreachable
+from kvd.checks.quorum import NOT_REACHED, check_quorum
 from kvd.cluster.members import MemberRecord
-from kvd.kvctl.check.disk import check_members_disks
-from kvd.kvctl.check.findings import Finding, Level, problem, warning
-from kvd.kvctl.check.quorum import NOT_REACHED, check_quorum
-from kvd.kvctl.member_figures import Observation, unreachable
-from kvd.kvctl.member_list import Member
 from kvd.web.overview import Overview
-
-_CERTIFICATE: Final = "kvd_certificate_days_left"
 
 
 def findings(cluster: Overview, *, cluster_id: int) -> list[Finding]:
@@ -58,11 +57,7 @@ def _after_loss(cluster: Overview) -> Iterator[Finding]:
 def _checked(seen: Sequence[Observation]) -> Iterator[Finding]:
     yield from check_quorum(seen)
     yield from check_members_disks(seen)
-    if any(each.labelled(_CERTIFICATE, "file") for each in seen):
-        # This check needs a large library, which a member without TLS never loads.
-        from kvd.kvctl.check.certificates import check_reported  # noqa: PLC0415
-
-        yield from check_reported(seen)
+    yield from check_reported(seen)
 
 
 def _observed(

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from functools import partial
 
+from kvd.checks.member import Member
+from kvd.checks.member_figures import Observation
 from kvd.kvctl.errors import EndpointFailed
-from kvd.kvctl.member_figures import Observation
-from kvd.kvctl.member_list import Member
 from kvd.kvctl.member_survey import MemberSurvey
 from kvd.kvctl.wire import Answer
 

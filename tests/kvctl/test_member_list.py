@@ -2,8 +2,9 @@
 
 import pytest
 
+from kvd.checks.member import Member
 from kvd.kvctl.errors import BadAnswer
-from kvd.kvctl.member_list import Member, members_of
+from kvd.kvctl.member_list import members_of
 from tests.kvctl.looks import said
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvd.checks.member import Member
 from kvd.kvctl.errors import EndpointFailed
-from kvd.kvctl.member_list import Member
 from kvd.kvctl.members import environment
 from tests.kvctl.answering import run
 

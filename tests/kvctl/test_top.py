@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
+from kvd.checks.member_figures import in_bytes, lag_of
 from kvd.kvctl import top
-from kvd.kvctl.member_figures import in_bytes, lag_of
 from kvd.kvctl.member_survey import NoMemberList
 from kvd.kvctl.top import HEADINGS, fitting, notes, plain, rows
 from tests.kvctl.conftest import typed

@@ -17,14 +17,13 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 
 from kvd.certificate_names import UNREADABLE, hosts_of, read_name
-from kvd.kvctl.check.findings import Finding, findings_about
+from kvd.checks.expiry import check_days_left
+from kvd.checks.findings import Finding, findings_about
 from kvd.kvctl.endpoint import endpoint_of
-from kvd.kvctl.member_figures import Observation
 from kvd.kvctl.tls import Files
 from kvd.kvctl.wire import error_text
 
-ok, warning, problem = findings_about("certificates")
-WARN_DAYS: Final = 30.0  # as a member's log does
+_, warning, problem = findings_about("certificates")
 _DAY_SECONDS: Final = 86_400
 HANDSHAKE_SECONDS: Final = 5.0
 
@@ -97,17 +96,6 @@ def check_presented(
             yield _dated(f"{url}: {read_name(certificate)}", certificate, now)
 
 
-def check_reported(seen: Sequence[Observation]) -> Iterator[Finding]:
-    """
-    Check the certificate files that members report, those of their peer ports, too.
-    """
-    for each in seen:
-        days = each.labelled("kvd_certificate_days_left", "file")
-        for file, left in sorted(days.items()):
-            if left <= WARN_DAYS:
-                yield _by_days(f"{each.member.shown}: {file}", left)
-
-
 def _dated(what: str, certificate: x509.Certificate, now: dt.datetime) -> Finding:
     if certificate.not_valid_before_utc > now:
         begins = certificate.not_valid_before_utc.isoformat(" ", "seconds")
@@ -116,15 +104,7 @@ def _dated(what: str, certificate: x509.Certificate, now: dt.datetime) -> Findin
             "check the system clocks, or wait until then",
         )
     left = certificate.not_valid_after_utc - now
-    return _by_days(what, left.total_seconds() / _DAY_SECONDS)
-
-
-def _by_days(what: str, days: float) -> Finding:
-    if days < 0:
-        return problem(f"{what} expired {-days:.0f} days ago", "renew it")
-    if days <= WARN_DAYS:
-        return warning(f"{what} expires in {days:.0f} days", "renew it before then")
-    return ok(f"{what} is valid for {days:.0f} days")
+    return check_days_left(what, left.total_seconds() / _DAY_SECONDS)
 
 
 def _key(certificate: x509.Certificate, path: str) -> Iterator[Finding]:

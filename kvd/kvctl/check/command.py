@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from kvd.kvctl.check import (
-    certificates,
-    clocks,
-    configuration,
-    disk,
-    names,
-    quorum,
-)
-from kvd.kvctl.check.findings import Finding, as_json, as_text, exit_status, problem
+from kvd.checks import clocks, disk, expiry, names, quorum
+from kvd.checks.findings import Finding, Level, problem
+from kvd.kvctl.check import certificates, configuration
 from kvd.kvctl.cluster import Cluster
 from kvd.kvctl.cluster_access import are_endpoints_given, files_of
 from kvd.kvctl.errors import ClusterError, Failed
 from kvd.kvctl.jobs import Jobs
 from kvd.kvctl.member_survey import FoundCluster, MemberSurvey, NoMemberList
+from kvd.kvctl.tree import printable
 
 if TYPE_CHECKING:
     from kvd.kvctl.command import Context
@@ -79,7 +75,7 @@ def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
     yield from names.check_names(found.members, lambda host: resolved[host]())
     advertised = [url for each in found.members for url in each.client_urls]
     yield from _shown([*cluster.endpoints, *advertised], files, jobs)
-    yield from certificates.check_reported(seen)
+    yield from expiry.check_reported(seen)
 
 
 _NOBODY: Final = (
@@ -176,3 +172,50 @@ def _addresses(host: str) -> list[str]:
     except UnicodeError:
         raise OSError(0, "not a valid host name") from None
     return sorted({str(each[4][0]) for each in found})
+
+
+def exit_status(findings: Iterable[Finding]) -> int:
+    """
+    The exit status: 1 if there is a problem, else 0; warnings alone do not fail a
+    check.
+    """
+    return int(any(each.level is Level.PROBLEM for each in findings))
+
+
+def as_text(findings: Sequence[Finding]) -> list[str]:
+    """
+    The findings as lines of text; the advice stands under each finding, harmless for a
+    terminal.
+    """
+    wide = max((len(each.about) for each in findings), default=0)
+    lines: list[str] = []
+    for each in findings:
+        lines.append(
+            f"{each.level.value:<8} {each.about:<{wide}}  {printable(each.seen)}"
+        )
+        if each.advice:
+            lines.append(f"{'':<8} {'':<{wide}}  -> {printable(each.advice)}")
+    levels = [each.level for each in findings]
+    counts = []
+    for level in Level:
+        count = levels.count(level)
+        suffix = "" if count == 1 or level is Level.OK else "s"
+        counts.append(f"{count} {level.value}{suffix}")
+    return [*lines, ", ".join(counts)]
+
+
+def as_json(findings: Sequence[Finding]) -> str:
+    """The findings as one line of JSON."""
+    documents = [
+        {
+            "level": finding.level.value,
+            "check": finding.about,
+            "message": finding.seen,
+            "advice": finding.advice,
+            # Deprecated names of "check" and "message".
+            "about": finding.about,
+            "seen": finding.seen,
+        }
+        for finding in findings
+    ]
+    return json.dumps(documents, separators=(",", ":"))

@@ -11,11 +11,11 @@ import os
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
+from kvd.checks.findings import Finding, findings_about
+from kvd.checks.member import Member
+from kvd.checks.names import check_addresses, host_of, is_address
+from kvd.checks.quorum import check_size
 from kvd.errors import ConfigError
-from kvd.kvctl.check.findings import Finding, findings_about
-from kvd.kvctl.check.names import check_addresses, host_of, is_address
-from kvd.kvctl.check.quorum import check_size
-from kvd.kvctl.member_list import Member
 
 if TYPE_CHECKING:
     from kvd.config import Config

@@ -12,13 +12,9 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from kvd.kvctl.check.certificates import (
-    HandshakeResult,
-    check_files,
-    check_presented,
-    check_reported,
-)
-from kvd.kvctl.check.findings import Level
+from kvd.checks.expiry import check_reported
+from kvd.checks.findings import Level
+from kvd.kvctl.check.certificates import HandshakeResult, check_files, check_presented
 from kvd.kvctl.tls import Files
 from kvd.tls.certificates import issue, make_authority
 from tests.kvctl.looks import seen

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
+from kvd.checks.findings import Level
 from kvd.kvctl.check.configuration import check_configuration
-from kvd.kvctl.check.findings import Level
 
 PATH = "/etc/kvd.yml"
 

@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from kvd.kvctl.check.findings import as_json, as_text, exit_status, ok, problem, warning
+from kvd.checks.findings import ok, problem, warning
+from kvd.kvctl.check.command import as_json, as_text, exit_status
 
 GOOD = ok("quorum", "3 of 3")
 ODD = warning("clock", "2 s apart", "NTP")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.kvctl.check.findings import Level
-from kvd.kvctl.check.names import check_names, host_of, hosts_of
+from kvd.checks.findings import Level
+from kvd.checks.names import check_names, host_of, hosts_of
 from tests.kvctl.looks import member
 
 DNS = {

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from kvd.kvctl.check.findings import Finding, findings_about
+from kvd.checks.findings import Finding, findings_about
 
 ok, warning, problem = findings_about("clock")
 NOTABLE_SECONDS: Final = 0.5

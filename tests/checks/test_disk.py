@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from kvd.kvctl.check.disk import (
+from kvd.checks.disk import (
     PROBE_WRITES,
     check_folder,
     check_members_disks,
@@ -14,7 +14,7 @@ from kvd.kvctl.check.disk import (
     kind_of,
     probe,
 )
-from kvd.kvctl.check.findings import Level
+from kvd.checks.findings import Level
 from tests.kvctl.looks import seen
 
 MOUNTS = """\

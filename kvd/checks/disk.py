@@ -8,8 +8,8 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from kvd.kvctl.check.findings import Finding, findings_about
-from kvd.kvctl.member_figures import Observation, in_bytes
+from kvd.checks.findings import Finding, findings_about
+from kvd.checks.member_figures import Observation, in_bytes
 
 ok, warning, problem = findings_about("disk")
 PROBE_BYTES: Final = 4096

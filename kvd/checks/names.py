@@ -6,9 +6,9 @@ import ipaddress
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from urllib.parse import urlsplit
 
+from kvd.checks.findings import Finding, findings_about
+from kvd.checks.member import Member
 from kvd.go.urls import address_of
-from kvd.kvctl.check.findings import Finding, findings_about
-from kvd.kvctl.member_list import Member
 
 ok, warning, problem = findings_about("names")
 

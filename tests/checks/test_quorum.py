@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.kvctl.check.findings import Level
-from kvd.kvctl.check.quorum import LAG_ENTRIES_MAX, check_quorum
+from kvd.checks.findings import Level
+from kvd.checks.quorum import LAG_ENTRIES_MAX, check_quorum
 from tests.kvctl.looks import member, missing, seen
 
 LEADER = seen("m1", state="leader")

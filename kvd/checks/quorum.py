@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvd.kvctl.check.findings import Finding, ok, problem, warning
-from kvd.kvctl.member_figures import Observation, in_bytes, lag_of
+from kvd.checks.findings import Finding, ok, problem, warning
+from kvd.checks.member_figures import Observation, in_bytes, lag_of
 
 LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
 NOT_REACHED: Final = (

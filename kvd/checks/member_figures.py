@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvd.kvctl.member_list import Member
+from kvd.checks.member import Member
 
 Labels = tuple[tuple[str, str], ...]
 Metrics = Mapping[tuple[str, Labels], float]

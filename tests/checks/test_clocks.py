@@ -5,14 +5,14 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.kvctl.check.clocks import (
+from kvd.checks.clocks import (
     DateSample,
     OffsetRange,
     check_clocks,
     clock_offset,
     date_of,
 )
-from kvd.kvctl.check.findings import Level
+from kvd.checks.findings import Level
 
 
 def samples(offset, times=(100.0, 100.3, 100.6, 100.9), trip=0.01):

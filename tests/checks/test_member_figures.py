@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvd.checks.member_figures import metrics_of, unreachable
 from kvd.kvctl.errors import BadAnswer
-from kvd.kvctl.member_figures import metrics_of, unreachable
 from kvd.kvctl.member_survey import FoundCluster
 from tests.kvctl.looks import member, said, survey
 

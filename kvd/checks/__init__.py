@@ -1,0 +1,1 @@
+"""Cluster health checks, shared by ``kvctl check`` and the web UI."""
