@@ -6,15 +6,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import attrs
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
-if TYPE_CHECKING:
-    from kvd.client.recipes.renewed_key import RenewedKey
-    from kvd.client.renewal import Renewal
+from kvd.client.renewal import KeyRenewal, Renewal
 
 T = TypeVar("T")
 
@@ -142,7 +140,7 @@ class Held(Tenure):
     .. versionadded:: 1.0
     """
 
-    _backing: RenewedKey
+    _backing: KeyRenewal
     token: int
 
     @property

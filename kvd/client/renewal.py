@@ -180,3 +180,14 @@ async def remove(
             ),
             deadline_seconds=retries.clock.seconds() + ttl,
         )
+
+
+@attrs.define(eq=False, repr=False)
+class KeyRenewal(Renewal):
+    """
+    The renewal of one key.
+
+    :ivar key: the key's path, or empty if its creation has not been requested yet.
+    """
+
+    key: str = attrs.field(default="", init=False)

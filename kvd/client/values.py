@@ -161,3 +161,14 @@ class Version:
 
     server: str
     cluster: str
+
+
+@attrs.frozen
+class LastEvent(Event):
+    """
+    The last one of several changes that a transaction of the v3 API made at once.
+
+    :ivar earlier: changes before it, at the same index.
+    """
+
+    earlier: tuple[Event, ...] = ()

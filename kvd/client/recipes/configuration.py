@@ -13,8 +13,8 @@ import attrs
 from twisted.logger import Logger
 
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
-from kvd.client.recipes.keys import LastEvent, Rooted
-from kvd.client.values import Event, Node
+from kvd.client.recipes.keys import Rooted
+from kvd.client.values import Event, LastEvent, Node
 from kvd.client.watch import Change
 from kvd.deprecation import renamed
 

@@ -20,8 +20,8 @@ from kvd.client.errors import (
     LimitExceeded,
 )
 from kvd.client.hold import closing
-from kvd.client.recipes.keys import LastEvent, Tree, TreeWatch, folder_of, tree_of
-from kvd.client.values import Event, Node, Response
+from kvd.client.recipes.keys import Tree, TreeWatch, folder_of, tree_of
+from kvd.client.values import Event, LastEvent, Node, Response
 from kvd.client.watch import Change, Relisted
 
 T = TypeVar("T")

@@ -7,11 +7,9 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
-import attrs
-
 from kvd.client.errors import KeyNotFound
 from kvd.client.hold import closing
-from kvd.client.values import Event, Node, Response
+from kvd.client.values import Node, Response
 
 if TYPE_CHECKING:
     from kvd.client.client import Client
@@ -31,17 +29,6 @@ without.
 TreeWatch: TypeAlias = "Watch | v3.TreeWatch"
 Rooted: TypeAlias = "Tree | V3Client"
 """A client of either API, or the tree of one."""
-
-
-@attrs.frozen
-class LastEvent(Event):
-    """
-    The last one of several changes that a transaction of the v3 API made at once.
-
-    :ivar earlier: changes before it, at the same index.
-    """
-
-    earlier: tuple[Event, ...] = ()
 
 
 def tree_of(client: Rooted) -> Tree:

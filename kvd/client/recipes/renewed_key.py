@@ -12,7 +12,7 @@ import attrs
 from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
 from kvd.client.recipes.keys import Tree, folder_of, tree_of
 from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
-from kvd.client.renewal import Renewal, Times
+from kvd.client.renewal import KeyRenewal, Times
 
 
 def unique_text() -> str:
@@ -48,7 +48,7 @@ class RenewedDirectory:
 
 
 @attrs.define(eq=False, repr=False)
-class RenewedKey(Renewal):
+class RenewedKey(KeyRenewal):
     """
     A key that is refreshed from its creation until it is lost or withdrawn.
 
@@ -58,14 +58,12 @@ class RenewedKey(Renewal):
 
     :param value: value of the key.
     :ivar tree: keys through which it is created, with its lease if there are such.
-    :ivar key: the key's path, known or suspected; empty: its creation was not asked for.
     """
 
     _gone = "the key expired or was deleted"
 
     tree: Tree = attrs.field(converter=tree_of)
     _value: str
-    key: str = attrs.field(default="", init=False)
     # Index of the key's last change that is known.
     _index: int = attrs.field(default=0, init=False)
 

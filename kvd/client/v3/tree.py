@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -18,7 +18,6 @@ from kvd.client.errors import (
     KeysError,
     NoResponse,
 )
-from kvd.client.recipes.keys import LastEvent
 from kvd.client.retries import Retries
 from kvd.client.v3.errors import LeaseNotFound
 from kvd.client.v3.gateway import Gateway
@@ -29,17 +28,45 @@ from kvd.client.v3.messages import (
     Get,
     Keys,
     KeyValue,
+    Listing,
+    Operation,
     Put,
+    TxnResult,
     absent,
     prefix,
 )
 from kvd.client.v3.watch import Change, Relisted, Watch
-from kvd.client.values import Event, Node, Response
+from kvd.client.values import Event, LastEvent, Node, Response
 from kvd.client.watch import Change as TreeChange
 from kvd.client.watch import Relisted as TreeRelisted
 
-if TYPE_CHECKING:
-    from kvd.client.v3.client import Client
+
+class _Client(Protocol):
+    """The part of the v3 client that a tree uses; the client creates its trees."""
+
+    @property
+    def clock(self) -> IReactorTime: ...
+
+    @property
+    def retries(self) -> Retries: ...
+
+    @property
+    def endpoints(self) -> Sequence[str]: ...
+
+    def range(self, keys: Keys) -> Deferred[Listing]: ...
+
+    def delete(self, keys: Keys) -> Deferred[int]: ...
+
+    def watch(self, keys: Keys, *, after: int | None) -> Watch: ...
+
+    def txn(
+        self,
+        *,
+        when: Sequence[Compare],
+        then: Sequence[Operation],
+        otherwise: Sequence[Operation],
+        idempotent: bool,
+    ) -> Deferred[TxnResult]: ...
 
 
 @attrs.define(eq=False, repr=False)
@@ -52,7 +79,7 @@ class Tree:
     shows whose it is.
     """
 
-    _client: Client
+    _client: _Client
     _gateway: Gateway
     _lease_id: int = attrs.field(factory=new_lease_id, init=False)
     _has_lease: bool = attrs.field(default=False, init=False)
