@@ -9,7 +9,6 @@ from json.encoder import encode_basestring as _plain_quote
 
 from kvd.errors import Cause
 from kvd.http.slices import SLICE_BYTES
-from kvd.v2.text import Value
 
 _incremental_decoder = getincrementaldecoder("utf-8")
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with Z
@@ -104,7 +103,7 @@ def text_pieces(texts: Iterable[str]) -> Iterator[bytes]:
     yield encode("".join(joined))
 
 
-def escaped_pieces(data: str | Value | Cause) -> Iterator[str]:
+def escaped_pieces(data: str | bytes | memoryview | Cause) -> Iterator[str]:
     """Escape a text for a JSON string, in pieces and without the quotes."""
     decode = _incremental_decoder("surrogateescape").decode
     for part in data if isinstance(data, tuple) else (data,):
