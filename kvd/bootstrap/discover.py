@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from kvd.bootstrap.identity import token_of
-from kvd.cluster.ids import member_id_of
+from kvd.cluster.members import member_id_of
 from kvd.config import Config
 from kvd.discovery.failures import (
     AlreadyRegistered,

@@ -8,8 +8,7 @@ import attrs
 
 from kvd.apply.request import NO_REQUEST, tag_change
 from kvd.cluster.codec import encode_record
-from kvd.cluster.ids import cluster_id_of, member_id_of
-from kvd.cluster.members import MemberRecord
+from kvd.cluster.members import MemberRecord, cluster_id_of, member_id_of
 from kvd.config import Config
 from kvd.raft.codec import encode_change
 from kvd.raft.messages import (

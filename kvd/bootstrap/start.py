@@ -19,8 +19,7 @@ from kvd.bootstrap.join import JoinRequest
 from kvd.bootstrap.own_urls import OwnUrls, addresses_of
 from kvd.cluster.feature_level import NEWEST
 from kvd.cluster.folders import UNKNOWN, Founders
-from kvd.cluster.ids import member_id_of
-from kvd.cluster.members import MemberRecord
+from kvd.cluster.members import MemberRecord, member_id_of
 from kvd.config import Config
 from kvd.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.errors import ConfigError

@@ -9,8 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.cluster.codec import encode_record
-from kvd.cluster.ids import member_id_of
-from kvd.cluster.members import MemberRecord, RefusalReason, RefusedChange
+from kvd.cluster.members import MemberRecord, RefusalReason, RefusedChange, member_id_of
 from kvd.errors import invariant
 from kvd.node.interfaces import Applied, ApplyObserver
 from kvd.node.node import Node

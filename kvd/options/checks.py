@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 
 from kvd.config import Config
 from kvd.go.urls import Place, address_of, place_of
+from kvd.options.option import Setting, problem
 from kvd.options.schemes import scheme_problems
-from kvd.options.setting import Setting, problem
 
 Places: TypeAlias = Mapping[str, AbstractSet[Place]]
 """The places to which each of some URLs leads."""

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 import yaml
 
 from kvd.errors import ConfigError
-from kvd.options.setting import Setting, shown
+from kvd.options.option import Setting, shown
 
 BYTES_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8

@@ -17,8 +17,8 @@ from kvd.errors import ConfigError
 from kvd.options.advertised_urls import with_reachable_urls
 from kvd.options.checks import founding_problems, relation_problems
 from kvd.options.document import read_document
+from kvd.options.option import Setting, problem, shown
 from kvd.options.schemes import scheme_warnings
-from kvd.options.setting import Setting, problem, shown
 from kvd.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
 from kvd.options.unsupported_options import NO_PART, UNHONOURED_BY_NAME, Unhonoured
 from kvd.options.values import Milliseconds, UnfitError, ValueType, Whole

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from kvd.config import Config
 from kvd.go.urls import address_of
-from kvd.options.setting import Setting, problem
+from kvd.options.option import Setting, problem
 from kvd.tls.settings import TlsSettings, tls_settings
 
 

@@ -19,14 +19,13 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.client import Client, ClientError
+from kvd.client import TLS, Client, ClientError, Limits
 from kvd.client.recipes import Election, Held
 from kvd.client.v3 import Client as V3Client
 from kvd.process.watchdog import exit_on
 from kvd.reactor import Reactor
 from kvd.timers import Timers
 from kvd.whenleader.program import Program
-from kvd.whenleader.settings import Settings
 
 TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
 AGAIN_SECONDS: Final = 5.0
@@ -34,6 +33,44 @@ AGAIN_SECONDS: Final = 5.0
 
 # Number of checks that this process still leads, within the time that the guard gives it.
 _LOOKS: Final = 8
+
+
+@attrs.frozen(kw_only=True)
+class Settings:
+    """
+    The settings of a candidate in an election.
+
+    :ivar endpoints: endpoints of the cluster.
+    :ivar api: the API in whose keys the election is held, 2 or 3.
+    :ivar election: a directory of its own.
+    :ivar name: the candidate's name for the others; empty: host and process number.
+    :ivar ttl: seconds after which a leader that is gone is replaced.
+    :ivar margin_seconds: time before the end of ``ttl`` in which a leader that could not
+        keep its leadership alive has to stop.
+    :ivar auth: a user's name and password.
+    """
+
+    endpoints: tuple[str, ...]
+    election: str
+    name: str
+    ttl: int
+    margin_seconds: float
+    api: str = "2"
+    tls: TLS = attrs.field(factory=TLS)
+    auth: tuple[str, str] | None = attrs.field(default=None, repr=False)
+
+    @property
+    def limits(self) -> Limits:
+        """
+        The client's limits, so short that several members can be tried before the
+        leadership is lost.
+        """
+        usual = Limits()
+        return attrs.evolve(
+            usual,
+            connect_seconds=min(usual.connect_seconds, self.ttl / 10),
+            request_seconds=min(usual.request_seconds, self.ttl / 6),
+        )
 
 
 class Alarm:

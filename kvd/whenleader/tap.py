@@ -17,7 +17,7 @@ from kvd.client.tls import Policy
 from kvd.client.v3 import Client as V3Client
 from kvd.process.clock import use_monotonic_clock
 from kvd.whenleader.program import Program, program_of
-from kvd.whenleader.settings import Settings
+from kvd.whenleader.service import Settings
 
 _PROGRAM = "kvd-when-leader"
 _PASSWORD_BYTES_MAX = 4096

@@ -7,9 +7,8 @@ import pytest
 from kvd.apply.applier import Applier, Outcome
 from kvd.apply.request import Request, RequestId, encode_request
 from kvd.cluster.codec import encode_publish, encode_record, encode_version
-from kvd.cluster.ids import member_id_of
 from kvd.cluster.machine import ClusterMachine
-from kvd.cluster.members import MemberRecord
+from kvd.cluster.members import MemberRecord, member_id_of
 from kvd.machine import at_once
 from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
 from kvd.v2.auth import Auth

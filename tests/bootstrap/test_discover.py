@@ -10,7 +10,7 @@ from twisted.internet.testing import MemoryReactorClock
 
 from kvd.bootstrap.discover import FounderDiscovery, lines_about
 from kvd.bootstrap.identity import founders, identity_of
-from kvd.cluster.ids import member_id_of
+from kvd.cluster.members import member_id_of
 from kvd.config import Config
 from kvd.discovery.failures import AlreadyRegistered, DiscoveryFailed, DuplicateName
 from kvd.errors import ConfigError, StorageError

@@ -18,9 +18,8 @@ from kvd.bootstrap.identity import bootstrap_log
 from kvd.cluster.codec import encode_level, encode_publish, encode_record
 from kvd.cluster.facts import decode_facts
 from kvd.cluster.feature_level import NEWEST
-from kvd.cluster.ids import member_id_of
 from kvd.cluster.machine import ClusterMachine
-from kvd.cluster.members import MemberRecord
+from kvd.cluster.members import MemberRecord, member_id_of
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError, UpgradeRequired
 from kvd.peer.accepted_connection import HelloFields

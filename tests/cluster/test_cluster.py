@@ -14,9 +14,14 @@ from kvd.cluster.codec import (
     encode_version,
     load,
 )
-from kvd.cluster.ids import cluster_id_of, member_id_of
 from kvd.cluster.machine import FORMER_MAX, ClusterMachine
-from kvd.cluster.members import MemberRecord, RefusalReason, RefusedChange
+from kvd.cluster.members import (
+    MemberRecord,
+    RefusalReason,
+    RefusedChange,
+    cluster_id_of,
+    member_id_of,
+)
 from kvd.errors import RequestError, StorageError
 from kvd.machine import at_once
 from kvd.raft.messages import ChangeKind, ConfigChange

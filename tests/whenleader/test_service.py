@@ -14,8 +14,7 @@ from twisted.logger import globalLogPublisher
 from kvd.client.v3 import prefix
 from kvd.testing import InMemoryMember
 from kvd.whenleader.program import Program
-from kvd.whenleader.service import AGAIN_SECONDS, TOKEN_VARIABLE, WhenLeader
-from kvd.whenleader.settings import Settings
+from kvd.whenleader.service import AGAIN_SECONDS, TOKEN_VARIABLE, Settings, WhenLeader
 from tests.embedding.test_inprocess import Inside
 
 PATH = "/elections/x"

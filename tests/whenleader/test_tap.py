@@ -15,8 +15,7 @@ from twisted.scripts.twistd import ServerOptions
 
 from kvd.client import TLS
 from kvd.whenleader.program import program_of
-from kvd.whenleader.service import Alarm
-from kvd.whenleader.settings import Settings
+from kvd.whenleader.service import Alarm, Settings
 from kvd.whenleader.tap import Options
 from tests.certificates import make_certificates
 from tests.integration.conftest import require

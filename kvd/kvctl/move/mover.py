@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
@@ -25,10 +25,10 @@ from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 from kvd.kvctl.errors import SERVER_ERROR, Failed
 from kvd.kvctl.move.comparison import Batch, Comparison, Names, pairs
-from kvd.kvctl.move.revisions import pad
 from kvd.kvctl.move.timeline import Step, Timeline
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.records import Record
+from kvd.kvctl.transfer.side import for_each
 from kvd.kvctl.transfer.v2_store import MigratedStore
 from kvd.timers import Timers
 
@@ -46,6 +46,14 @@ _RESTORE_JUMP: Final = 10**8
 _OUT_OF_ORDER: Final = "created or modified out of order"
 _NO_LOOK: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
+PADDING_MAX: Final = 100_000
+"""Maximum number of writes that are spent on raising a revision."""
+MARGIN: Final = 100
+"""
+Revisions that the source may still use up after the move, not counting the expiry of
+known leases and TTLs. A member that restarts uses a v2 index, for example.
+"""
+_PADDING_STEP: Final = 256
 
 
 @attrs.define(eq=False)
@@ -461,3 +469,24 @@ class Mover:
                 return
             for each in records:
                 await self._write_records((each,))
+
+
+async def pad(
+    target: Store, goal: int, mark: str, progress: Callable[[int, int], object]
+) -> bool:
+    """
+    Overwrite the target's marker key until its revision is at least ``goal``.
+
+    :param mark: the marker's value.
+    :param progress: called with the number of writes done, and their total.
+    :returns: False, without writing, if the gap exceeds :data:`PADDING_MAX`.
+    """
+    position, _ = await target.marked()
+    total = goal - position
+    if total > PADDING_MAX:
+        return False
+    for done in range(0, total, _PADDING_STEP):
+        progress(done, total)
+        writes = range(min(_PADDING_STEP, total - done))
+        await for_each(writes, lambda _: target.mark(mark))
+    return True

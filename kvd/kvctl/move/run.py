@@ -11,8 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from kvd.kvctl.errors import Failed
-from kvd.kvctl.move.mover import Mover
-from kvd.kvctl.move.revisions import MARGIN, PADDING_MAX
+from kvd.kvctl.move.mover import MARGIN, PADDING_MAX, Mover
 from kvd.kvctl.progress import Advance
 from kvd.kvctl.transfer.record_writer import Store
 from kvd.kvctl.transfer.side import Tell

@@ -8,8 +8,7 @@ from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
 from kvd.testing import InMemoryCluster
 from kvd.whenleader.program import Program
-from kvd.whenleader.service import WhenLeader
-from kvd.whenleader.settings import Settings
+from kvd.whenleader.service import Settings, WhenLeader
 from tests.whenleader.test_service import Silent
 
 DEADLINE = Limits().release_seconds
