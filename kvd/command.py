@@ -29,7 +29,7 @@ def main() -> None:
     # A member that is asked to stop ends well; a backup that was not made does not.
     _end_by_signal(status=int(is_other))
     if is_other:
-        program = import_module(f"kvd.{command}")
+        program = import_module(f".{command}", __package__)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         raise SystemExit(program.main(sys.argv[2:]))
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files will be read anyway
