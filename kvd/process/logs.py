@@ -62,6 +62,29 @@ ETCD_LEVELS: Final = {
     )
     for word in words
 }
+# The component name of each package. Operators see these names in the server log and
+# use them in log-package-levels, so a name stays the same when its package moves.
+COMPONENTS: Final = {
+    "kvd.api_v2": "api_v2",
+    "kvd.api_v3": "api_v3",
+    "kvd.bootstrap": "bootstrap",
+    "kvd.diagnostics": "diagnostics",
+    "kvd.discovery": "discovery",
+    "kvd.grpc": "grpc",
+    "kvd.http": "http",
+    "kvd.http2": "http2",
+    "kvd.node": "node",
+    "kvd.operations": "operations",
+    "kvd.peer": "peer",
+    "kvd.ports": "ports",
+    "kvd.process": "process",
+    "kvd.proxy": "proxy",
+    "kvd.storage": "storage",
+    "kvd.tls": "tls",
+    "kvd.turn": "turn",
+    "kvd.web": "web",
+    "kvd.whenleader": "whenleader",
+}
 # The packages here that write what etcd's packages do.
 _ETCD_PACKAGES: Final = {
     "etcdmain": ("server", "bootstrap"),
@@ -79,6 +102,22 @@ _DEFAULT: Final = "default"
 _STRUCTURED: Final = "zap"
 
 _Level = Any  # constantly, from where log levels are, has no types
+
+
+@cache
+def _logger_name(namespace: str) -> str:
+    """Replace the package in a logger's namespace with ``kvd.<component>``."""
+    for package, component in COMPONENTS.items():
+        if f"{namespace}.".startswith(f"{package}."):
+            return f"kvd.{component}{namespace.removeprefix(package)}"
+    return namespace
+
+
+class _ComponentLevels(LogLevelFilterPredicate):
+    """Looks up log levels by component name instead of by module path."""
+
+    def logLevelForNamespace(self, namespace: str) -> _Level:
+        return super().logLevelForNamespace(_logger_name(namespace))
 
 
 def _open_to_append(path: str) -> IO[str]:
@@ -150,7 +189,7 @@ class Lines:
 
     def __call__(self, event: LogEvent) -> None:
         level = event["log_level"]
-        namespace = event.get("log_namespace", "")
+        namespace = _logger_name(event.get("log_namespace", ""))
         part = namespace.removeprefix("kvd.").partition(".")[0]
         text = f"{part}: {formatEvent(event)}"
         failure = event.get("log_failure")
@@ -203,7 +242,7 @@ class Logs:
         self._available = available if available is not None else Outputs()
         self._publisher = publisher
         self._files: dict[str, IO[str]] = {}  # by path
-        self._levels = LogLevelFilterPredicate()
+        self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:
             self._set(package, _LEVELS[word])
@@ -251,7 +290,7 @@ class Logs:
         if package == _EVERY_PACKAGE:
             names = ["", "kvd"]
         elif package.partition(".")[0] in {"kvd", "twisted"}:
-            names = [package]
+            names = [_logger_name(package)]
         else:
             last = package.rpartition("/")[2]
             names = [f"kvd.{name}" for name in _ETCD_PACKAGES.get(last, (last,))]
@@ -307,7 +346,7 @@ def structured(event: LogEvent) -> str:
     fields = {
         "level": event["log_level"].name,
         "ts": formatTime(event.get("log_time")),
-        "logger": event.get("log_namespace", ""),
+        "logger": _logger_name(event.get("log_namespace", "")),
         "msg": formatEvent(event),
     }
     failure = event.get("log_failure")

@@ -44,9 +44,7 @@ class Desk:
         logs.begin()
         return logs
 
-    def say(
-        self, text, level=LogLevel.info, namespace="kvd.api_v2.client_port", **fields
-    ):
+    def say(self, text, level=LogLevel.info, namespace="kvd.api_v2.keys", **fields):
         Logger(namespace, observer=self.publisher).emit(level, text, **fields)
 
     def seen(self):
@@ -90,9 +88,9 @@ def test_a_level_can_be_set_later(desk):
     ("package", "namespace", "other"),
     [
         ("etcdhttp", "kvd.api_v2.watches.Watch", "kvd.peer.peer.Peer"),
-        ("kvd.api_v2.watches", "kvd.api_v2.watches.Watch", "kvd.api_v2.client_port"),
-        ("rafthttp", "kvd.peer.peer.Peer", "kvd.api_v2.client_port"),
-        ("etcdserver/api/rafthttp", "kvd.peer.peer.Peer", "kvd.api_v2.client_port"),
+        ("kvd.api_v2.watches", "kvd.api_v2.watches.Watch", "kvd.api_v2.keys"),
+        ("rafthttp", "kvd.peer.peer.Peer", "kvd.api_v2.keys"),
+        ("etcdserver/api/rafthttp", "kvd.peer.peer.Peer", "kvd.api_v2.keys"),
         ("etcdserver", "kvd.node.node.Node", "kvd.server.service.KvdService"),
         ("twisted.web", "twisted.web.http", "twisted.internet"),
     ],
@@ -159,12 +157,12 @@ def test_the_default_is_kept_beside_others(desk):
 
 def test_a_structured_line_is_a_json_object(desk):
     desk.begin(form="zap")
-    desk.say("one\n{two}", two='"2"')
+    desk.say("one\n{two}", namespace="kvd.server.service", two='"2"')
     desk.say("failed", LogLevel.critical, log_failure=Failure(ValueError("x")))
     assert desk.default == []
     first, second = map(json.loads, desk.streams["stderr"].getvalue().splitlines())
     assert first["level"] == "info"
-    assert first["logger"] == "kvd.api_v2.client_port"
+    assert first["logger"] == "kvd.server.service"
     assert first["msg"] == 'one\n"2"'
     assert first["ts"][:2] == "20"
     assert "stacktrace" not in first
