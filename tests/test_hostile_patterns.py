@@ -17,7 +17,7 @@ from tests.turns import TURN_MAX_MS, turn_ms
 
 ROOT = Path(kvd.__file__).parent
 # They run in processes of their own, beside a member.
-BESIDE = {"client", "kvctl", "testing"}
+BESIDE = ("kvd.client.", "kvd.kvctl.", "kvd.testing.")
 FUNCTIONS = frozenset(
     ("compile", "match", "fullmatch", "search", "sub", "subn", "split")
 ) | {"findall", "finditer"}
@@ -138,11 +138,11 @@ WORST = {
 def modules() -> Iterator[tuple[str, ast.Module]]:
     """Each module of the server that knows regular expressions."""
     for path in sorted(ROOT.rglob("*.py")):
-        place = path.relative_to(ROOT.parent).with_suffix("")
-        if place.parts[1] not in BESIDE:
+        module = ".".join(path.relative_to(ROOT.parent).with_suffix("").parts)
+        if not module.startswith(BESIDE):
             source = path.read_text()
             if "import re\n" in source or "from re " in source:
-                yield ".".join(place.parts), ast.parse(source)
+                yield module, ast.parse(source)
 
 
 def is_of_re(node: ast.AST) -> bool:
