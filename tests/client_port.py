@@ -28,6 +28,7 @@ from kvd.operations.served_member import ServedMember
 from kvd.process.late_imports import LateImports
 from kvd.raft.messages import ConfigChange, Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
+from kvd.server.http_api import HttpApi
 from kvd.turn import AfterReading
 from kvd.v2.auth import Auth
 from kvd.v2.machine import V2
@@ -384,6 +385,7 @@ class Port:
         self.v3 = V3()
         self.traffic = self.member.traffic = RaftTraffic()
         self.tokens = 0
+        self.ui = None
         self.diagnosis = FakeDiagnosis()
         config = Config(**{"bcrypt_cost": 4, "cors": ("*",), **options})
         self.site = ClientPort(
@@ -405,7 +407,7 @@ class Port:
                 waiting_max=config.auth_checks_waiting_max,
             ),
             secret=b"secret of this process",
-            randbelow=self.randbelow,
+            make_root=self.make_root,
             rpcs=rpcs or {},
             names_of=lambda _transport: (),
             audit=audit,
@@ -413,6 +415,9 @@ class Port:
         )
         if is_open:
             self.site.start_answering()
+
+    def make_root(self, site: ClientPort):
+        return HttpApi(site, self.ui, self.randbelow).app.resource()
 
     def randbelow(self, limit: int) -> int:
         self.tokens += 1

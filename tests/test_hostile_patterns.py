@@ -85,6 +85,7 @@ WORST = {
         )
     ],
     "kvd.http.headers._DIGITS": [fill("1"), fill("1", "x")],
+    "kvd.http.bridge._HEADER_NAME": [fill("a")],
     "kvd.http.headers.HOST": [fill("a"), fill("a", "/")],
     "kvd.http.request_parser._HEAD_END": [fill("\n\r"), fill("\r")],
     "kvd.api_v2.members._ID": [fill("0"), fill("0", "x")],

@@ -8,9 +8,12 @@ from itertools import chain, islice
 from typing import TypeVar
 
 import attrs
+from klein import Klein
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.resource import IResource
 
 from kvd.api_v2 import account_json
 from kvd.api_v2.authentication import Authentication
@@ -23,6 +26,7 @@ from kvd.http.exchange import Answer, Reply, Request, Response
 from kvd.http.json_text import text_pieces
 from kvd.http.long_responses import any_answer
 from kvd.http.query import add_query
+from kvd.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.http.slices import SliceQueue
 from kvd.node.interfaces import Applied
 from kvd.operations.served_member import ServedMember
@@ -39,8 +43,6 @@ from kvd.v2.auth_codec import (
 from kvd.v2.commands import Principal
 
 T = TypeVar("T")
-PREFIX = "/v2/auth"
-BODY_BYTES_MAX = 1 << 20
 ACCOUNTS_BYTES_MAX = 1 << 20
 """Size of all users and roles from which on new accounts and new grants are refused."""
 
@@ -50,18 +52,17 @@ _ALONE = (
     f"{_ON}; only they can write through the v3 API until you enable v3 "
     "authentication too: etcdctl --user root auth enable"
 )
-_ITEM = ("GET", "PUT", "DELETE")
-_LIST = ("GET",)
 
 
 @attrs.frozen
 class AuthApi:
     """
-    The auth API of one member.
+    The Klein application mounted at ``/v2/auth``.
 
     Every look that etcd takes at a user, a role or the switch is counted as a get.
     """
 
+    app = Klein()
     _log = Logger()
 
     _member: ServedMember
@@ -69,33 +70,62 @@ class AuthApi:
     _authentication: Authentication
     _slices: SliceQueue
 
-    def answer(self, request: Request) -> Reply:
-        """Handle any method and path of these routes."""
+    def resource(self) -> IResource:
+        """Return the application, which is unavailable without a cluster version."""
         if not self._member.cluster.version:
-            return common_responses.message(
-                500, "Not capable of accessing auth feature during rolling upgrades."
-            )
-        kind, *names = request.path[len(PREFIX) + 1 :].removesuffix("/").split("/")
-        if len(names) > 1:
-            return common_responses.message(400, "Invalid path")
-        method = request.method
-        allowed = _ITEM if names or kind == "enable" else _LIST
-        if method not in allowed:
-            return common_responses.method_not_allowed(allowed)
-        if kind == "enable":
-            if method == "GET":
-                return self._shown_switch()
-            return self._authorization.as_root(
-                request, lambda by: self._turn(request, by, on=method == "PUT")
-            )
-        if not names:
-            return self._authorization.as_root(
-                request, lambda _: self._list(kind, request)
-            )
-        item = self._user if kind == "users" else self._role
+            text = "Not capable of accessing auth feature during rolling upgrades."
+            return ResponseResource(common_responses.message(500, text))
+        return self.app.resource()
+
+    @app.route("/enable", methods=["GET"])
+    @endpoint
+    def status(self, _request: server.Request) -> Reply:
+        """Report whether authentication is enabled."""
+        self._count_get(self._member.auth.written)
+        enabled = "true" if self._member.auth.enabled else "false"
+        return self._json(iter((f'{{"enabled":{enabled}}}',)))
+
+    @app.route("/enable", methods=["PUT", "DELETE"])
+    @endpoint
+    def switch(self, request: server.Request) -> Reply:
+        """Enable (PUT) or disable (DELETE) authentication."""
+        asked = parsed(request)
         return self._authorization.as_root(
-            request, lambda by: item(by, names[0], request)
+            asked, lambda by: self._turn(asked, by, on=asked.method == "PUT")
         )
+
+    @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
+    @endpoint
+    def list_accounts(self, request: server.Request, kind: str) -> Reply:
+        """List all users or all roles."""
+        asked = parsed(request)
+        return self._authorization.as_root(asked, lambda _: self._list(kind, asked))
+
+    @app.route("/users/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
+    @endpoint
+    def user(self, request: server.Request, name: str) -> Reply:
+        """Show, create, update or delete a user."""
+        asked = parsed(request)
+        return self._authorization.as_root(
+            asked, lambda by: self._user(by, name, asked)
+        )
+
+    @app.route("/roles/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
+    @endpoint
+    def role(self, request: server.Request, name: str) -> Reply:
+        """Show, create, update or delete a role."""
+        asked = parsed(request)
+        return self._authorization.as_root(
+            asked, lambda by: self._role(by, name, asked)
+        )
+
+    @app.route("/<any(users, roles):kind>/<name>/<path:rest>")
+    @endpoint
+    def invalid_path(self, _request: server.Request, **_variables: str) -> Response:
+        """Reject a name that contains a slash."""
+        return common_responses.message(400, "Invalid path")
+
+    app.handle_errors(default_errors)
 
     # -- lists --
 
@@ -195,11 +225,6 @@ class AuthApi:
         return self._change(request, by, role)
 
     # -- the switch --
-
-    def _shown_switch(self) -> Reply:
-        self._count_get(self._member.auth.written)
-        enabled = "true" if self._member.auth.enabled else "false"
-        return self._json(iter((f'{{"enabled":{enabled}}}',)))
 
     def _turn(self, request: Request, by: Principal, *, on: bool) -> Deferred[Answer]:
         auth = self._member.auth

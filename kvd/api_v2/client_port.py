@@ -1,24 +1,22 @@
 """
-Client port of a member: puts the v2 API together, and routes requests to it and to the
-JSON gateway of v3.
+The client port of a member: screens requests and passes them to the Klein application.
+
+The routes are in :mod:`kvd.server.http_api`. This module has what must be decided
+before a body is read, and the fast path that bypasses Klein.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from typing import Final, Protocol
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
+
+from twisted.internet.defer import Deferred
 
 from kvd.api_v2.audit import Audit
-from kvd.api_v2.auth import AuthApi
 from kvd.api_v2.authentication import Authentication
 from kvd.api_v2.authorization import Authorization
-from kvd.api_v2.discovery_tokens import PATH as TOKENS
-from kvd.api_v2.discovery_tokens import Tokens
-from kvd.api_v2.imports import PREFIX as IMPORT
-from kvd.api_v2.imports import Imports
 from kvd.api_v2.keys import PREFIX, Keys
-from kvd.api_v2.routes import Routes
 from kvd.api_v2.sole_roots import SoleRoots, password_hash_in_v3
 from kvd.api_v2.watches import Watches
 from kvd.api_v3.calls import Rpcs
@@ -26,7 +24,8 @@ from kvd.api_v3.gateway import PREFIXES as GATEWAY_PREFIXES
 from kvd.api_v3.gateway import Gateway
 from kvd.grpc.services import Services
 from kvd.http.client_shares import ClientShares
-from kvd.http.exchange import Client, Handler
+from kvd.http.common_responses import NOT_FOUND
+from kvd.http.exchange import Answer, Client, Handler, Request
 from kvd.http.headers import HeaderBlock
 from kvd.http.port import HttpPort, empty, foreign_write, not_found
 from kvd.http.port_connection import PortConnection
@@ -34,22 +33,33 @@ from kvd.http.request_line import RequestLine
 from kvd.http2.answer_memory import AnswerMemory
 from kvd.http2.connection import Http2Connection, Http2Shares
 from kvd.http2.places import ALL_COUNT
-from kvd.operations.log_level import PATH as LOG_LEVEL
 from kvd.operations.password_checks import PasswordChecks
 from kvd.operations.request_counts import RequestCounts
 from kvd.operations.served_member import ServedMember
 from kvd.turn import AfterReading
 
+if TYPE_CHECKING:
+    from twisted.web import server
+    from twisted.web.resource import IResource
+
+    from kvd.http.bridge import Bridge
+
 _BELOW_PREFIX: Final = f"{PREFIX}/"
-_BELOW_IMPORT: Final = f"{IMPORT}/"
-_PATHS_OF_V2: Final = ("/v2/", TOKENS)
+_BELOW_IMPORT: Final = "/v2/import/"
+_TOKENS: Final = "/new"
+_LOG_LEVEL: Final = "/config/local/log"
+_PATHS_OF_V2: Final = ("/v2/", _TOKENS)
 
-
-class Page(Protocol):
-    """The web page, as far as the port routes to it."""
-
-    def route(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
-        """Find the handler of a clean path; None if it is not the page's."""
+# The longest paths without a key contain the name of a user or a role.
+_PATH_LENGTH_MAX: Final = 64 << 10
+# Maximum body sizes by method and path prefix. They are enforced while a body arrives,
+# which is before Klein sees the request. The bodies of other requests are discarded.
+_BODY_BYTES_MAX: Final = (
+    (("POST", "PUT"), "/v2/members/", 64 << 10),
+    (("PUT",), "/v2/auth/", 1 << 20),
+    (("POST", "PUT"), f"{_TOKENS}/", 1024),
+    (("PUT",), f"{_LOG_LEVEL}/", 4096),
+)
 
 
 def _unaudited(handler: Handler, *, is_for_keys: bool = False) -> Handler:
@@ -66,8 +76,10 @@ class ClientPort(HttpPort):
     :ivar authorization: authorization of its clients.
     :ivar roots: the only users who may write by an API without users of its own.
     :ivar users_of_v3: checks passwords of the users of v3, for the web page.
-    :ivar page: set before the port answers; None: there is none.
+    :ivar keys: the operation behind ``/v2/keys``, including its audit records.
+    :ivar gateway: the JSON gateway, or None if it is disabled.
 
+    :param make_root: builds the root resource, once Klein has been imported.
     :param checks: queue for checks of passwords.
     :param secret: random bytes of this process, with which it hashes remembered passwords.
     :param rpcs: the methods of the v3 API; calls of others are refused.
@@ -80,9 +92,9 @@ class ClientPort(HttpPort):
         self,
         member: ServedMember,
         *,
+        make_root: Callable[[ClientPort], IResource],
         checks: PasswordChecks,
         secret: bytes,
-        randbelow: Callable[[int], int],
         rpcs: Rpcs,
         names_of: Callable[[object], tuple[str, ...]],
         audit: Audit | None,
@@ -94,22 +106,23 @@ class ClientPort(HttpPort):
         self._names_of = names_of
         self._has_v2 = config.enable_v2
         self._request_bytes_max = config.request_bytes_max
-        self.page: Page | None = None
+        self._make_root = make_root
+        self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)
         self._http2_shares = Http2Shares(
             ClientShares(ALL_COUNT), AnswerMemory(), after_reading
         )
-        self._gateway: Gateway | None = None
+        self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
-            self._gateway = Gateway(rpcs, self)
+            self.gateway = Gateway(rpcs, self)
         authenticate = partial(Authentication, config, checks, secret)
-        authentication = authenticate(
+        self.authentication = authenticate(
             member.auth.password_hash, lambda: member.auth.index
         )
         self.users_of_v3 = authenticate(partial(password_hash_in_v3, member.v3))
         self.roots = SoleRoots(member, authenticate)
         self.authorization = Authorization(
-            member, self.roots, authentication, member.v2.stats
+            member, self.roots, self.authentication, member.v2.stats
         )
         self.counts = RequestCounts()
         self.watches = Watches(member, self.slices)
@@ -122,22 +135,8 @@ class ClientPort(HttpPort):
         )
         # The audit log, if there is one, wraps all handlers that may change something.
         self._audited = _unaudited if audit is None else audit.wrap
-        self._answer_keys = self._audited(self._keys.answer, is_for_keys=True)
-        self.control = Routes(
-            member,
-            counts=self.counts,
-            auth=AuthApi(member, self.authorization, authentication, self.slices),
-            authorization=self.authorization,
-            tokens=Tokens(
-                keys=self._answer_keys,
-                client_urls=config.advertise_client_urls,
-                randbelow=randbelow,
-            ),
-            slices=self.slices,
-        )
-        self._answer_control = self._audited(self.control.answer)
-        imports = Imports(member, self.authorization, self.slices)
-        self._answer_import = self._audited(imports.answer)
+        self.keys = self._audited(self._keys.answer, is_for_keys=True)
+        self._render_audited = self._audited(self.render)
         self._foreign_write = self._audited(foreign_write)
 
     def identify(self, client: Client, transport: object) -> Client:
@@ -155,6 +154,9 @@ class ClientPort(HttpPort):
         Clean path, handler, and bytes of a body that it takes (0: none).
 
         In etcd's order: Host, OPTIONS, ``*``, clean path, routes. Origins come before routes.
+
+        Keys and the JSON gateway take the fast path, which calls the operations behind
+        their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
         # The flag is tested here: most requests need no more, and a call would cost as much as the
@@ -174,19 +176,55 @@ class ClientPort(HttpPort):
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
             wants_form = fields.form and line.method in {"PUT", "POST"}
             limit = self._request_bytes_max if wants_form else 0
-            return path, self._answer_keys, limit
-        if path.startswith(GATEWAY_PREFIXES) and self._gateway is not None:
-            limit = self._gateway.body_bytes_max(line.method, path)
-            return path, self._gateway.answer, limit
+            return path, self.keys, limit
+        if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
+            limit = self.gateway.body_bytes_max(line.method, path)
+            return path, self.gateway.answer, limit
         if path.startswith(_BELOW_IMPORT):
             limit = self._request_bytes_max if fields.form else 0
-            return path, self._answer_import, limit
-        page = None if self.page is None else self.page.route(line, fields)
-        if page is not None:
-            # The web page is audited, too: it checks the same passwords, which may be guessed.
-            return path, self._audited(page), 0
-        limit = self.control.body_bytes_max(line.method, path)
-        return path, self._answer_control, limit
+            return path, self._render_audited, limit
+        # The web UI is audited too, because it can be used to guess passwords.
+        return path, self._render_audited, _body_bytes_max(line.method, path)
+
+    def route_mounted(
+        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
+    ) -> tuple[str, Handler, int]:
+        """Like :meth:`route`, but without the fast path and without the bridge."""
+        path, handler, limit = self.route(line, fields)
+        render = partial(self.render, web_request=web_request)
+        if handler is self._render_audited:
+            handler = self._audited(render)
+        elif handler is self.keys or (self.gateway and handler == self.gateway.answer):
+            handler = render  # These operations write their own audit records.
+        return path, handler, limit
+
+    def render(
+        self, request: Request, web_request: server.Request | None = None
+    ) -> Deferred[Answer]:
+        """
+        Pass a request to the root resource.
+
+        :param web_request: the original request, if a ``twisted.web`` site received it.
+        """
+        return Deferred.fromCoroutine(self._render(request, web_request))
+
+    async def _render(
+        self, request: Request, web_request: server.Request | None
+    ) -> Answer:
+        has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
+        if len(request.path) > _PATH_LENGTH_MAX and not has_key:
+            return NOT_FOUND
+        await self.member.late_imports.wait()
+        size = len(request.path) + len(request.body)
+        if not self.slices.has_time(size):
+            await self.slices.turn_for(size)
+        return await self._bridge.render(request, web_request)
+
+    @cached_property
+    def _bridge(self) -> Bridge:
+        from kvd.http.bridge import Bridge  # noqa: PLC0415 -- a late import
+
+        return Bridge(self._make_root(self), self.clock)
 
     def _is_foreign_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
@@ -197,13 +235,20 @@ class ClientPort(HttpPort):
         log level asks for no user.
         """
         path = line.path
-        if line.method in {"GET", "HEAD"} and path != TOKENS:
+        if line.method in {"GET", "HEAD"} and path != _TOKENS:
             return False
         if path.startswith(GATEWAY_PREFIXES) and (
-            self._gateway is None or not self._gateway.may_write(path)
+            self.gateway is None or not self.gateway.may_write(path)
         ):
             return False
-        is_checked = self.authorization.protects_writes and path != LOG_LEVEL
+        is_checked = self.authorization.protects_writes and path != _LOG_LEVEL
         return not (is_checked and fields.authorization) and self.is_foreign(
             line, fields
         )
+
+
+def _body_bytes_max(method: str, path: str) -> int:
+    for methods, prefix, bytes_max in _BODY_BYTES_MAX:
+        if method in methods and f"{path}/".startswith(prefix):
+            return bytes_max
+    return 0

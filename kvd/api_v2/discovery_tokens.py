@@ -19,9 +19,6 @@ from kvd.http.exchange import Answer, Handler, Request, Response, chainable
 from kvd.http.json_text import encode
 from kvd.http.query import form_fields
 
-PATH: Final = "/new"
-METHODS: Final = ("GET", "PUT", "POST")
-BODY_BYTES_MAX: Final = 1024
 SIZE_MAX: Final = 100
 """
 Members that one token may be for; a founder that looks for others accepts no more.

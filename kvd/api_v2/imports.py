@@ -45,9 +45,7 @@ class Imports:
         )
 
     def answer(self, request: Request) -> Answer | Deferred[Answer]:
-        """Handle a request for a path below :data:`PREFIX`."""
-        if request.method != "PUT":
-            return common_responses.method_not_allowed(("PUT",))
+        """Handle a PUT request for a path below :data:`PREFIX`."""
         reply = self._authorization.as_root(request, partial(self._start, request))
         return cast("Answer | Deferred[Answer]", reply)
 

@@ -7,24 +7,28 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-import attrs
+from klein import Klein
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.resource import IResource
+from werkzeug.exceptions import MethodNotAllowed
 
+from kvd.api_v2.authorization import Authorization
 from kvd.cluster.members import MemberRecord, RefusalReason, RefusedChange
 from kvd.errors import ReconfigurationRefused, Unavailable
 from kvd.go import json_struct
 from kvd.go.urls import BadUrlError, peer_urls
 from kvd.http import common_responses
 from kvd.http.chunked_body import TOO_LARGE
-from kvd.http.exchange import Request, Response
+from kvd.http.exchange import Reply, Request, Response
 from kvd.http.json_text import encode, quoted
+from kvd.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.operations.membership import Membership
 from kvd.operations.served_member import ServedMember
+from kvd.v2.commands import Principal
 
-PREFIX = "/v2/members"
-# Maximum size of a request's body: enough for hundreds of URLs.
-BODY_BYTES_MAX = 64 << 10
 _JSON_TYPE = "application/json"
 _BODY: json_struct.Struct = {"peerURLs": list}
 _ID = re.compile(r"(?!\Z)0*+([0-9a-fA-F]{0,16})", re.ASCII)
@@ -35,32 +39,62 @@ _CONFLICTS = {
 }
 
 
-@attrs.frozen
-class Members:
+class MembersApi:
     """
-    The members API of one member.
+    The Klein application mounted at ``/v2/members``.
 
     As in etcd, the response to a failed change does not say why; the log does.
     """
 
+    app = Klein()
     _log = Logger()
 
-    _member: ServedMember
-    _membership: Membership
+    def __init__(self, member: ServedMember, authorization: Authorization) -> None:
+        self._member = member
+        self._authorization = authorization
+        self._membership = Membership(
+            member=member.node,
+            wall_time_ns=member.wall_time_ns,
+            join_as_voter=member.config.join_as_voter,
+        )
 
-    def answer(self, request: Request, user: str = "") -> Response | Deferred[Response]:
-        """
-        Handle any method and path below ``/v2/members``.
+    @app.route("/", methods=["GET"])
+    @endpoint
+    def list_members(self, _request: server.Request) -> Response:
+        """List all members."""
+        shown = ",".join(map(_member_json, self._member.cluster.members()))
+        return self._json(200, f'{{"members":[{shown}]}}\n')
 
-        :param user: name of the client's user, if known, for the log.
-        """
-        if request.method not in ALLOWED:
-            return common_responses.method_not_allowed(ALLOWED)
-        rest = request.path[len(PREFIX) :].removeprefix("/")
-        if request.method == "GET":
-            return self._get(rest)
-        who = f"{user or 'a client'} at {request.client.address}"
-        return Deferred.fromCoroutine(self._change(request, rest, who))
+    @app.route("/<path:name>", methods=["GET"])
+    @endpoint
+    def get_member(self, _request: server.Request, name: str) -> Response:
+        """Show the leader. As in etcd, other members cannot be read individually."""
+        if name != "leader":
+            return self._message(404, "Not found")
+        leader = self._member.cluster.member(self._member.node.status().leader)
+        if leader is None:
+            return self._message(503, "During election")
+        return self._json(200, f"{_member_json(leader)}\n")
+
+    @app.route("/", methods=["POST", "PUT", "DELETE"])
+    @app.route("/<path:member_id>", methods=["POST", "PUT", "DELETE"])
+    @endpoint
+    def change_member(self, request: server.Request, member_id: str = "") -> Reply:
+        """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
+        asked = parsed(request)
+
+        def change(by: Principal) -> Deferred[Response]:
+            who = f"{by.user or 'a client'} at {asked.client.address}"
+            return Deferred.fromCoroutine(self._change(asked, member_id, who))
+
+        return self._authorization.as_root(asked, change)
+
+    @app.handle_errors(MethodNotAllowed)
+    def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002 -- Klein's signature
+        """List the allowed methods in etcd's order."""
+        return ResponseResource(common_responses.method_not_allowed(ALLOWED))
+
+    app.handle_errors(default_errors)
 
     def machines(self) -> Response:
         """Handle ``/v2/machines``: all client URLs, for old clients."""
@@ -70,19 +104,6 @@ class Members:
             for url in member.client_urls
         )
         return common_responses.sniffed_text(encode(", ".join(urls)))
-
-    def _get(self, rest: str) -> Response:
-        if not rest:
-            shown = ",".join(
-                _member_json(each) for each in self._member.cluster.members()
-            )
-            return self._json(200, f'{{"members":[{shown}]}}\n')
-        if rest != "leader":
-            return self._message(404, "Not found")
-        leader = self._member.cluster.member(self._member.node.status().leader)
-        if leader is None:
-            return self._message(503, "During election")
-        return self._json(200, f"{_member_json(leader)}\n")
 
     # -- changes ------------------------------------------------------------------------
 

@@ -6,11 +6,14 @@ import json
 import time
 
 import attrs
+from klein import Klein
+from twisted.web.server import Request
 
 from kvd.go import strings
 from kvd.http import common_responses
 from kvd.http.exchange import Response
 from kvd.http.json_text import encode, quoted, rfc3339_nano
+from kvd.http.resources import default_errors, endpoint
 from kvd.node.raft_traffic import Latency, Rate
 from kvd.operations.served_member import ServedMember
 
@@ -36,13 +39,17 @@ _COUNTERS = (
 
 
 @attrs.frozen
-class Stats:
-    """Makes the three documents of ``/v2/stats``."""
+class StatsApi:
+    """The Klein application mounted at ``/v2/stats``."""
+
+    app = Klein()
 
     _member: ServedMember
     _started_ns: int
 
-    def myself(self) -> Response:
+    @app.route("/self", methods=["GET"])
+    @endpoint
+    def myself(self, _request: Request) -> Response:
         """Handle ``/v2/stats/self``: this member's role and traffic."""
         member = self._member
         status, traffic = member.node.status(), member.node.traffic
@@ -64,7 +71,9 @@ class Stats:
             f"{self._appends('send', traffic.sent_appends)}}}"
         )
 
-    def leader(self) -> Response:
+    @app.route("/leader", methods=["GET"])
+    @endpoint
+    def leader(self, _request: Request) -> Response:
         """
         Handle ``/v2/stats/leader``: latencies of the followers; 403 if this member does
         not lead.
@@ -81,10 +90,14 @@ class Stats:
         }
         return _json(json.dumps(document, separators=(",", ":")))
 
-    def store(self) -> Response:
+    @app.route("/store", methods=["GET"])
+    @endpoint
+    def store(self, _request: Request) -> Response:
         """Handle ``/v2/stats/store``: operations on the v2 store."""
         counted = zip(_COUNTERS, self._member.v2.stats.values(), strict=True)
         return _json("{" + ",".join(f'"{name}":{n}' for name, n in counted) + "}")
+
+    app.handle_errors(default_errors)
 
     def _appends(self, way: str, rate: Rate) -> str:
         """Count and, unless 0, the rates of appends in one direction."""

@@ -19,6 +19,7 @@ from kvd.http.common_responses import plain_error
 from kvd.http.exchange import Client, Response
 from kvd.http.response_framing import LENGTH_MAX, REASONS
 from kvd.server.service import KvdService
+from kvd.tls.port import peer_names
 
 if TYPE_CHECKING:
     from twisted.web.server import Request
@@ -29,9 +30,9 @@ _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _CONNECTION: Final = b"connection"
 
 
-def resource(service: KvdService) -> IResource:
+def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResource:
     """
-    Create a ``twisted.web`` resource that serves a member's HTTP API.
+    Return a member's HTTP API, a Klein application, as a ``twisted.web`` resource.
 
     ::
 
@@ -39,32 +40,44 @@ def resource(service: KvdService) -> IResource:
 
     Responses are the same as on the client port, except for connection-level headers.
     Requests wait until the member is serving, and get status 503 after it has stopped.
-    Users must authenticate with passwords, because the member cannot see client
-    certificates.
 
     ``twisted.web`` buffers request bodies of any size, using a temporary file above 100
     kB. The member rejects a body that exceeds its own limit without reading it.
 
+    :param client_cert_auth: treat the common name of a client's TLS certificate as a
+        v2 user name. Enable this only if the site verifies certificates against a CA
+        that you trust to name kvd users. The member does not verify them again.
+
     .. versionadded:: 1.0
+    .. versionchanged:: 1.1
+       Added ``client_cert_auth``.
     """
-    return MemberResource(service.calls)
+    return MemberResource(service.calls, client_cert_auth=client_cert_auth)
 
 
 class MemberResource(Resource):
-    """Passes every request below its path to a member."""
+    """
+    Admits requests to a member's root resource, :class:`kvd.server.http_api.HttpApi`.
+
+    The root resource exists only while the member runs. This wrapper queues requests
+    until then, and applies the client port's checks and limits to them.
+    """
 
     isLeaf = True
 
-    def __init__(self, port: CallQueue) -> None:
+    def __init__(self, port: CallQueue, *, client_cert_auth: bool = False) -> None:
         super().__init__()
         self._port = port
+        self._client_cert_auth = client_cert_auth
 
     def render(self, request: Request) -> int:
         """Answer a request of any method."""
+        names = peer_names(request.transport) if self._client_cert_auth else ()
+        client = Client(getattr(request.getClientAddress(), "host", ""), names)
         mounted = MountedCall(request)
-        mounted.call = call = Call(_call_request(request), mounted)
-        # The site's client is gone.
-        request.notifyFinish().addErrback(lambda _: call.cancel())
+        mounted.call = call = Call(_call_request(request, client), mounted)
+        # The client has disconnected, or a route has finished the request itself.
+        request.notifyFinish().addBoth(lambda _: call.cancel())
         self._port.submit(call)
         return NOT_DONE_YET
 
@@ -149,7 +162,7 @@ class MountedCall:
             has.addRawHeader(name, value)
 
 
-def _call_request(request: Request) -> CallRequest:
+def _call_request(request: Request, client: Client) -> CallRequest:
     """Make a call of a request, with what is left of its path below the resource."""
     path, mark, query = request.uri.partition(b"?")
     names = path.split(b"/")[1:]
@@ -174,8 +187,9 @@ def _call_request(request: Request) -> CallRequest:
         target=b"/" + b"/".join(names[above:]) + mark + query,
         fields=fields,
         body=body,
-        client=Client(getattr(request.getClientAddress(), "host", "")),
+        client=client,
         prefix=b"".join(b"/" + name for name in names[:above]),
         old=request.clientproto == b"HTTP/1.0",
         trusted=request.isSecure(),
+        web_request=request,
     )

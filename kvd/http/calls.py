@@ -32,6 +32,8 @@ from kvd.http.headers import HeaderBlock, HeaderBlocks, Refusal
 from kvd.http.request_line import RequestLine, parse_request_line
 
 if TYPE_CHECKING:
+    from twisted.web.server import Request as WebRequest
+
     from kvd.http.call_queue import CallQueue
     from kvd.http.port import HttpPort
 
@@ -50,6 +52,7 @@ class CallRequest:
     :ivar prefix: part of the path that an outer server has taken off, escaped.
     :ivar old: HTTP/1.0.
     :ivar trusted: true if its ``Host`` is not checked against ``host-whitelist``.
+    :ivar web_request: the original request, if a ``twisted.web`` site received it.
     """
 
     method: bytes
@@ -60,6 +63,7 @@ class CallRequest:
     prefix: bytes = b""
     old: bool = False
     trusted: bool = False
+    web_request: WebRequest | None = None
 
 
 class ResponseSink(Protocol):
@@ -231,7 +235,10 @@ class Call:
         """:raises Refusal: this is no request."""
         call = self._request
         line, block = _head(server, call)
-        path, handler, limit = server.route(line, block)
+        if call.web_request is None:
+            path, handler, limit = server.route(line, block)
+        else:
+            path, handler, limit = server.route_mounted(line, block, call.web_request)
         request = Request(line.method, path, line.query, block, line.old)
         request.client = call.client
         if block.expects_other:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IReactorTime
@@ -28,6 +28,9 @@ from kvd.http.request_line import CONNECT, RequestLine, redirect
 from kvd.http.response_framing import Framing
 from kvd.http.slices import SliceQueue
 from kvd.http.stalled_clients import StalledClients
+
+if TYPE_CHECKING:
+    from twisted.web import server
 
 _SWEEP_SECONDS = 1.0
 _LINGER_SECONDS = 2.0
@@ -101,6 +104,12 @@ class HttpPort(Factory):
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         """Clean path, handler, and bytes of a body that it takes (0: none)."""
+        raise NotImplementedError
+
+    def route_mounted(
+        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
+    ) -> tuple[str, Handler, int]:
+        """Like :meth:`route`, for a request that a ``twisted.web`` site received."""
         raise NotImplementedError
 
     # -- life ---------------------------------------------------------------------------

@@ -8,8 +8,6 @@ from kvd.http.exchange import Request, Response
 from kvd.operations.served_member import ServedMember
 from kvd.process.logs import ETCD_LEVELS
 
-PATH = "/config/local/log"
-BODY_BYTES_MAX = 4096
 _BODY: json_struct.Struct = {"Level": str}
 _INVALID_BODY = common_responses.message(400, "Invalid json body")
 _DONE = Response(204, b"", b"", framed=False)

@@ -23,8 +23,7 @@ class ServedMember:
     The member that a client port serves: its node, its state machines, its clocks.
 
     :ivar diagnosis: figures of the process.
-    :ivar late_imports: requests for metrics, the web page or a path with a variable part wait
-        for these.
+    :ivar late_imports: the imports that every Klein route waits for.
     :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
     """
 

@@ -87,7 +87,7 @@ class Status:
         return self._unhealthy("RANGE ERROR:context canceled")
 
 
-def alive(member: ServedMember, request: Request) -> Response:
+def alive(member: ServedMember, request: Request, single: str) -> Response:
     """
     Handle ``/livez``: whether the process lives. If it fails, only a restart helps.
 
@@ -98,10 +98,12 @@ def alive(member: ServedMember, request: Request) -> Response:
         "disk": member.diagnosis.disk_problem(),
         "serializable_read": "",
     }
-    return _answer("livez", checks, request)
+    return _answer("livez", checks, request, single)
 
 
-def ready(member: ServedMember, request: Request) -> Response | Deferred[Response]:
+def ready(
+    member: ServedMember, request: Request, single: str
+) -> Response | Deferred[Response]:
     """Handle ``/readyz``: the member serves reads and writes."""
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
@@ -122,7 +124,7 @@ def ready(member: ServedMember, request: Request) -> Response | Deferred[Respons
     }
 
     def read(problem: str) -> Response:
-        return _answer("readyz", {**problems, _READ: problem}, request)
+        return _answer("readyz", {**problems, _READ: problem}, request, single)
 
     if not status.leader:
         return read(_NO_LEADER)
@@ -139,15 +141,16 @@ def _why_not_read(failure: Failure) -> str:
     return "the client disconnected"
 
 
-def _answer(name: str, checks: Mapping[str, str], request: Request) -> Response:
+def _answer(
+    name: str, checks: Mapping[str, str], request: Request, single: str
+) -> Response:
     """
     Make the response: ``ok``, or a line for each check where one failed or ``?verbose``
     is given.
 
-    Checks that ``?exclude=`` names do not count. A longer path names a single check.
+    Checks that ``?exclude=`` names do not count. ``single`` selects one check.
     """
     options = all_values(request.query)
-    single = request.path.removeprefix(f"/{name}").removeprefix("/")
     if single:
         single = _DEPRECATED_CHECKS.get(single, single)
         if single not in checks:

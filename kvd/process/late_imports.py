@@ -15,7 +15,9 @@ LATE_MODULES: Final = (
     "twisted.web.template",
     "twisted.web.static",
     "klein",
-    "kvd.api_v2.path_patterns",
+    "encodings.idna",  # for werkzeug, which would import it during the first request
+    "kvd.http.bridge",
+    "kvd.server.http_api",
     "kvd.diagnostics.collector",
     "kvd.web.findings",
     "kvd.web.cluster_page",

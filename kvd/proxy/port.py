@@ -12,10 +12,10 @@ from kvd.config import Config
 from kvd.http import common_responses
 from kvd.http.exchange import Handler, Request, Response
 from kvd.http.headers import HeaderBlock
-from kvd.http.port import HttpPort, empty, foreign_write, not_found
+from kvd.http.port import HttpPort, always, empty, foreign_write, not_found
 from kvd.http.request_line import CONNECT, RequestLine
 from kvd.proxy.forwarder import Forwarder
-from kvd.web.page_files import PageFiles
+from kvd.web.page_files import API, PREFIX, PageFiles, is_entry, redirect_to_ui
 
 _LOCAL = "/v2/config/local/proxy"
 _READS = frozenset(("GET", "HEAD"))
@@ -89,7 +89,11 @@ class ProxyPort(HttpPort):
             return foreign_write  # also with a password, which nobody here can check
         if line.path == _LOCAL:
             return self._local
-        return None if self._page is None else self._page.route(line, fields)
+        if self._page is None or line.path.startswith(API):
+            return None
+        if is_entry(line.method, line.path, fields):
+            return always(redirect_to_ui(line.prefix))
+        return self._page.answer if line.path.startswith(PREFIX) else None
 
     def _metrics_page(self, _request: Request) -> Response:
         return Response(200, common_responses.METRICS, self._metrics(), cors=False)

@@ -49,6 +49,8 @@ from kvd.v3.machine import V3
 from kvd.web.member_report import METRICS
 
 if TYPE_CHECKING:
+    from twisted.web.resource import IResource
+
     from kvd.diagnostics.exposition import Exposition
 
 _REQUEST_SECONDS = 5.0  # time limit of requests as in etcd, plus two election timeouts
@@ -372,8 +374,8 @@ class Parts:
         site = self.world.client_port(
             member=self.served,
             checks=self.checks,
+            make_root=self._make_root,
             secret=self.world.secret,
-            randbelow=self.world.randbelow,
             rpcs=self.v3_api.rpcs,
             names_of=self.world.names_of,
             audit=audit,
@@ -381,8 +383,12 @@ class Parts:
         )
         if self.page is not None:
             site.early = EARLY
-            site.page = self.page
         return site
+
+    def _make_root(self, port: ClientPort) -> IResource:
+        from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- a late import
+
+        return HttpApi(port, self.page, self.world.randbelow).app.resource()
 
     @cached_property
     def page(self) -> WebPage | None:
@@ -404,7 +410,7 @@ class Parts:
         """The port for metrics and health checks alone."""
         return MetricsPort(
             config=metrics_settings(self.config),
-            answer=self.site.control.answer,
+            answer=self.site.render,
             clock=self.world.reactor,
             wall_time_ns=self.world.wall_time_ns,
         )

@@ -11,20 +11,17 @@ from twisted.internet.defer import Deferred
 
 from kvd.api_v2.client_port import ClientPort
 from kvd.histogram import Peak
-from kvd.http.exchange import Answer, Handler, Request
-from kvd.http.headers import HeaderBlock
-from kvd.http.port import not_found
-from kvd.http.request_line import RequestLine
 from kvd.operations.served_member import ServedMember
 from kvd.web.change_memory import ChangeMemory
 from kvd.web.cluster_survey import ClusterSurvey
 from kvd.web.figure_sampler import FigureSampler
 from kvd.web.member_report import Metrics
 from kvd.web.own_report import OwnReport
+from kvd.web.page_files import PageFiles
 
 if TYPE_CHECKING:
     from kvd.web.cluster_page import ClusterPage
-    from kvd.web.site import Site
+    from kvd.web.site import UiApi
 
 EARLY: Final = (b"GET /ui", b"GET / ")
 """
@@ -88,11 +85,11 @@ class WebPage:
         return ClusterPage(self.member, keys, self._own, self._survey)
 
     @cached_property
-    def site(self) -> Site:
-        """The page's files and endpoints."""
-        from kvd.web.site import Site  # noqa: PLC0415
+    def api(self) -> UiApi:
+        """The Klein application behind ``/ui/api/``."""
+        from kvd.web.site import UiApi  # noqa: PLC0415
 
-        return Site(
+        return UiApi(
             self.port(),
             changes=self.changes,
             cluster=self.cluster,
@@ -100,19 +97,10 @@ class WebPage:
             client_of=self.client_of,
         )
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
-        """See ``Page.route`` of the client port."""
-        if line.path != "/" and not line.path.startswith("/ui"):
-            return None
-        if self.member.late_imports.is_done:
-            return self.site.route(line, fields)
-
-        def answer_later(request: Request) -> Deferred[Answer]:
-            return self.member.late_imports.wait().addCallback(
-                lambda _: (self.site.route(line, fields) or not_found)(request)
-            )
-
-        return answer_later
+    @cached_property
+    def files(self) -> PageFiles:
+        """The static files."""
+        return PageFiles()
 
     def start(self) -> None:
         """Begin to note changes and figures, and to answer other members."""

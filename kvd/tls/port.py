@@ -208,16 +208,7 @@ class TlsPort:
         Of the certificate itself only, not of the authorities above it, as etcd does:
         a user called like an authority would stand for every client.
         """
-        if not self.settings.client_cert_auth or not ISystemHandle.providedBy(
-            transport
-        ):
-            return ()
-        handle = transport.getHandle()
-        if not isinstance(handle, SSL.Connection):
-            return ()
-        shown = handle.get_peer_certificate(as_cryptography=True)
-        name = read_common_name(shown) if shown is not None else ""
-        return (name,) if name else ()
+        return peer_names(transport) if self.settings.client_cert_auth else ()
 
     def _accepted(self, _protocol: IProtocol) -> None:
         self.accepted += 1
@@ -358,3 +349,15 @@ def _is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def peer_names(transport: object) -> tuple[str, ...]:
+    """Return the common name in the peer's certificate, if it presented one."""
+    if not ISystemHandle.providedBy(transport):
+        return ()
+    handle = transport.getHandle()
+    if not isinstance(handle, SSL.Connection):
+        return ()
+    shown = handle.get_peer_certificate(as_cryptography=True)
+    name = read_common_name(shown) if shown is not None else ""
+    return (name,) if name else ()

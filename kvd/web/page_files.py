@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import zlib
-from functools import cached_property, partial
+from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from kvd.http import common_responses
-from kvd.http.exchange import Handler, Request, Response
+from kvd.http.exchange import Request, Response
 from kvd.http.headers import HeaderBlock
-from kvd.http.request_line import RequestLine
 
 COMMON_HEADERS: Final = (
     b"X-Content-Type-Options: nosniff\r\n"
@@ -79,9 +78,7 @@ class PageFile:
 
 
 class PageFiles:
-    """
-    Serves the files of the page below ``/ui/``, and sends browsers there that ask for ``/``.
-    """
+    """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
         self._files = {  # by their names in the URL
@@ -89,18 +86,6 @@ class PageFiles:
             for path in FOLDER.rglob("*")
             if path.is_file()
         }
-
-    def route(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
-        """Find the handler of a clean path; None for others, and for the page's API."""
-        path = line.path
-        if path.startswith(PREFIX):
-            return None if path.startswith(API) else self.answer
-        is_entry = path == "/ui" or (
-            path == "/" and fields.get(b"accept").startswith(b"text/html")
-        )
-        if is_entry and line.method in _METHODS:
-            return partial(_send_on, line.prefix)
-        return None
 
     def answer(self, request: Request) -> Response:
         """Answer a request for a file."""
@@ -110,7 +95,13 @@ class PageFiles:
         return _NOT_FOUND if file is None else file.answer(request)
 
 
-def _send_on(prefix: bytes, _request: Request) -> Response:
+def is_entry(method: str, path: str, fields: HeaderBlock) -> bool:
+    """Return true for a request that should be redirected to the web UI."""
+    is_browser = fields.get(b"accept").startswith(b"text/html")
+    return method in _METHODS and (path == "/ui" or (path == "/" and is_browser))
+
+
+def redirect_to_ui(prefix: bytes) -> Response:
     """Send a browser to the page, relative to where a proxy may have put the member."""
     location = prefix + b"/ui/" if prefix else b"ui/"
     headers = b"Location: %b\r\nVary: Accept\r\n" % location

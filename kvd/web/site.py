@@ -1,4 +1,4 @@
-"""Routes of the web page: its files below ``/ui/``, its private API below ``/ui/api/``."""
+"""The private API of the web UI, as a Klein application."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -9,17 +9,21 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from klein import Klein
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.iweb import IRequest
+from twisted.web.resource import IResource
+from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from kvd.api_v2.client_port import ClientPort
 from kvd.errors import Unavailable
-from kvd.http.exchange import Answer, Handler, Request, Response, StreamedResponse
-from kvd.http.headers import HeaderBlock
+from kvd.http.exchange import Answer, Request, Response, StreamedResponse
 from kvd.http.long_responses import BodyWriter
 from kvd.http.query import add_query
-from kvd.http.request_line import RequestLine
+from kvd.http.resources import ResponseResource, endpoint, parsed
 from kvd.http.slices import SLICE_BYTES
 from kvd.v2.commands import Principal
 from kvd.v2.stats import StoreStats
@@ -39,7 +43,7 @@ from kvd.web.endpoints import (
 from kvd.web.events import Events
 from kvd.web.keys import Keys
 from kvd.web.me import me
-from kvd.web.page_files import API, COMMON_HEADERS, FRESH, POLICY, PageFiles
+from kvd.web.page_files import COMMON_HEADERS, FRESH, POLICY
 from kvd.web.search import Search
 from kvd.web.streams import Streams
 from kvd.web.v3_tree import decoded
@@ -52,8 +56,6 @@ _EVENTS: Final = (
     b"X-Accel-Buffering: no\r\n"
     b"Content-Type: text/event-stream\r\n"
 )
-# Endpoints that tell of the cluster, and of keys only if they are asked so.
-_EARLY: Final = frozenset({"me", "cluster", "stream"})
 _OF_KEYS: Final = frozenset({"below", "key"})
 # A file of the store's would otherwise be a page of our own origin.
 _FILE: Final = (
@@ -64,9 +66,9 @@ _FILE: Final = (
 )
 
 
-class Site:
+class UiApi:
     """
-    Serves the page and its API.
+    The Klein application mounted at ``/ui/api``.
 
     :param port: port that serves the page, and authenticates its viewers. Before a member
         has had a leader the port is not open, and the member may not know what is current,
@@ -74,6 +76,7 @@ class Site:
     :param lease_seconds: see :class:`kvd.web.keys.Keys`, also for ``client_of``.
     """
 
+    app = Klein()
     _log = Logger()
 
     def __init__(
@@ -88,43 +91,96 @@ class Site:
         self._port = port
         self._member = member = port.member
         self._slices = slices = port.slices
-        keys = Keys(member, slices, changes, lease_seconds, client_of)
-        # By their names below ``/ui/api/``.
-        self._endpoints: dict[str, Endpoint] = {
-            "me": partial(me, member),
-            "children": keys.children,
-            "key": keys.key,
-            "value": keys.value,
-            "events": Events(changes, slices, member.wall_time_ns).answer,
-            "search": Search(member.v2, slices).answer,
-            "cluster": cluster.cluster,
-            "stream": Streams(member, slices, changes, cluster).answer,
-        }
-        self._files = PageFiles()
+        self._cluster = cluster
+        self._keys = Keys(member, slices, changes, lease_seconds, client_of)
+        self._events = Events(changes, slices, member.wall_time_ns)
+        self._search = Search(member.v2, slices)
+        self._streams = Streams(member, slices, changes, cluster)
         # Counters of its own: /v2/stats/store is as with etcd, which has no such page.
         self._authorization = port.authorization.counted_in(StoreStats())
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
-        """Find the handler of a clean path; None if it is not the page's."""
-        is_api = line.path.startswith(API)
-        return self.answer if is_api else self._files.route(line, fields)
+    @app.route("/me", methods=["GET"])
+    @endpoint
+    async def me(self, request: server.Request) -> Answer:
+        """Describe the current user and member."""
+        return await self._serve(request, partial(me, self._member), early=True)
 
-    def answer(self, request: Request) -> Deferred[Answer]:
-        """Answer a request to the API."""
-        name = request.path.removeprefix(API)
-        answering = Deferred.fromCoroutine(self._answer(name, request))
-        return answering.addErrback(self._failed, name)
+    @app.route("/cluster", methods=["GET"])
+    @endpoint
+    async def cluster(self, request: server.Request) -> Answer:
+        """Describe the cluster."""
+        return await self._serve(request, self._cluster.cluster, early=True)
 
-    async def _answer(self, name: str, request: Request) -> Answer:
-        """:raises QueryError: as all endpoints do."""
-        endpoint = self._endpoints.get(name)
-        if endpoint is None:
-            raise QueryError(404, "not-found", "No such web UI endpoint.")
-        if request.method != "GET":
+    @app.route("/children", methods=["GET"])
+    @endpoint
+    async def children(self, request: server.Request) -> Answer:
+        """List one page of a directory."""
+        return await self._serve(request, self._keys.children)
+
+    @app.route("/key", methods=["GET"])
+    @endpoint
+    async def key(self, request: server.Request) -> Answer:
+        """Describe a key."""
+        return await self._serve(request, self._keys.key)
+
+    @app.route("/value", methods=["GET"])
+    @endpoint
+    async def value(self, request: server.Request) -> Answer:
+        """Download the value of a key."""
+        return await self._serve(request, self._keys.value)
+
+    @app.route("/events", methods=["GET"])
+    @endpoint
+    async def events(self, request: server.Request) -> Answer:
+        """List recent changes."""
+        return await self._serve(request, self._events.answer)
+
+    @app.route("/search", methods=["GET"])
+    @endpoint
+    async def search(self, request: server.Request) -> Answer:
+        """Stream the results of a search as server-sent events."""
+        return await self._serve(request, self._search.answer)
+
+    @app.route("/stream", methods=["GET"])
+    @endpoint
+    async def stream(self, request: server.Request) -> Answer:
+        """Stream metrics and changes as server-sent events."""
+        return await self._serve(request, self._streams.answer, early=True)
+
+    @app.handle_errors(Exception)
+    def error(self, request: IRequest, failure: Failure) -> IResource:
+        """Render any failure as JSON."""
+        error = failure.value
+        if isinstance(error, MethodNotAllowed):
             allow, text = b"Allow: GET\r\n", "This endpoint only supports GET."
-            raise QueryError(405, "bad-request", text, headers=allow)
+            error = QueryError(405, "bad-request", text, headers=allow)
+        elif isinstance(error, HTTPException):
+            error = QueryError(404, "not-found", "No such web UI endpoint.")
+        elif isinstance(error, Unavailable):
+            error = QueryError(503, "unavailable", f"{error}")
+        elif not isinstance(error, QueryError):
+            if not isinstance(error, CancelledError):
+                doing = "error while handling the web UI request {name}"
+                self._log.failure(doing, failure, name=request.prepath[-1].decode())
+            error = QueryError(
+                500, "unavailable", "Internal error. See the member's log."
+            )
+        value = {"code": error.code, "error": str(error), **error.details}
+        return ResponseResource(self._json(error.status, _JSON + error.headers, value))
+
+    async def _serve(
+        self, web_request: server.Request, operation: Endpoint, *, early: bool = False
+    ) -> Answer:
+        """
+        Authenticate a request, run an operation, and encode its result.
+
+        :param early: true if the operation works before a leader has been elected,
+            provided that the request does not ask for keys.
+        :raises QueryError: the request was rejected.
+        """
+        request = parsed(web_request)
         root, params = _read_query(request.query)
-        if not self._port.is_open and (name not in _EARLY or _OF_KEYS & set(params)):
+        if not self._port.is_open and (not early or _OF_KEYS & set(params)):
             text = (
                 "This member cannot serve keys until the cluster has elected a leader."
             )
@@ -133,7 +189,7 @@ class Site:
         if not self._slices.has_time(SLICE_BYTES):
             # Requests that came together would take one long turn.
             await self._slices.turn_for(0)
-        reply = endpoint(Query(root, params, request, viewer))
+        reply = operation(Query(root, params, request, viewer))
         if isinstance(reply, Awaitable):
             reply = await reply
         if isinstance(reply, EventStream):
@@ -184,20 +240,6 @@ class Site:
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
         begin = partial(BodyWriter, self._slices, _pieces(body), size)
         return StreamedResponse(status, headers, begin, length=size, cors=False)
-
-    def _failed(self, failure: Failure, name: str) -> Answer:
-        error = failure.value
-        if isinstance(error, Unavailable):
-            error = QueryError(503, "unavailable", f"{error}")
-        elif not isinstance(error, QueryError):
-            if not isinstance(error, CancelledError):
-                doing = "error while handling the web UI request {name}"
-                self._log.failure(doing, failure, name=name)
-            error = QueryError(
-                500, "unavailable", "Internal error. See the member's log."
-            )
-        value = {"code": error.code, "error": str(error), **error.details}
-        return self._json(error.status, _JSON + error.headers, value)
 
 
 def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:

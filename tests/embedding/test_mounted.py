@@ -408,6 +408,15 @@ def test_users_are_known_by_their_passwords_and_by_nothing_else():
         assert site.startswith(b"HTTP/1.1 %b " % status)
 
 
+@pytest.mark.parametrize(("enabled", "status"), [(False, b"401"), (True, b"200")])
+def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, status):
+    monkeypatch.setattr("kvd.embedding.mounted.peer_names", lambda _: ("root",))
+    outer = Outer(place="")
+    outer.users()
+    outer.web.resource = MemberResource(outer.site, client_cert_auth=enabled)
+    assert outer.below("GET", "/v2/auth/users").startswith(b"HTTP/1.1 %b " % status)
+
+
 def test_a_body_above_the_limit_is_not_read():
     outer = Outer(request_bytes_max=100)
     size = 300_000  # twisted.web has it in a file

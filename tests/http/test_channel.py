@@ -509,7 +509,7 @@ def test_a_bug_in_a_handler_is_logged_and_answered(port, read, logged_failures, 
             return failing
         raise ZeroDivisionError
 
-    port.site._answer_keys = broken
+    port.site.keys = broken
     client = port.connect().send(get("/v2/keys") + get())
     port.clock.advance(1)
     (answer,) = read(client.said)
@@ -521,7 +521,7 @@ def test_a_bug_in_a_handler_is_logged_and_answered(port, read, logged_failures, 
 
 def test_a_bug_after_an_answer_ends_the_connection(port, logged_failures):
     waiting: Deferred = Deferred()
-    port.site._answer_keys = lambda request: waiting
+    port.site.keys = lambda request: waiting
     client = port.connect().send(get("/v2/keys"))
     waiting.callback(Response(999, b"", b""))
     assert client.end == "aborted"

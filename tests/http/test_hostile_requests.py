@@ -107,6 +107,7 @@ PATHS = {
     "escapes": fill(b"%41"),
     "bad escapes": fill(b"%zz"),
     "no ASCII": fill(b"\xff"),
+    "astral characters": fill("\U0001f600".encode()),
     "many names": fill(b"a/"),
     "odd names": fill(b"\xff/"),
     "empty names": fill(b"/"),

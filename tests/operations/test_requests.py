@@ -372,7 +372,7 @@ def metrics_port(make_port):
     port = make_port(is_open=False)  # clients wait
     port.site = MetricsPort(
         config=Config(cors=(), host_whitelist=(), connections_max=2),
-        answer=port.site.control.answer,
+        answer=port.site.render,
         clock=port.clock,
         wall_time_ns=port.wall_time_ns,
     )

@@ -43,7 +43,7 @@ def test_a_start_imports_no_heavy_library():
 
 
 def test_requests_import_nothing_more_once_the_late_modules_are_there():
-    served = "import kvd.api_v2.path_patterns, kvd.diagnostics.collector"
+    served = "import kvd.http.bridge, kvd.server.http_api, kvd.diagnostics.collector"
     late = f"""
 import importlib
 for name in {LATE_MODULES}:
@@ -144,6 +144,7 @@ def test_a_waiter_may_go_away_also_while_others_go_on():
     ("target", "status"),
     [
         ("/metrics", 200),
+        ("/health", 200),
         ("/v2/members/leader", 200),
         ("/nowhere", 404),
         ("/ui/", 200),
@@ -151,14 +152,11 @@ def test_a_waiter_may_go_away_also_while_others_go_on():
         ("/", 404),
     ],
 )
-def test_a_request_waits_for_the_modules_that_it_needs_and_others_do_not(
-    target, status
-):
+def test_klein_routes_wait_for_late_imports_and_keys_do_not(target, status):
     imports = FakeImports()
     port = Page(imports=imports)
     client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")
-    for other in ("/health", "/v2/members", "/v2/keys"):
-        assert port.get(other).status == 200
+    assert port.get("/v2/keys").status == 200
     assert client.said == b""
     imports.finish()
     port.settle()

@@ -43,7 +43,7 @@ def add_page(port: Port) -> ChangeMemory:
         sync=Peak,
         loop_lag=Peak(),
     )
-    port.site.page = page
+    port.ui = page
     return page.changes
 
 

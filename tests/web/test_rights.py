@@ -31,6 +31,7 @@ from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS
 from tests.turns import TURN_MAX_MS, turn_ms
 from tests.web.page import Page, messages
+from tests.web.test_site import with_endpoint
 
 PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
 
@@ -375,8 +376,8 @@ def test_rights_end_with_the_password_that_proved_them(guarded):
     def answer(query):
         seen.append(query.viewer)
 
-    guarded.site.page.site._endpoints = {"try": answer}
-    guarded.api("try", **as_user("ann"))
+    with_endpoint(guarded, answer)
+    guarded.api("events", **as_user("ann"))
     (viewer,) = seen
     assert viewer.sight.reads("/one")
     change(guarded, PutUser("ann", HASH))

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred, fail
@@ -20,7 +21,7 @@ POLICY = (
 
 
 def with_endpoint(page, answer):
-    page.site.page.site._endpoints = {"try": answer}
+    page.ui.api._events = SimpleNamespace(answer=answer)
     return page
 
 
@@ -37,7 +38,7 @@ def test_other_clients_get_etcd_s_answer_at_the_root(page):
 
 def test_without_the_page_there_is_nothing():
     page = Page()
-    page.site.page = None
+    page.ui = None
     assert page.get("/ui/").status == 404
     assert page.get("/", BROWSER).status == 404
 
@@ -78,7 +79,7 @@ def test_nothing_but_reading(page):
 
 def test_lone_bytes_of_a_query_come_back_as_lone_surrogates(page):
     with_endpoint(page, lambda query: query.params["path"])
-    answer = page.get("/ui/api/try?path=/%ff%C3%A9")
+    answer = page.get("/ui/api/events?path=/%ff%C3%A9")
     assert answer.body == b'"/\\udcff\\u00e9"'
 
 
@@ -91,18 +92,18 @@ def test_a_query_that_cannot_be_read_is_refused(page):
 
 def test_numbers_of_a_query(page):
     with_endpoint(page, lambda query: query.number("n", 7, maximum=200))
-    assert page.api("try") == 7
-    assert page.api("try", n=12) == 12
-    assert page.api("try", n=10**18) == 200
+    assert page.api("events") == 7
+    assert page.api("events", n=12) == 12
+    assert page.api("events", n=10**18) == 200
     for text in ("-1", "x", "9" * 5000, "\u0663"):
-        assert page.ask_api("try", n=text).status == 400
+        assert page.ask_api("events", n=text).status == 400
 
 
 def test_errors_are_told_with_their_details(page):
     def answer(_query):
         raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
 
-    said = with_endpoint(page, answer).ask_api("try")
+    said = with_endpoint(page, answer).ask_api("events")
     assert said.status == 404
     assert json.loads(said.body) == {
         "code": "not-found",
@@ -114,12 +115,12 @@ def test_errors_are_told_with_their_details(page):
 def test_later_answers_and_errors(page):
     waiting = Deferred()
     client = with_endpoint(page, lambda _: waiting).connect()
-    client.send("GET /ui/api/try HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    client.send("GET /ui/api/events HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert client.said == b""
     waiting.callback({"a": None})
     assert client.said.endswith(b'{"a":null}')
     error = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    said = with_endpoint(page, lambda _: fail(error)).ask_api("try")
+    said = with_endpoint(page, lambda _: fail(error)).ask_api("events")
     assert said.status == 503
     assert json.loads(said.body) == {"code": "unavailable", "error": "no leader"}
 
@@ -151,7 +152,7 @@ def test_a_long_answer_that_is_not_taken_counts_with_its_size(page, query):
 
 def test_files_of_the_store_are_saved_and_never_shown(page):
     with_endpoint(page, lambda _: Attachment('a"\r\n\udcff', b"<script>"))
-    answer = page.ask_api("try")
+    answer = page.ask_api("events")
     assert answer.body == b"<script>"
     assert answer["Content-Type"] == "application/octet-stream"
     assert answer["Content-Disposition"] == "attachment; filename*=UTF-8''a%22%0D%0A%FF"
@@ -181,7 +182,7 @@ class Quiet:
 
 
 def test_events(page):
-    answer = with_endpoint(page, lambda _: EventStream(Quiet)).ask_api("try")
+    answer = with_endpoint(page, lambda _: EventStream(Quiet)).ask_api("events")
     assert answer.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
     assert answer["Content-Type"] == "text/event-stream"
     assert answer["Cache-Control"] == "no-store, no-transform"
@@ -191,7 +192,7 @@ def test_events(page):
 
 def test_a_bug_is_logged_and_answered(page, logged_failures):
     with_endpoint(page, lambda _: 1 / 0)
-    said = page.ask_api("try")
+    said = page.ask_api("events")
     assert said.status == 500
     assert json.loads(said.body)["code"] == "unavailable"
     assert logged_failures.pop().check(ZeroDivisionError)

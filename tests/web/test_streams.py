@@ -77,7 +77,7 @@ def live(page):
     page.streams = Streams(
         page.site.member, page.site.slices, page.changes, page.overview
     )
-    page.site.page.site._endpoints["stream"] = page.streams.answer
+    page.ui.api._streams = page.streams
     page.changes.start()
     return page
 

@@ -1,0 +1,203 @@
+"""
+The HTTP API of a member: the root Klein application, which mounts all the others.
+
+kvd's listener renders it through :mod:`kvd.http.bridge`, and an application's own
+``Site`` through :func:`kvd.embedding.resource`. Before a request gets here, the client
+port has checked its host, path and origin, and limited the size of its body.
+
+Importing this module imports Klein, so a starting member does that in a thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+from urllib.parse import quote
+
+from klein import Klein
+from twisted.internet.defer import Deferred
+from twisted.web.resource import IResource
+from twisted.web.server import Request
+from werkzeug.exceptions import NotFound
+
+from kvd.api_v2.auth import AuthApi
+from kvd.api_v2.client_port import ClientPort
+from kvd.api_v2.discovery_tokens import Tokens
+from kvd.api_v2.imports import Imports
+from kvd.api_v2.members import MembersApi
+from kvd.api_v2.stats import StatsApi
+from kvd.http.common_responses import METRICS, method_not_allowed
+from kvd.http.exchange import Answer, PendingAnswer, Reply, Response
+from kvd.http.resources import default_errors, endpoint, mapper, parsed
+from kvd.operations.log_level import put_log_level
+from kvd.operations.status import Status, alive, ready
+from kvd.operations.variables import variables
+from kvd.server.web_page import WebPage
+from kvd.web.page_files import is_entry, redirect_to_ui
+
+_READS: Final = ("GET", "HEAD")
+
+
+class HttpApi:
+    """
+    Every HTTP route of a member.
+
+    :param ui: the web UI, or None if it is disabled.
+    :param randbelow: the source of discovery tokens.
+    """
+
+    app = Klein()
+
+    def __init__(
+        self, port: ClientPort, ui: WebPage | None, randbelow: Callable[[int], int]
+    ) -> None:
+        self._port = port
+        self._ui = ui
+        self._member = member = port.member
+        self._status = Status(member, port.counts)
+        self._members = MembersApi(member, port.authorization)
+        self._auth = AuthApi(
+            member, port.authorization, port.authentication, port.slices
+        )
+        self._stats = StatsApi(member, port.started_ns)
+        self._imports = Imports(member, port.authorization, port.slices)
+        self._tokens = Tokens(
+            keys=port.keys,
+            client_urls=member.config.advertise_client_urls,
+            randbelow=randbelow,
+        )
+
+    # -- the v2 API --
+
+    @app.route("/v2/keys", branch=True, strict_slashes=False)
+    @endpoint
+    def keys(self, request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
+        """Read, write or watch keys. kvd's listener calls the operation directly."""
+        return self._port.keys(parsed(request))
+
+    @app.route("/v2/members", branch=True, strict_slashes=False)
+    def members(self, request: Request) -> IResource:
+        """List and change the members of the cluster."""
+        request.postpath = request.postpath or [b""]  # The trailing slash is optional.
+        return self._members.app.resource()
+
+    @app.route("/v2/machines")
+    @endpoint
+    def machines(self, request: Request) -> Response:
+        """List all client URLs, for old clients."""
+        return _reject_writes(request) or self._members.machines()
+
+    @app.route("/v2/auth/", branch=True)
+    def auth(self, _request: Request) -> IResource:
+        """Manage users and roles, and enable or disable authentication."""
+        return self._auth.resource()
+
+    @app.route("/v2/stats/", branch=True)
+    def stats(self, _request: Request) -> IResource:
+        """Report statistics of the member, its followers and its store."""
+        return self._stats.app.resource()
+
+    @app.route("/v2/import/", branch=True, methods=["PUT"])
+    @endpoint
+    def import_key(self, request: Request) -> Reply:
+        """Store a key with given indexes."""
+        return self._imports.answer(parsed(request))
+
+    @app.route("/new", methods=["GET", "PUT", "POST"])
+    @endpoint
+    def new_discovery_token(self, request: Request) -> Reply:
+        """Create a discovery token for a new cluster."""
+        return self._tokens.answer(parsed(request))
+
+    # -- the v3 API --
+
+    @app.route("/v3/", branch=True)
+    @app.route("/v3beta/", branch=True)
+    @app.route("/v3alpha/", branch=True)
+    @endpoint
+    def gateway(self, request: Request) -> Reply:
+        """Call a gRPC method with JSON. kvd's listener calls the gateway directly."""
+        if self._port.gateway is None:
+            raise NotFound
+        return self._port.gateway.answer(parsed(request))
+
+    # -- monitoring and administration --
+
+    @app.route("/version", methods=["GET"])
+    @endpoint
+    def version(self, _request: Request) -> Response:
+        """Report the versions of the server and the cluster."""
+        return self._status.version()
+
+    @app.route("/health", methods=["GET"])
+    @endpoint
+    def health(self, request: Request) -> Reply:
+        """Run etcd's health check."""
+        return self._status.health(parsed(request))
+
+    @app.route("/livez")
+    @app.route("/livez/<check>")
+    @endpoint
+    def livez(self, request: Request, check: str = "") -> Reply:
+        """Run all liveness checks, or a single one."""
+        return _reject_writes(request) or alive(self._member, parsed(request), check)
+
+    @app.route("/readyz")
+    @app.route("/readyz/<check>")
+    @endpoint
+    def readyz(self, request: Request, check: str = "") -> Reply:
+        """Run all readiness checks, or a single one."""
+        return _reject_writes(request) or ready(self._member, parsed(request), check)
+
+    @app.route("/metrics")
+    @endpoint
+    def metrics(self, _request: Request) -> Response:
+        """Export Prometheus metrics. As in etcd, any method is accepted."""
+        return Response(200, METRICS, self._member.diagnosis.metrics())
+
+    @app.route("/debug/vars", methods=["GET"])
+    @endpoint
+    def debug_vars(self, _request: Request) -> Response:
+        """Report process and Raft state in the format of Go's ``expvar``."""
+        return variables(self._member)
+
+    @app.route("/config/local/log", methods=["PUT"])
+    @endpoint
+    def log_level(self, request: Request) -> Response:
+        """Change the log level."""
+        return put_log_level(self._member, parsed(request))
+
+    # -- the web UI --
+
+    @app.route("/")
+    @app.route("/ui")
+    @endpoint
+    def ui_redirect(self, request: Request) -> Response:
+        """Redirect browsers to the web UI."""
+        asked = parsed(request)
+        if self._ui is None or not is_entry(asked.method, asked.path, asked.block):
+            raise NotFound
+        mount_point = quote(mapper(request).script_name.removesuffix("/"))
+        return redirect_to_ui(mount_point.encode("ascii"))
+
+    @app.route("/ui/", branch=True)
+    @endpoint
+    def ui_files(self, request: Request) -> Response:
+        """Serve the static files of the web UI."""
+        if self._ui is None:
+            raise NotFound
+        return self._ui.files.answer(parsed(request))
+
+    @app.route("/ui/api/", branch=True)
+    def ui_api(self, _request: Request) -> IResource:
+        """Serve the private API of the web UI."""
+        if self._ui is None:
+            raise NotFound
+        return self._ui.api.app.resource()
+
+    app.handle_errors(default_errors)
+
+
+def _reject_writes(request: Request) -> Response | None:
+    """Return a 405 response unless the method is GET or HEAD."""
+    return None if parsed(request).method in _READS else method_not_allowed(_READS)
