@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 from typing import NamedTuple
 
 HOST = "127.0.0.1"
@@ -50,12 +51,20 @@ class Silent(Exception):
     """No answer came in time."""
 
 
+class TlsPort(int):
+    """A port number that makes :class:`Connection` use TLS."""
+
+    context: ssl.SSLContext
+
+
 class Connection:
     """A blocking connection; every read waits ``timeout_seconds`` at most."""
 
     def __init__(self, port: int, timeout_seconds: float = 10.0) -> None:
-        self._socket = socket.create_connection((HOST, port), timeout_seconds)
+        self._socket = socket.create_connection((HOST, int(port)), timeout_seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if isinstance(port, TlsPort):
+            self._socket = port.context.wrap_socket(self._socket, server_hostname=HOST)
         self._timeout_seconds = timeout_seconds
         self._held = b""
 

@@ -1,0 +1,123 @@
+"""
+The v2 and gateway cases against the Klein application under a stock ``Site``.
+
+On this entrance ``/v2/keys`` and the gateway go through their Klein routes instead of
+the fast path. To keep the run short, the cases alternate between plain HTTP and TLS
+with a client certificate.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+import sys
+from collections.abc import Iterator
+from itertools import cycle
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import make_certificates
+from tests.conformance import (
+    test_beside,
+    test_gateway,
+    test_json,
+    test_keys,
+    test_watch,
+)
+from tests.conformance.conftest import ALIKE, check
+from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.test_auth import SWITCH, USERS
+from tests.conformance.wire import HOST, TlsPort
+from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
+
+pytestmark = pytest.mark.oracle
+
+# Raw steps test the HTTP parser, which is Twisted's here. An embedded member does not
+# control the log level. The others take seconds.
+SKIPPED_STEP = re.compile(r"Raw\(|.*/config/local/log|until |pause |\d+ x ")
+V2_ROWS = [
+    row
+    for module in (test_keys, test_watch, test_beside, test_json)
+    for row in module.ROWS
+    if not any(SKIPPED_STEP.match(str(step)) for step in row.steps)
+]
+
+
+def cases(rows):
+    return [
+        pytest.param(entrance, row, id=f"{entrance}-{row.name}")
+        for row, entrance in zip(rows, cycle(("port", "tls_port")))
+    ]
+
+
+class SiteServer(Server):
+    """A member that is reached only through ``stock_site.py``."""
+
+    def __init__(self, directory: Path) -> None:
+        own_port, tls_port = free_ports(2)
+        listen = {"listen-client-urls": f"http://{HOST}:{own_port}"}
+        member = lone_member(Make.KVD, directory, **listen)
+        super().__init__(Make.KVD, member.location, member.options)
+        self._certificates = certificates = directory / "certificates"
+        make_certificates([str(certificates), "--client", "root"])
+        self.tls_port = TlsPort(tls_port)
+        context = ssl.create_default_context(cafile=certificates / "ca.pem")
+        context.load_cert_chain(
+            certificates / "client-root.pem", certificates / "client-root.key"
+        )
+        self.tls_port.context = context
+
+    def _command(self, file: Path) -> list[str]:
+        script = Path(__file__).with_name("stock_site.py")
+        arguments = (script, file, self.port, int(self.tls_port), self._certificates)
+        return [sys.executable, *map(str, arguments)]
+
+
+@pytest.fixture(scope="module")
+def servers(oracle, tmp_path_factory) -> Iterator[tuple[Server, SiteServer]]:
+    options = {**ALIKE, "enable-grpc-gateway": True}
+    etcd = lone_member(Make.ETCD, tmp_path_factory.mktemp("etcd"), **options)
+    kvd = SiteServer(tmp_path_factory.mktemp("site"))
+    try:
+        start_all([etcd])
+        start_all([kvd])
+        yield etcd, kvd
+        assert "Traceback" not in (kvd.location.folder / "log").read_text()
+    finally:
+        kill_all([etcd, kvd])
+
+
+@pytest.fixture(scope="module")
+def site_pair(servers) -> Pair:
+    return Pair(*(Side(server.port) for server in servers))
+
+
+@pytest.mark.parametrize(("entrance", "row"), cases(V2_ROWS))
+def test_v2_matches_etcd(servers, site_pair, entrance, row):
+    site_pair.subject.port = getattr(servers[1], entrance)
+    check(site_pair, row)
+
+
+@pytest.mark.parametrize(("entrance", "row"), cases(test_gateway.ROWS))
+def test_gateway_matches_etcd(servers, entrance, row):
+    etcd, kvd = servers
+    members = [
+        test_gateway.Member(port) for port in (etcd.port, getattr(kvd, entrance))
+    ]
+    test_gateway.test_the_gateway_answers_as_etcd_does(members, row)
+
+
+def test_client_certificate_names_the_user(servers):
+    _, kvd = servers
+    guest, root = Side(kvd.port), Side(kvd.tls_port)
+    try:
+        account = '{"user":"root","password":"pw"}'
+        assert guest.ask("PUT", f"{USERS}/root", account).code == 201
+        assert guest.ask("PUT", SWITCH).code == 200
+        assert guest.ask("GET", USERS).code == 401
+        assert root.ask("GET", USERS).code == 200
+        assert root.ask("DELETE", SWITCH).code == 200
+    finally:
+        guest.close()
+        root.close()
