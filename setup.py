@@ -40,12 +40,12 @@ VERSION = (
 # With KVD_COMPILE=1 mypyc makes native code of what each request passes;
 # docs/design/compiled.rst says how it is written, and why some of it is left out.
 COMPILED = {
-    "": "errors histogram machine sorted_set timers turn value_class",
+    "": "errors histogram machine sorted_map timers turn value_class",
     "raft": "*",
     "apply": "*",
     "v2": "*",
     "v3": "accounts change_log importing interval_tree intervals leases machine "
-    "permissions plain_puts ranges records refusals results snapshot sorted_map "
+    "permissions plain_puts ranges records refusals results snapshot "
     "store stored transaction watchers",
     "cluster": "*",
     "node": "*",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import chain, islice
 from typing import Final
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 
 ENDS_A_SECOND_MAX: Final = 750
 """Maximum number of leases that end in one second, where an election moves their end."""
@@ -38,7 +38,7 @@ class LeaseDeadlines:
 
     def __init__(self) -> None:
         self._parts: list[dict[int, int]] = [{} for _ in range(_PARTS)]
-        self._order: OrderedSet[int] = OrderedSet()
+        self._order: SortedMap[int, None] = SortedMap()
 
     def __len__(self) -> int:
         return sum(map(len, self._parts))
@@ -56,16 +56,16 @@ class LeaseDeadlines:
         places = self._parts[lease_id % _PARTS]
         before = places.get(lease_id)
         if before is not None:
-            self._order.discard(before)
+            self._order.pop(before)
         place = _place(lease_id, seconds)
         places[lease_id] = place
-        self._order.add(place)
+        self._order.put(place, None)
 
     def forget(self, lease_id: int) -> None:
         """Forget a lease; nothing changes if it is not known."""
         place = self._parts[lease_id % _PARTS].pop(lease_id, None)
         if place is not None:
-            self._order.discard(place)
+            self._order.pop(place)
 
     def due(self, now: float, most: int) -> list[int]:
         """The leases whose deadlines have passed, the first ones, at most so many."""
@@ -100,12 +100,12 @@ class LeaseDeadlines:
 
         To free a million at once would take long. Nothing else may be done afterwards.
         """
-        parts, runs = self._parts, self._order.runs()
+        parts = self._parts
         while parts and most > 0:
             most -= len(parts.pop())
-        for _ in range(min(_RUNS_FREED, len(runs))):
-            runs.pop()
-        return bool(parts or runs)
+        for _ in range(_RUNS_FREED):
+            self._order.free_run()
+        return bool(parts or self._order)
 
 
 class Spread:

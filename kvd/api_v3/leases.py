@@ -24,7 +24,7 @@ from kvd.api_v3.leader_numbers import LeaderNumbers
 from kvd.api_v3.lease_clock import LATER, UNKNOWN, LeaseClock
 from kvd.api_v3.lease_deadlines import id_at
 from kvd.api_v3.quota import Quota
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.v3 import messages as pb
 from kvd.v3 import refusals
 from kvd.v3.accounts import Principal
@@ -318,7 +318,7 @@ class KeepAliveStream:
 
 
 def _keys_response(
-    head: bytes, keys: OrderedSet[bytes]
+    head: bytes, keys: SortedMap[bytes, None]
 ) -> Generator[None, None, Encoded]:
     """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""
     return list_response(head, b"\x2a", list(chain.from_iterable(keys.runs())))

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar, cast
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 
 LARGE_BYTES: Final = 16 << 10
 """Size up to which a request is read at any time, without waiting for admission."""
@@ -87,7 +87,7 @@ class Admission(Generic[C]):
         self._waiting: dict[C, _Place] = {}
         # The waiting requests by address, the address whose turn is next first. Each queue has
         # size, number and connection of its requests, the smallest request first.
-        self._queues: dict[str, OrderedSet[tuple[int, int, C]]] = {}
+        self._queues: dict[str, SortedMap[tuple[int, int, C], None]] = {}
         self._number = 0
         self._shares: Counter[str] = Counter()  # bytes of those admitted, by address
 
@@ -110,8 +110,8 @@ class Admission(Generic[C]):
         if connection not in self._waiting:
             self._number += 1
             self._waiting[connection] = _Place(address, size, self._number)
-            queue = self._queues.setdefault(address, OrderedSet())
-            queue.add((size, self._number, connection))
+            queue = self._queues.setdefault(address, SortedMap())
+            queue.put((size, self._number, connection), None)
             self._admit_waiting(asking=connection)
         return connection in self._admitted
 
@@ -174,7 +174,7 @@ class Admission(Generic[C]):
         request = self._waiting.pop(connection, None)
         if request is not None:
             queue = self._queues[request.address]
-            queue.discard((request.size, request.number, connection))
+            queue.pop((request.size, request.number, connection))
             if not queue:
                 del self._queues[request.address]
 

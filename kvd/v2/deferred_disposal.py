@@ -5,16 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.v2.tree import Chain, Directory, Kept
 
 # The objects in the queue, and the containers that they are taken apart into.
 Disposable: TypeAlias = (
-    Directory
-    | dict[str, Kept]
-    | OrderedSet[Any]
-    | list[Any]
-    | Iterator[OrderedSet[Any]]
+    Directory | dict[str, Kept] | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
 )
 
 # Members freed for each command: a little more than one command can add to the queue.
@@ -36,7 +32,7 @@ class DisposalQueue:
         return len(self._waiting)
 
     def add(
-        self, thing: Directory | OrderedSet[Any] | Iterator[OrderedSet[Any]]
+        self, thing: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
     ) -> None:
         """Add something that is not used any more; or many, one after the other."""
         self._waiting.append(thing)
@@ -56,11 +52,12 @@ class DisposalQueue:
                     if not isinstance(node, bytes)
                 )
                 count -= len(thing)
-            elif isinstance(thing, OrderedSet):
-                waiting.extend(thing.runs())
-            elif isinstance(thing, Iterator):
+            elif isinstance(thing, SortedMap):
+                size = len(thing)
+                if thing.free_run():
+                    waiting.append(thing)
+                count -= size - len(thing)
+            else:
                 part = next(thing, None)
                 if part is not None:
                     waiting += (thing, part)
-            else:
-                count -= len(thing)

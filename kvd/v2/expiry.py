@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 
 SECOND_NS = 1_000_000_000
 _TWO_64 = 1 << 64
@@ -60,9 +60,9 @@ class Expiries:
     """
 
     def __init__(self) -> None:
-        self._groups: dict[str, OrderedSet[tuple[int, str]]] = {}
-        self._paths: OrderedSet[str] = OrderedSet()
-        self._soonest: OrderedSet[tuple[int, str, str]] = OrderedSet()
+        self._groups: dict[str, SortedMap[tuple[int, str], None]] = {}
+        self._paths: SortedMap[str, None] = SortedMap()
+        self._soonest: SortedMap[tuple[int, str, str], None] = SortedMap()
 
     def __len__(self) -> int:
         return sum(len(group) for group in self._groups.values())
@@ -71,10 +71,10 @@ class Expiries:
         directory, _, name = path.rpartition("/")
         group = self._groups.get(directory)
         if group is None:
-            group = self._groups[directory] = OrderedSet()
-            self._paths.add(directory)
+            group = self._groups[directory] = SortedMap()
+            self._paths.put(directory, None)
         before = group.first()
-        group.add((expiration_ns, name))
+        group.put((expiration_ns, name), None)
         self._moved(directory, before, group.first())
 
     def discard(self, expiration_ns: int, path: str) -> None:
@@ -83,11 +83,11 @@ class Expiries:
         group = self._groups.get(directory)
         if group is not None:
             before = group.first()
-            group.discard((expiration_ns, name))
+            group.pop((expiration_ns, name))
             self._moved(directory, before, group.first())
             if not group:
                 del self._groups[directory]
-                self._paths.discard(directory)
+                self._paths.pop(directory)
 
     def move(self, path: str, old: int | None, new: int | None) -> None:
         """Change the expiry of the node at a path; None is never."""
@@ -100,8 +100,8 @@ class Expiries:
             directory, _, name = path.rpartition("/")
             group = self._groups[directory]
             before = group.first()
-            group.discard((old, name))
-            group.add((new, name))
+            group.pop((old, name))
+            group.put((new, name), None)
             self._moved(directory, before, group.first())
 
     def first(self) -> tuple[int, str] | None:
@@ -124,7 +124,7 @@ class Expiries:
                 found += 1
         return found
 
-    def forget_below(self, path: str) -> list[OrderedSet[tuple[int, str]]]:
+    def forget_below(self, path: str) -> list[SortedMap[tuple[int, str], None]]:
         """
         Forget a removed directory with all it held; returns the objects to dispose of.
         """
@@ -137,12 +137,12 @@ class Expiries:
         thrown = []
         for directory in gone:
             group = self._groups.pop(directory)
-            self._paths.discard(directory)
+            self._paths.pop(directory)
             self._moved(directory, group.first(), None)
             thrown.append(group)
         return thrown
 
-    def emptied(self) -> Iterator[OrderedSet[Any]]:
+    def emptied(self) -> Iterator[SortedMap[Any, None]]:
         """Take everything out for disposal; this object cannot be used afterwards."""
         while self._groups:
             yield self._groups.popitem()[1]
@@ -158,9 +158,9 @@ class Expiries:
         """Adjust a directory's place after its first member has changed."""
         if before != after:
             if before is not None:
-                self._soonest.discard((*_place(directory, before), directory))
+                self._soonest.pop((*_place(directory, before), directory))
             if after is not None:
-                self._soonest.add((*_place(directory, after), directory))
+                self._soonest.put((*_place(directory, after), directory), None)
 
 
 def _place(directory: str, member: tuple[int, str] | None) -> tuple[int, str]:

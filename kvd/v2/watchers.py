@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeAlias
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.v2.events import Event
 from kvd.v2.history import PastEvent
 from kvd.v2.stats import StoreStats
@@ -76,7 +76,7 @@ class WatcherHub:
     def __init__(self, stats: StoreStats) -> None:
         self._stats = stats
         self._at: dict[str, dict[Watcher, None]] = {}
-        self._paths: OrderedSet[str] = OrderedSet()
+        self._paths: SortedMap[str, None] = SortedMap()
         # Number of watched paths by their length. Ancestors of any other length need not be
         # cut out of a path, which may have thousands of segments.
         self._lengths: dict[int, int] = {}
@@ -88,7 +88,7 @@ class WatcherHub:
         here = self._at.get(path)
         if here is None:
             here = self._at[path] = {}
-            self._paths.add(path)
+            self._paths.put(path, None)
             self._lengths[len(path)] = self._lengths.get(len(path), 0) + 1
         here[watcher] = None
         self._stats.watchers += 1
@@ -236,7 +236,7 @@ class WatcherHub:
         self._stats.watchers -= 1
         if not here:
             del self._at[path]
-            self._paths.discard(path)
+            self._paths.pop(path)
             left = self._lengths[len(path)] - 1
             if left:
                 self._lengths[len(path)] = left

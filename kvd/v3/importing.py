@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping
 from typing import Final
 
+from kvd.sorted_map import SortedMap
 from kvd.v3 import refusals
 from kvd.v3.change_log import ChangeMap
 from kvd.v3.leases import Lease
 from kvd.v3.messages import KeyValue
 from kvd.v3.records import encode_record, lease_of
 from kvd.v3.refusals import Refusal, Status
-from kvd.v3.sorted_map import SortedMap
 from kvd.v3.store import KEY_BYTES, Store
 
 # All members must agree on these limits: changing one needs a new feature level.
@@ -76,7 +76,7 @@ def import_keys(
         if before is not None:
             store.live_size -= len(before) + KEY_BYTES
             if lease_of(before) in leases:
-                leases[lease_of(before)].keys.discard(key)
+                leases[lease_of(before)].keys.pop(key)
         record = encode_record(
             key,
             create_revision=kv.create_revision,
@@ -87,6 +87,6 @@ def import_keys(
         )
         store.put(key, record, None)
         if kv.lease:
-            leases[kv.lease].keys.add(key)
+            leases[kv.lease].keys.put(key, None)
     store.size = store.live_size
     return store

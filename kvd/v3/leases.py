@@ -6,7 +6,7 @@ import struct
 from typing import Final
 from zlib import crc32
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.value_class import ValueClass
 
 _LEASE = struct.Struct(">qq")
@@ -48,7 +48,7 @@ class Lease:
         self.ttl = ttl
         self.remaining = remaining
         self.owner: Final = owner
-        self.keys: OrderedSet[bytes] = OrderedSet()
+        self.keys: SortedMap[bytes, None] = SortedMap()
 
 
 def lease_checksum(lease_id: int, lease: Lease) -> int:

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.v3 import messages as pb
 from kvd.v3.intervals import EVERYTHING, Interval, interval
 from kvd.v3.leases import Lease
@@ -60,7 +60,7 @@ class Ranges:
             if last is None or first < last:
                 yield first, last
 
-    def contain_all(self, keys: OrderedSet[bytes]) -> bool:
+    def contain_all(self, keys: SortedMap[bytes, None]) -> bool:
         """True if all these keys are among them; takes no longer for more keys."""
         key = keys.first()
         while key is not None:

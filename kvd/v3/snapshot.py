@@ -375,5 +375,5 @@ def _attach(state: State) -> Generator[None, None, None]:
         for record in batch:
             lease = state.leases.get(lease_of(record))
             if lease is not None:
-                lease.keys.add(key_of(record))
+                lease.keys.put(key_of(record), None)
         yield

@@ -21,12 +21,12 @@ from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias, cast
 
 from kvd.machine import Missed
+from kvd.sorted_map import SortedMap
 from kvd.v3 import refusals
 from kvd.v3.change_log import ChangeLog, ChangeMap, Changes, PastRevision, each_item
 from kvd.v3.hold import Hold, Holds
 from kvd.v3.records import is_deletion, key_of, mod_revision_of
 from kvd.v3.refusals import Refusal
-from kvd.v3.sorted_map import SortedMap
 from kvd.value_class import ValueClass
 
 FIRST_REVISION: Final = 1

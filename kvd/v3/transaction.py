@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Final, cast
 
+from kvd.sorted_map import SortedMap
 from kvd.v3 import refusals
 from kvd.v3.change_log import NOTED_MAX, ChangeMap, PastRevision
 from kvd.v3.intervals import Interval, interval
@@ -49,7 +50,6 @@ from kvd.v3.results import (
     TxnResult,
     View,
 )
-from kvd.v3.sorted_map import SortedMap
 from kvd.v3.store import Store
 from kvd.value_class import ValueClass
 
@@ -297,7 +297,7 @@ class Transaction:
         for at, (lease, key) in enumerate(self._detached, start=1):
             holder = self._leases.get(lease)
             if holder is not None:
-                holder.keys.discard(key)
+                holder.keys.pop(key)
             if not at % STEP_KEYS:
                 yield
 
@@ -336,9 +336,9 @@ class Transaction:
         old = 0 if before is None else lease_of(before)
         if old != lease:
             if old and old in self._leases:
-                self._leases[old].keys.discard(key)
+                self._leases[old].keys.pop(key)
             if lease and lease in self._leases:
-                self._leases[lease].keys.add(key)
+                self._leases[lease].keys.put(key, None)
 
 
 def comparison_holds(comparison: Comparison | None, store: Store) -> bool:

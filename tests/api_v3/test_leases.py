@@ -166,7 +166,7 @@ def test_a_negative_id_is_accepted(service):
 
 def test_a_revoke_ends_a_lease_once(service):
     service.grant(60, 7)
-    service.machine.leases[7].keys.add(b"key")
+    service.machine.leases[7].keys.put(b"key", None)
     response = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
     assert response.header.revision == 2
     again = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
@@ -343,13 +343,13 @@ def test_the_keys_are_sorted_and_may_be_many(service):
     service.grant(60, 7)
     keys = [b"%06d" % number for number in range(20_000)]
     for key in (b"b", b"a", *keys):
-        service.machine.leases[7].keys.add(key)
+        service.machine.leases[7].keys.put(key, None)
     request = LeaseTimeToLiveRequest(ID=7, keys=True)
     response = service.call("LeaseTimeToLive", request)
     assert list(response.keys) == [*keys, b"a", b"b"]
     assert response.grantedTTL == 60
     service.grant(60, 8)
-    service.machine.leases[8].keys.add(b"k")
+    service.machine.leases[8].keys.put(b"k", None)
     response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=8, keys=True))
     assert list(response.keys) == [b"k"]
 

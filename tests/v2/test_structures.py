@@ -1,4 +1,4 @@
-"""The sorted set, the tree's directories, and the bytes of a snapshot."""
+"""The tree's directories, and the bytes of a snapshot."""
 
 from __future__ import annotations
 
@@ -11,10 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd import sorted_set
 from kvd.errors import InvariantViolated, StorageError
 from kvd.machine import at_once
-from kvd.sorted_set import OrderedSet
 from kvd.v2 import tree
 from kvd.v2.expiry import Expiries
 from kvd.v2.machine import V2
@@ -24,30 +22,6 @@ from tests.v2.states import state_of
 from .conftest import NOW, Subject, restore
 
 numbers = st.integers(min_value=0, max_value=40)
-
-
-@given(st.lists(numbers, unique=True), st.lists(st.tuples(st.booleans(), numbers)))
-@settings(max_examples=150, deadline=None)
-def test_an_ordered_set_is_a_sorted_set(initial, steps):
-    run_max = sorted_set._RUN_MAX
-    sorted_set._RUN_MAX = 4
-    try:
-        subject, model = OrderedSet(initial), set(initial)
-        for adding, number in steps:
-            if adding:
-                subject.add(number)
-                model.add(number)
-            else:
-                subject.discard(number)
-                model.discard(number)
-            assert len(subject) == len(model)
-            assert subject.first() == (min(model) if model else None)
-            assert all(len(run) <= 4 for run in subject._runs)
-        for least in range(42):
-            expected = sorted(n for n in model if n >= least)
-            assert list(subject.from_(least)) == expected
-    finally:
-        sorted_set._RUN_MAX = run_max
 
 
 def directory(epoch: int = 0) -> Directory:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvd.cluster.feature_level import IMPORTS, V3_USERS
 from kvd.errors import StorageError
 from kvd.machine import Applying, at_once
-from kvd.sorted_set import OrderedSet
+from kvd.sorted_map import SortedMap
 from kvd.v3 import accounts, permissions, refusals
 from kvd.v3 import messages as pb
 from kvd.v3.accounts import Principal, member_request
@@ -103,9 +103,16 @@ def test_several_intervals_count_as_one_set_of_keys(given_, least, end):
     )
 
 
+def key_set(members):
+    result = SortedMap()
+    for key in members:
+        result.put(key, None)
+    return result
+
+
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
 def test_they_contain_a_set_of_keys_or_not(given_, asked):
-    found = Ranges(given_).contain_all(OrderedSet(set(asked)))
+    found = Ranges(given_).contain_all(key_set(asked))
     assert found == all(any(contains(each, key) for each in given_) for key in asked)
 
 
@@ -123,7 +130,7 @@ def test_they_cut_an_interval_into_the_parts_that_they_have(given_, least, end, 
 
 def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
     """Each put that attaches a key looks at all that are attached."""
-    attached = OrderedSet(b"%06d" % number for number in range(50_000))
+    attached = key_set(b"%06d" % number for number in range(50_000))
     looks = []
     bisect = permissions.bisect_right
 

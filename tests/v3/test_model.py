@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvd import sorted_map
 from kvd.machine import at_once
 from kvd.v3 import (
     change_log,
     machine,
     ranges,
     snapshot,
-    sorted_map,
     transaction,
     watchers,
 )

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from kvd.sorted_map import SortedMap
 from kvd.v3 import checksums, machine, ranges, refusals, snapshot, stored, transaction
 from kvd.v3 import messages as pb
 from kvd.v3.machine import V3
 from kvd.v3.results import View
-from kvd.v3.sorted_map import SortedMap
 from tests.turns import TURN_MAX_MS, longest_turn_ms
 
 from .conftest import Subject, finished

@@ -6,10 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.v3 import sorted_map
-from kvd.v3.sorted_map import SortedMap
-
-from .conftest import finished
+from kvd import sorted_map
+from kvd.machine import at_once
+from kvd.sorted_map import SortedMap
 
 REMOVALS = [
     *([("remove", first, last)] for first in (0, 4, 9, 30) for last in (2, 5, 9, None)),
@@ -73,7 +72,7 @@ def compare(changes, least, end, most):
                     del model[key]
             case "without", keys:
                 gone = sorted(keys & model.keys())
-                subject = finished(subject.without(gone))
+                subject = at_once(subject.without(gone))
                 for key in gone:
                     del model[key]
         found = between(model, least, end)
@@ -82,6 +81,10 @@ def compare(changes, least, end, most):
         keys, values = subject.some(least, end, most)
         assert keys == found[:most]
         assert values == [model[key] for key in keys]
+        assert subject.first() == min(model, default=None)
+        assert list(subject.from_(least)) == between(model, least, None)
+        assert [key for run in subject.runs() for key in run] == sorted(model)
+        assert all(1 <= len(run) <= 3 for run in subject.runs())
     assert [subject.get(key) for key in range(32)] == [
         model.get(key) for key in range(32)
     ]
@@ -98,3 +101,11 @@ def test_a_key_that_was_found_is_put_at_its_place_wherever_that_is_now(gone):
     keys.put(7, "new")
     wanted = {key: "old" for key in range(9) if key not in gone} | {7: "new"}
     assert list(zip(*keys.some(0, None, 99), strict=True)) == sorted(wanted.items())
+
+
+def test_free_run_releases_one_run_per_call():
+    keys = SortedMap()
+    for key in range(7):
+        keys.put(key, None)
+    steps = [(keys.free_run(), len(keys)) for _ in range(4)]
+    assert steps == [(True, 6), (True, 3), (False, 0), (False, 0)]

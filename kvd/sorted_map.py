@@ -1,9 +1,9 @@
-"""A sorted map that stays fast with a million keys, and counts the keys between two."""
+"""A sorted map that stays fast with a million keys."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from itertools import accumulate
 from typing import Any, Generic, TypeVar
 
@@ -23,6 +23,8 @@ class SortedMap(Generic[K, V]):
 
     A change moves at most one run and the lists of runs: nothing is ever rebuilt or copied
     whole, as a growing dict is.
+
+    For a sorted set, use a ``SortedMap[K, None]``.
     """
 
     __slots__ = (
@@ -40,8 +42,8 @@ class SortedMap(Generic[K, V]):
         self._values: list[list[V]] = []
         self._lasts: list[K] = []
         self._size = 0
-        # Number of keys before each run, and of all; empty until a count needs it.
-        self._before: list[int] = [0]
+        # The number of keys before each run, or None until a count needs it.
+        self._before: list[int] | None = None
         # Where get has found a key last, which is often put next; it may have moved since.
         self._found_at = self._found_place = 0
 
@@ -75,10 +77,11 @@ class SortedMap(Generic[K, V]):
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):
             if not lasts:
-                self._keys.append([key])
-                self._values.append([value])
-                lasts.append(key)
-                self._grow()
+                # Many maps never get a second run. Unlike append, a literal reserves
+                # no spare capacity.
+                self._keys, self._values, self._lasts = [[key]], [[value]], [key]
+                self._size = 1
+                self._before = None
                 return
             at -= 1
             keys = self._keys[at]
@@ -93,7 +96,8 @@ class SortedMap(Generic[K, V]):
                 return
             keys.insert(place, key)
             self._values[at].insert(place, value)
-        self._grow()
+        self._size += 1
+        self._before = None
         if len(keys) > _RUN_MAX:
             # Keys often come in order: a run that only grew at its end stays nearly full.
             cut = _RUN_MAX if keys[-1] is key else _RUN_MAX // 2
@@ -103,10 +107,6 @@ class SortedMap(Generic[K, V]):
             del keys[cut:]
             del values[cut:]
             lasts.insert(at, keys[-1])
-
-    def _grow(self) -> None:
-        self._size += 1
-        self._before = []
 
     def pop(self, key: K) -> V | None:
         """Remove a key; returns its value, None if it has none."""
@@ -121,7 +121,7 @@ class SortedMap(Generic[K, V]):
         del keys[place]
         value = self._values[at].pop(place)
         self._size -= 1
-        self._before = []
+        self._before = None
         if not keys:
             del self._keys[at]
             del self._values[at]
@@ -136,16 +136,35 @@ class SortedMap(Generic[K, V]):
 
         The time depends on changes since the last count, not on what is counted.
         """
-        if not self._before:
-            self._before = [0, *accumulate([len(keys) for keys in self._keys])]
-        below = self._size if end is None else self._below(end)
-        return max(0, below - self._below(least))
+        before = self._before
+        if before is None:
+            before = [0, *accumulate([len(keys) for keys in self._keys])]
+            self._before = before
+        below = self._size if end is None else self._below(end, before)
+        return max(0, below - self._below(least, before))
 
-    def _below(self, key: K) -> int:
+    def _below(self, key: K, before: list[int]) -> int:
         at = bisect_left(self._lasts, key)
         if at == len(self._lasts):
             return self._size
-        return self._before[at] + bisect_left(self._keys[at], key)
+        return before[at] + bisect_left(self._keys[at], key)
+
+    def first(self) -> K | None:
+        """Return the smallest key, or None if the map is empty."""
+        return self._keys[0][0] if self._keys else None
+
+    def from_(self, least: K) -> Iterator[K]:
+        """Yield the keys from ``least`` upward. The map must not change meanwhile."""
+        at = bisect_left(self._lasts, least)
+        if at < len(self._keys):
+            run = self._keys[at]
+            yield from run[bisect_left(run, least) :]
+            for later in self._keys[at + 1 :]:
+                yield from later
+
+    def runs(self) -> list[list[K]]:
+        """Return all keys as ascending runs, which the caller must not modify."""
+        return self._keys
 
     def some(self, least: K, end: K | None, most: int) -> tuple[list[K], list[V]]:
         """
@@ -191,7 +210,7 @@ class SortedMap(Generic[K, V]):
         del self._values[first:last]
         del lasts[first:last]
         self._size -= removed
-        self._before = []
+        self._before = None
         if first < len(lasts):
             self._cut(first, 0, end)
 
@@ -234,7 +253,7 @@ class SortedMap(Generic[K, V]):
         self._values.append(values)
         self._lasts.append(keys[-1])
         self._size += len(keys)
-        self._before = []
+        self._before = None
 
     def _cut(self, at: int, place: int, end: K | None) -> int:
         """
@@ -246,7 +265,7 @@ class SortedMap(Generic[K, V]):
         stop = len(keys) if end is None else bisect_left(keys, end, place)
         goes_on = stop < len(keys)
         self._size -= stop - place
-        self._before = []
+        self._before = None
         del keys[place:stop]
         del self._values[at][place:stop]
         self._lasts[at] = keys[-1]
@@ -259,6 +278,6 @@ class SortedMap(Generic[K, V]):
         :returns: whether there are others.
         """
         if self._keys:
-            self._keys.pop()
+            self._size -= len(self._keys.pop())
             self._values.pop()
         return bool(self._keys)
