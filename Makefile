@@ -29,7 +29,7 @@ export PIP_ROOT_USER_ACTION := ignore
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native test tools lint types imports unit simulation conformance \
-	integration browser on-native fresh docs deb release picture tables news bench bench-check \
+	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
 	soak clean
 
 help: ## show this list of targets
@@ -54,7 +54,7 @@ $(TESTS): setup.py tools/environment.py
 # Native code of the busiest rooms (docs/design/compiled.rst), while no source is newer.
 NATIVE := build/compiled
 CURRENT = $(shell [ -e $(NATIVE)/stamp ] && \
-	[ -z "$$(find setup.py kvd -name '*.py' -newer $(NATIVE)/stamp)" ] && \
+	[ -z "$$(find setup.py kvd \( -name '*.py' -o -name '*.binpb' \) -newer $(NATIVE)/stamp)" ] && \
 	echo $(CURDIR)/$(NATIVE))
 
 run: $(SERVER) ## start a single member with default options on http://127.0.0.1:2379
@@ -170,6 +170,9 @@ release: $(SERVER) ## build the source archive, wheels and Debian packages in di
 # To be run after an option was added or changed in kvd/options.
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
+
+proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/v3
+	@$(BIN)/python tools/schema.py
 
 news: $(TESTS) ## preview the release notes of the next release
 	@$(BIN)/towncrier build --draft --version next

@@ -171,7 +171,11 @@ setup(
     # So an editable installation puts this folder on the path, where Twisted finds the plugin.
     package_dir={"": "."},
     packages=[*find_packages(include=["kvd", "kvd.*"]), "twisted.plugins"],
-    package_data={"kvd": ["py.typed"], "kvd.v3": ["*.pyi"], "kvd.web": ["page/**/*"]},
+    package_data={
+        "kvd": ["py.typed"],
+        "kvd.v3": ["*.pyi", "*.binpb"],
+        "kvd.web": ["page/**/*"],
+    },
     ext_modules=compiled(),
     cmdclass={"build_py": BuildWithVersion, "build_ext": BuildInParallel},
     install_requires=[
@@ -203,6 +207,7 @@ setup(
             "etcd3gw>=2.4",
             "furo>=2024.8",
             "grpcio>=1.66",
+            "grpcio-tools>=1.66",
             "h2>=4.1",
             "hypothesis>=6.112",
             "import-linter>=2.1",

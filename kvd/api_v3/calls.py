@@ -315,7 +315,7 @@ def gated(
     Put a gate before methods, through which all of their calls go.
 
     :param open_: the gate of streams; None: they pass without one.
-    :param free: traits of methods that pass without a gate, see :mod:`kvd.v3.wire_table`.
+    :param free: traits of methods that skip the gate (``proto/kvdpb/traits.proto``).
     """
     passed = dict(rpcs)
     for path, rpc in rpcs.items():

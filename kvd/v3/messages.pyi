@@ -1,5 +1,4 @@
-# Types of the message classes, and what mypy needs to know of protobuf's own.
-# ``KVD_REWRITE=1 pytest tests/v3/test_messages.py`` writes this file.
+# Generated from proto/ by ``make proto``. Do not edit.
 
 from collections.abc import Mapping
 from typing import Any, ClassVar, NamedTuple, Self, TypeVar
@@ -27,7 +26,7 @@ class Message:
 class Repeated(list[_M]):
     def add(self, **fields: object) -> _M: ...
 
-# No plain list: native code would refuse what protobuf has for one.
+# Not a plain list, because compiled code would reject protobuf's container.
 class Scalars(list[_S]): ...
 
 class Method(NamedTuple):
@@ -41,14 +40,26 @@ class Method(NamedTuple):
 CLASSES: Mapping[str, type[Message]]
 METHODS: Mapping[str, Method]
 
-class Event(Message):
-    PUT: ClassVar[int]
-    DELETE: ClassVar[int]
-    type: int
-    kv: KeyValue
-    prev_kv: KeyValue
+class Traits(Message):
+    reads: bool
+    signs_in: bool
+    patient: bool
+    no_user: bool
+    own_check: bool
+    of_others: bool
+    members: bool
+    learner: bool
     def __init__(
-        self, *, type: int = ..., kv: KeyValue = ..., prev_kv: KeyValue = ...
+        self,
+        *,
+        reads: bool = ...,
+        signs_in: bool = ...,
+        patient: bool = ...,
+        no_user: bool = ...,
+        own_check: bool = ...,
+        of_others: bool = ...,
+        members: bool = ...,
+        learner: bool = ...,
     ) -> None: ...
 
 class KeyValue(Message):
@@ -69,20 +80,15 @@ class KeyValue(Message):
         lease: int = ...,
     ) -> None: ...
 
-class Permission(Message):
-    READ: ClassVar[int]
-    WRITE: ClassVar[int]
-    READWRITE: ClassVar[int]
-    permType: int
-    key: bytes
-    range_end: bytes
+class Event(Message):
+    PUT: ClassVar[int]
+    DELETE: ClassVar[int]
+    type: int
+    kv: KeyValue
+    prev_kv: KeyValue
     def __init__(
-        self, *, permType: int = ..., key: bytes = ..., range_end: bytes = ...
+        self, *, type: int = ..., kv: KeyValue = ..., prev_kv: KeyValue = ...
     ) -> None: ...
-
-class UserAddOptions(Message):
-    no_password: bool
-    def __init__(self, *, no_password: bool = ...) -> None: ...
 
 class User(Message):
     name: bytes
@@ -98,6 +104,21 @@ class User(Message):
         options: UserAddOptions = ...,
     ) -> None: ...
 
+class UserAddOptions(Message):
+    no_password: bool
+    def __init__(self, *, no_password: bool = ...) -> None: ...
+
+class Permission(Message):
+    READ: ClassVar[int]
+    WRITE: ClassVar[int]
+    READWRITE: ClassVar[int]
+    permType: int
+    key: bytes
+    range_end: bytes
+    def __init__(
+        self, *, permType: int = ..., key: bytes = ..., range_end: bytes = ...
+    ) -> None: ...
+
 class Role(Message):
     name: bytes
     keyPermission: Repeated[Permission]
@@ -105,57 +126,19 @@ class Role(Message):
         self, *, name: bytes = ..., keyPermission: list[Permission] = ...
     ) -> None: ...
 
-class AlarmRequest(Message):
-    GET: ClassVar[int]
-    ACTIVATE: ClassVar[int]
-    DEACTIVATE: ClassVar[int]
-    action: int
-    memberID: int
-    alarm: int
-    def __init__(
-        self, *, action: int = ..., memberID: int = ..., alarm: int = ...
-    ) -> None: ...
-
-class Compare(Message):
-    EQUAL: ClassVar[int]
-    GREATER: ClassVar[int]
-    LESS: ClassVar[int]
-    NOT_EQUAL: ClassVar[int]
-    VERSION: ClassVar[int]
-    CREATE: ClassVar[int]
-    MOD: ClassVar[int]
-    VALUE: ClassVar[int]
-    LEASE: ClassVar[int]
-    result: int
-    target: int
-    key: bytes
-    version: int
-    create_revision: int
-    mod_revision: int
-    value: bytes
-    lease: int
-    range_end: bytes
+class ResponseHeader(Message):
+    cluster_id: int
+    member_id: int
+    revision: int
+    raft_term: int
     def __init__(
         self,
         *,
-        result: int = ...,
-        target: int = ...,
-        key: bytes = ...,
-        version: int = ...,
-        create_revision: int = ...,
-        mod_revision: int = ...,
-        value: bytes = ...,
-        lease: int = ...,
-        range_end: bytes = ...,
+        cluster_id: int = ...,
+        member_id: int = ...,
+        revision: int = ...,
+        raft_term: int = ...,
     ) -> None: ...
-
-class DowngradeRequest(Message):
-    VALIDATE: ClassVar[int]
-    ENABLE: ClassVar[int]
-    CANCEL: ClassVar[int]
-    action: int
-    version: str
-    def __init__(self, *, action: int = ..., version: str = ...) -> None: ...
 
 class RangeRequest(Message):
     NONE: ClassVar[int]
@@ -197,44 +180,6 @@ class RangeRequest(Message):
         max_create_revision: int = ...,
     ) -> None: ...
 
-class WatchCreateRequest(Message):
-    NOPUT: ClassVar[int]
-    NODELETE: ClassVar[int]
-    key: bytes
-    range_end: bytes
-    start_revision: int
-    progress_notify: bool
-    filters: Scalars[int]
-    prev_kv: bool
-    watch_id: int
-    fragment: bool
-    def __init__(
-        self,
-        *,
-        key: bytes = ...,
-        range_end: bytes = ...,
-        start_revision: int = ...,
-        progress_notify: bool = ...,
-        filters: list[int] = ...,
-        prev_kv: bool = ...,
-        watch_id: int = ...,
-        fragment: bool = ...,
-    ) -> None: ...
-
-class ResponseHeader(Message):
-    cluster_id: int
-    member_id: int
-    revision: int
-    raft_term: int
-    def __init__(
-        self,
-        *,
-        cluster_id: int = ...,
-        member_id: int = ...,
-        revision: int = ...,
-        raft_term: int = ...,
-    ) -> None: ...
-
 class RangeResponse(Message):
     header: ResponseHeader
     kvs: Repeated[KeyValue]
@@ -248,6 +193,10 @@ class RangeResponse(Message):
         more: bool = ...,
         count: int = ...,
     ) -> None: ...
+
+class RangeStreamResponse(Message):
+    range_response: RangeResponse
+    def __init__(self, *, range_response: RangeResponse = ...) -> None: ...
 
 class PutRequest(Message):
     key: bytes
@@ -294,6 +243,51 @@ class DeleteRangeResponse(Message):
         prev_kvs: list[KeyValue] = ...,
     ) -> None: ...
 
+class TxnRequest(Message):
+    compare: Repeated[Compare]
+    success: Repeated[RequestOp]
+    failure: Repeated[RequestOp]
+    def __init__(
+        self,
+        *,
+        compare: list[Compare] = ...,
+        success: list[RequestOp] = ...,
+        failure: list[RequestOp] = ...,
+    ) -> None: ...
+
+class Compare(Message):
+    EQUAL: ClassVar[int]
+    GREATER: ClassVar[int]
+    LESS: ClassVar[int]
+    NOT_EQUAL: ClassVar[int]
+    VERSION: ClassVar[int]
+    CREATE: ClassVar[int]
+    MOD: ClassVar[int]
+    VALUE: ClassVar[int]
+    LEASE: ClassVar[int]
+    result: int
+    target: int
+    key: bytes
+    version: int
+    create_revision: int
+    mod_revision: int
+    value: bytes
+    lease: int
+    range_end: bytes
+    def __init__(
+        self,
+        *,
+        result: int = ...,
+        target: int = ...,
+        key: bytes = ...,
+        version: int = ...,
+        create_revision: int = ...,
+        mod_revision: int = ...,
+        value: bytes = ...,
+        lease: int = ...,
+        range_end: bytes = ...,
+    ) -> None: ...
+
 class RequestOp(Message):
     request_range: RangeRequest
     request_put: PutRequest
@@ -306,6 +300,18 @@ class RequestOp(Message):
         request_put: PutRequest = ...,
         request_delete_range: DeleteRangeRequest = ...,
         request_txn: TxnRequest = ...,
+    ) -> None: ...
+
+class TxnResponse(Message):
+    header: ResponseHeader
+    succeeded: bool
+    responses: Repeated[ResponseOp]
+    def __init__(
+        self,
+        *,
+        header: ResponseHeader = ...,
+        succeeded: bool = ...,
+        responses: list[ResponseOp] = ...,
     ) -> None: ...
 
 class ResponseOp(Message):
@@ -322,30 +328,6 @@ class ResponseOp(Message):
         response_txn: TxnResponse = ...,
     ) -> None: ...
 
-class TxnRequest(Message):
-    compare: Repeated[Compare]
-    success: Repeated[RequestOp]
-    failure: Repeated[RequestOp]
-    def __init__(
-        self,
-        *,
-        compare: list[Compare] = ...,
-        success: list[RequestOp] = ...,
-        failure: list[RequestOp] = ...,
-    ) -> None: ...
-
-class TxnResponse(Message):
-    header: ResponseHeader
-    succeeded: bool
-    responses: Repeated[ResponseOp]
-    def __init__(
-        self,
-        *,
-        header: ResponseHeader = ...,
-        succeeded: bool = ...,
-        responses: list[ResponseOp] = ...,
-    ) -> None: ...
-
 class CompactionRequest(Message):
     revision: int
     physical: bool
@@ -354,47 +336,6 @@ class CompactionRequest(Message):
 class CompactionResponse(Message):
     header: ResponseHeader
     def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class HashRequest(Message): ...
-
-class HashKVRequest(Message):
-    revision: int
-    def __init__(self, *, revision: int = ...) -> None: ...
-
-class HashKVResponse(Message):
-    header: ResponseHeader
-    hash: int
-    compact_revision: int
-    hash_revision: int
-    def __init__(
-        self,
-        *,
-        header: ResponseHeader = ...,
-        hash: int = ...,
-        compact_revision: int = ...,
-        hash_revision: int = ...,
-    ) -> None: ...
-
-class HashResponse(Message):
-    header: ResponseHeader
-    hash: int
-    def __init__(self, *, header: ResponseHeader = ..., hash: int = ...) -> None: ...
-
-class SnapshotRequest(Message): ...
-
-class SnapshotResponse(Message):
-    header: ResponseHeader
-    remaining_bytes: int
-    blob: bytes
-    version: str
-    def __init__(
-        self,
-        *,
-        header: ResponseHeader = ...,
-        remaining_bytes: int = ...,
-        blob: bytes = ...,
-        version: str = ...,
-    ) -> None: ...
 
 class WatchRequest(Message):
     create_request: WatchCreateRequest
@@ -406,6 +347,30 @@ class WatchRequest(Message):
         create_request: WatchCreateRequest = ...,
         cancel_request: WatchCancelRequest = ...,
         progress_request: WatchProgressRequest = ...,
+    ) -> None: ...
+
+class WatchCreateRequest(Message):
+    NOPUT: ClassVar[int]
+    NODELETE: ClassVar[int]
+    key: bytes
+    range_end: bytes
+    start_revision: int
+    progress_notify: bool
+    filters: Scalars[int]
+    prev_kv: bool
+    watch_id: int
+    fragment: bool
+    def __init__(
+        self,
+        *,
+        key: bytes = ...,
+        range_end: bytes = ...,
+        start_revision: int = ...,
+        progress_notify: bool = ...,
+        filters: list[int] = ...,
+        prev_kv: bool = ...,
+        watch_id: int = ...,
+        fragment: bool = ...,
     ) -> None: ...
 
 class WatchCancelRequest(Message):
@@ -463,19 +428,6 @@ class LeaseRevokeResponse(Message):
     header: ResponseHeader
     def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
-class LeaseCheckpoint(Message):
-    ID: int
-    remaining_TTL: int
-    def __init__(self, *, ID: int = ..., remaining_TTL: int = ...) -> None: ...
-
-class LeaseCheckpointRequest(Message):
-    checkpoints: Repeated[LeaseCheckpoint]
-    def __init__(self, *, checkpoints: list[LeaseCheckpoint] = ...) -> None: ...
-
-class LeaseCheckpointResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
 class LeaseKeepAliveRequest(Message):
     ID: int
     def __init__(self, *, ID: int = ...) -> None: ...
@@ -511,10 +463,6 @@ class LeaseTimeToLiveResponse(Message):
 
 class LeaseLeasesRequest(Message): ...
 
-class LeaseStatus(Message):
-    ID: int
-    def __init__(self, *, ID: int = ...) -> None: ...
-
 class LeaseLeasesResponse(Message):
     header: ResponseHeader
     leases: Repeated[LeaseStatus]
@@ -522,21 +470,22 @@ class LeaseLeasesResponse(Message):
         self, *, header: ResponseHeader = ..., leases: list[LeaseStatus] = ...
     ) -> None: ...
 
-class Member(Message):
+class LeaseStatus(Message):
     ID: int
-    name: str
-    peerURLs: Scalars[str]
-    clientURLs: Scalars[str]
-    isLearner: bool
-    def __init__(
-        self,
-        *,
-        ID: int = ...,
-        name: str = ...,
-        peerURLs: list[str] = ...,
-        clientURLs: list[str] = ...,
-        isLearner: bool = ...,
-    ) -> None: ...
+    def __init__(self, *, ID: int = ...) -> None: ...
+
+class LeaseCheckpointRequest(Message):
+    checkpoints: Repeated[LeaseCheckpoint]
+    def __init__(self, *, checkpoints: list[LeaseCheckpoint] = ...) -> None: ...
+
+class LeaseCheckpoint(Message):
+    ID: int
+    remaining_TTL: int
+    def __init__(self, *, ID: int = ..., remaining_TTL: int = ...) -> None: ...
+
+class LeaseCheckpointResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class MemberAddRequest(Message):
     peerURLs: Scalars[str]
@@ -553,6 +502,22 @@ class MemberAddResponse(Message):
         header: ResponseHeader = ...,
         member: Member = ...,
         members: list[Member] = ...,
+    ) -> None: ...
+
+class Member(Message):
+    ID: int
+    name: str
+    peerURLs: Scalars[str]
+    clientURLs: Scalars[str]
+    isLearner: bool
+    def __init__(
+        self,
+        *,
+        ID: int = ...,
+        name: str = ...,
+        peerURLs: list[str] = ...,
+        clientURLs: list[str] = ...,
+        isLearner: bool = ...,
     ) -> None: ...
 
 class MemberRemoveRequest(Message):
@@ -600,24 +565,16 @@ class MemberPromoteResponse(Message):
         self, *, header: ResponseHeader = ..., members: list[Member] = ...
     ) -> None: ...
 
-class DefragmentRequest(Message): ...
-
-class DefragmentResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class MoveLeaderRequest(Message):
-    targetID: int
-    def __init__(self, *, targetID: int = ...) -> None: ...
-
-class MoveLeaderResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AlarmMember(Message):
+class AlarmRequest(Message):
+    GET: ClassVar[int]
+    ACTIVATE: ClassVar[int]
+    DEACTIVATE: ClassVar[int]
+    action: int
     memberID: int
     alarm: int
-    def __init__(self, *, memberID: int = ..., alarm: int = ...) -> None: ...
+    def __init__(
+        self, *, action: int = ..., memberID: int = ..., alarm: int = ...
+    ) -> None: ...
 
 class AlarmResponse(Message):
     header: ResponseHeader
@@ -626,10 +583,10 @@ class AlarmResponse(Message):
         self, *, header: ResponseHeader = ..., alarms: list[AlarmMember] = ...
     ) -> None: ...
 
-class DowngradeResponse(Message):
-    header: ResponseHeader
-    version: str
-    def __init__(self, *, header: ResponseHeader = ..., version: str = ...) -> None: ...
+class AlarmMember(Message):
+    memberID: int
+    alarm: int
+    def __init__(self, *, memberID: int = ..., alarm: int = ...) -> None: ...
 
 class StatusRequest(Message): ...
 
@@ -670,14 +627,109 @@ class DowngradeInfo(Message):
     targetVersion: str
     def __init__(self, *, enabled: bool = ..., targetVersion: str = ...) -> None: ...
 
+class DefragmentRequest(Message): ...
+
+class DefragmentResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
+class HashRequest(Message): ...
+
+class HashResponse(Message):
+    header: ResponseHeader
+    hash: int
+    def __init__(self, *, header: ResponseHeader = ..., hash: int = ...) -> None: ...
+
+class HashKVRequest(Message):
+    revision: int
+    def __init__(self, *, revision: int = ...) -> None: ...
+
+class HashKVResponse(Message):
+    header: ResponseHeader
+    hash: int
+    compact_revision: int
+    hash_revision: int
+    def __init__(
+        self,
+        *,
+        header: ResponseHeader = ...,
+        hash: int = ...,
+        compact_revision: int = ...,
+        hash_revision: int = ...,
+    ) -> None: ...
+
+class SnapshotRequest(Message): ...
+
+class SnapshotResponse(Message):
+    header: ResponseHeader
+    remaining_bytes: int
+    blob: bytes
+    version: str
+    def __init__(
+        self,
+        *,
+        header: ResponseHeader = ...,
+        remaining_bytes: int = ...,
+        blob: bytes = ...,
+        version: str = ...,
+    ) -> None: ...
+
+class MoveLeaderRequest(Message):
+    targetID: int
+    def __init__(self, *, targetID: int = ...) -> None: ...
+
+class MoveLeaderResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
+class DowngradeRequest(Message):
+    VALIDATE: ClassVar[int]
+    ENABLE: ClassVar[int]
+    CANCEL: ClassVar[int]
+    action: int
+    version: str
+    def __init__(self, *, action: int = ..., version: str = ...) -> None: ...
+
+class DowngradeResponse(Message):
+    header: ResponseHeader
+    version: str
+    def __init__(self, *, header: ResponseHeader = ..., version: str = ...) -> None: ...
+
 class AuthEnableRequest(Message): ...
+
+class AuthEnableResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthDisableRequest(Message): ...
+
+class AuthDisableResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthStatusRequest(Message): ...
+
+class AuthStatusResponse(Message):
+    header: ResponseHeader
+    enabled: bool
+    authRevision: int
+    def __init__(
+        self,
+        *,
+        header: ResponseHeader = ...,
+        enabled: bool = ...,
+        authRevision: int = ...,
+    ) -> None: ...
 
 class AuthenticateRequest(Message):
     name: str
     password: str
     def __init__(self, *, name: str = ..., password: str = ...) -> None: ...
+
+class AuthenticateResponse(Message):
+    header: ResponseHeader
+    token: str
+    def __init__(self, *, header: ResponseHeader = ..., token: str = ...) -> None: ...
 
 class AuthUserAddRequest(Message):
     name: str
@@ -693,13 +745,37 @@ class AuthUserAddRequest(Message):
         hashedPassword: str = ...,
     ) -> None: ...
 
+class AuthUserAddResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthUserGetRequest(Message):
     name: str
     def __init__(self, *, name: str = ...) -> None: ...
 
+class AuthUserGetResponse(Message):
+    header: ResponseHeader
+    roles: Scalars[str]
+    def __init__(
+        self, *, header: ResponseHeader = ..., roles: list[str] = ...
+    ) -> None: ...
+
+class AuthUserListRequest(Message): ...
+
+class AuthUserListResponse(Message):
+    header: ResponseHeader
+    users: Scalars[str]
+    def __init__(
+        self, *, header: ResponseHeader = ..., users: list[str] = ...
+    ) -> None: ...
+
 class AuthUserDeleteRequest(Message):
     name: str
     def __init__(self, *, name: str = ...) -> None: ...
+
+class AuthUserDeleteResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class AuthUserChangePasswordRequest(Message):
     name: str
@@ -709,35 +785,72 @@ class AuthUserChangePasswordRequest(Message):
         self, *, name: str = ..., password: str = ..., hashedPassword: str = ...
     ) -> None: ...
 
+class AuthUserChangePasswordResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthUserGrantRoleRequest(Message):
     user: str
     role: str
     def __init__(self, *, user: str = ..., role: str = ...) -> None: ...
+
+class AuthUserGrantRoleResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class AuthUserRevokeRoleRequest(Message):
     name: str
     role: str
     def __init__(self, *, name: str = ..., role: str = ...) -> None: ...
 
+class AuthUserRevokeRoleResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthRoleAddRequest(Message):
     name: str
     def __init__(self, *, name: str = ...) -> None: ...
+
+class AuthRoleAddResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class AuthRoleGetRequest(Message):
     role: str
     def __init__(self, *, role: str = ...) -> None: ...
 
-class AuthUserListRequest(Message): ...
+class AuthRoleGetResponse(Message):
+    header: ResponseHeader
+    perm: Repeated[Permission]
+    def __init__(
+        self, *, header: ResponseHeader = ..., perm: list[Permission] = ...
+    ) -> None: ...
+
 class AuthRoleListRequest(Message): ...
+
+class AuthRoleListResponse(Message):
+    header: ResponseHeader
+    roles: Scalars[str]
+    def __init__(
+        self, *, header: ResponseHeader = ..., roles: list[str] = ...
+    ) -> None: ...
 
 class AuthRoleDeleteRequest(Message):
     role: str
     def __init__(self, *, role: str = ...) -> None: ...
 
+class AuthRoleDeleteResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class AuthRoleGrantPermissionRequest(Message):
     name: str
     perm: Permission
     def __init__(self, *, name: str = ..., perm: Permission = ...) -> None: ...
+
+class AuthRoleGrantPermissionResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class AuthRoleRevokePermissionRequest(Message):
     role: str
@@ -747,98 +860,9 @@ class AuthRoleRevokePermissionRequest(Message):
         self, *, role: str = ..., key: bytes = ..., range_end: bytes = ...
     ) -> None: ...
 
-class AuthEnableResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthDisableResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthStatusResponse(Message):
-    header: ResponseHeader
-    enabled: bool
-    authRevision: int
-    def __init__(
-        self,
-        *,
-        header: ResponseHeader = ...,
-        enabled: bool = ...,
-        authRevision: int = ...,
-    ) -> None: ...
-
-class AuthenticateResponse(Message):
-    header: ResponseHeader
-    token: str
-    def __init__(self, *, header: ResponseHeader = ..., token: str = ...) -> None: ...
-
-class AuthUserAddResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthUserGetResponse(Message):
-    header: ResponseHeader
-    roles: Scalars[str]
-    def __init__(
-        self, *, header: ResponseHeader = ..., roles: list[str] = ...
-    ) -> None: ...
-
-class AuthUserDeleteResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthUserChangePasswordResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthUserGrantRoleResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthUserRevokeRoleResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthRoleAddResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthRoleGetResponse(Message):
-    header: ResponseHeader
-    perm: Repeated[Permission]
-    def __init__(
-        self, *, header: ResponseHeader = ..., perm: list[Permission] = ...
-    ) -> None: ...
-
-class AuthRoleListResponse(Message):
-    header: ResponseHeader
-    roles: Scalars[str]
-    def __init__(
-        self, *, header: ResponseHeader = ..., roles: list[str] = ...
-    ) -> None: ...
-
-class AuthUserListResponse(Message):
-    header: ResponseHeader
-    users: Scalars[str]
-    def __init__(
-        self, *, header: ResponseHeader = ..., users: list[str] = ...
-    ) -> None: ...
-
-class AuthRoleDeleteResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class AuthRoleGrantPermissionResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
 class AuthRoleRevokePermissionResponse(Message):
     header: ResponseHeader
     def __init__(self, *, header: ResponseHeader = ...) -> None: ...
-
-class RangeStreamResponse(Message):
-    range_response: RangeResponse
-    def __init__(self, *, range_response: RangeResponse = ...) -> None: ...
 
 class LockRequest(Message):
     name: bytes
@@ -882,6 +906,15 @@ class LeaderKey(Message):
         self, *, name: bytes = ..., key: bytes = ..., rev: int = ..., lease: int = ...
     ) -> None: ...
 
+class ProclaimRequest(Message):
+    leader: LeaderKey
+    value: bytes
+    def __init__(self, *, leader: LeaderKey = ..., value: bytes = ...) -> None: ...
+
+class ProclaimResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+
 class LeaderRequest(Message):
     name: bytes
     def __init__(self, *, name: bytes = ...) -> None: ...
@@ -899,14 +932,9 @@ class ResignResponse(Message):
     header: ResponseHeader
     def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
-class ProclaimRequest(Message):
-    leader: LeaderKey
-    value: bytes
-    def __init__(self, *, leader: LeaderKey = ..., value: bytes = ...) -> None: ...
-
-class ProclaimResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
+class HealthCheckRequest(Message):
+    service: str
+    def __init__(self, *, service: str = ...) -> None: ...
 
 class HealthCheckResponse(Message):
     UNKNOWN: ClassVar[int]
@@ -916,9 +944,13 @@ class HealthCheckResponse(Message):
     status: int
     def __init__(self, *, status: int = ...) -> None: ...
 
-class HealthCheckRequest(Message):
-    service: str
-    def __init__(self, *, service: str = ...) -> None: ...
+class ImportKeysRequest(Message):
+    kvs: Repeated[KeyValue]
+    def __init__(self, *, kvs: list[KeyValue] = ...) -> None: ...
+
+class ImportKeysResponse(Message):
+    header: ResponseHeader
+    def __init__(self, *, header: ResponseHeader = ...) -> None: ...
 
 class Request(Message):
     put: PutRequest
@@ -1019,11 +1051,3 @@ class StoredRole(Message):
     name: str
     permission: Permission
     def __init__(self, *, name: str = ..., permission: Permission = ...) -> None: ...
-
-class ImportKeysRequest(Message):
-    kvs: Repeated[KeyValue]
-    def __init__(self, *, kvs: list[KeyValue] = ...) -> None: ...
-
-class ImportKeysResponse(Message):
-    header: ResponseHeader
-    def __init__(self, *, header: ResponseHeader = ...) -> None: ...

@@ -1,110 +1,95 @@
-"""Messages of etcd's v3 API: the classes that are made of the table."""
+"""The v3 message classes, and the generated files that they are loaded from."""
 
-import os
-import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
-from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.protobuf.message import DecodeError
 
 from kvd.v3 import messages as pb
-from kvd.v3 import wire_table
+from tools import schema
 
-STUB = Path(pb.__file__).with_suffix(".pyi")
-PYTHON_TYPES = {
-    FieldDescriptor.CPPTYPE_INT64: "int",
-    FieldDescriptor.CPPTYPE_UINT64: "int",
-    FieldDescriptor.CPPTYPE_UINT32: "int",
-    FieldDescriptor.CPPTYPE_ENUM: "int",
-    FieldDescriptor.CPPTYPE_BOOL: "bool",
-}
-HEAD = """# Types of the message classes, and what mypy needs to know of protobuf's own.
-# ``KVD_REWRITE=1 pytest tests/v3/test_messages.py`` writes this file.
-
-from collections.abc import Mapping
-from typing import Any, ClassVar, NamedTuple, Self, TypeVar
-
-_M = TypeVar("_M", bound=Message)
-_S = TypeVar("_S")
-
-class DecodeError(Exception): ...
-
-class Message:
-    @classmethod
-    def FromString(cls, data: bytes) -> Self: ...
-    def SerializeToString(self) -> bytes: ...
-    def ByteSize(self) -> int: ...
-    def HasField(self, name: str) -> bool: ...
-    def ClearField(self, name: str) -> None: ...
-    def WhichOneof(self, name: str) -> str | None: ...
-    def CopyFrom(self, other: Self) -> None: ...
-    def MergeFromString(self, data: bytes) -> int: ...
-    def DiscardUnknownFields(self) -> None: ...
-    def SetInParent(self) -> None: ...
-    def ListFields(self) -> list[tuple[Any, Any]]: ...
-    DESCRIPTOR: ClassVar[Any]
-
-class Repeated(list[_M]):
-    def add(self, **fields: object) -> _M: ...
-
-# No plain list: native code would refuse what protobuf has for one.
-class Scalars(list[_S]): ...
-
-class Method(NamedTuple):
-    path: str
-    request: type[Message]
-    response: type[Message]
-    client_streams: bool
-    server_streams: bool
-    traits: frozenset[str]
-
-CLASSES: Mapping[str, type[Message]]
-METHODS: Mapping[str, Method]
-"""
+RELEASED = Path(__file__).with_name("released_schema.txt")
 
 
-def type_of(field):
-    if field.cpp_type == FieldDescriptor.CPPTYPE_MESSAGE:
-        name = field.message_type.name
-        return f"Repeated[{name}]" if field.is_repeated else name
-    if field.cpp_type == FieldDescriptor.CPPTYPE_STRING:
-        name = "bytes" if field.type == FieldDescriptor.TYPE_BYTES else "str"
-    else:
-        name = PYTHON_TYPES[field.cpp_type]
-    return f"Scalars[{name}]" if field.is_repeated else name
-
-
-def class_stub(name, message):
-    lines = [f"class {name}(Message):"]
-    lines += [
-        f"    {value.name}: ClassVar[int]"
-        for enum in message.DESCRIPTOR.enum_types
-        for value in enum.values
+def test_generated_files_are_current(tmp_path):
+    schema.generate(tmp_path)
+    stale = [
+        name
+        for name in (schema.DESCRIPTOR_SET, schema.STUBS)
+        if (tmp_path / name).read_bytes() != (schema.OUTPUT / name).read_bytes()
     ]
-    fields = [(field.name, type_of(field)) for field in message.DESCRIPTOR.fields]
-    if not fields:
-        return f"{lines[0]} ...\n"
-    lines += [f"    {field}: {kind}" for field, kind in fields]
-    arguments = ", ".join(f"{field}: {kind} = ..." for field, kind in fields)
-    arguments = re.sub(r"(?:Repeated|Scalars)\[(\w+)\]", r"list[\1]", arguments)
-    lines.append(f"    def __init__(self, *, {arguments}) -> None: ...")
-    return "\n".join(lines) + "\n"
+    assert not stale, "run make proto"
 
 
-def squeezed(source):
-    """The source without what a formatter changes."""
-    return "".join(source.split()).replace(",)", ")")
+def test_every_proto_file_is_compiled():
+    found = schema.SOURCES.rglob("*.proto")
+    assert set(found) == {schema.SOURCES / name for name in schema.FILES}
 
 
-def test_the_stub_file_has_the_types_of_all_messages():
-    stub = "\n".join(
-        [HEAD, *(class_stub(name, each) for name, each in pb.CLASSES.items())]
+def describe(classes, methods):
+    """Yield a line for each field, enum value and method."""
+    for message in classes.values():
+        yield message.DESCRIPTOR.full_name
+        for field in message.DESCRIPTOR.fields:
+            named = field.message_type or field.enum_type
+            scalar = FieldDescriptorProto.Type.Name(field.type)
+            yield " ".join(
+                [field.full_name, field.json_name, str(field.number)]
+                + ["repeated"] * (field.default_value == [])
+                + [named.full_name if named else scalar]
+                + ([field.containing_oneof.name] if field.containing_oneof else [])
+            )
+            for value in field.enum_type.values if field.enum_type else ():
+                yield f"{named.full_name}.{value.name} {value.number}"
+    for method in methods.values():
+        yield " ".join(
+            [method.path]
+            + ["stream"] * method.client_streams
+            + [method.request.DESCRIPTOR.full_name]
+            + ["stream"] * method.server_streams
+            + [method.response.DESCRIPTOR.full_name]
+        )
+
+
+def test_schema_only_adds_to_the_released_schema():
+    """The file is the output of ``describe`` for kvd 1.0.0."""
+    released = RELEASED.read_text().splitlines()
+    assert len(released) > 400
+    assert set(released) - set(describe(pb.CLASSES, pb.METHODS)) == set()
+
+
+@pytest.mark.parametrize(
+    ("path", "traits"),
+    [
+        ("/etcdserverpb.KV/Compact", set()),
+        ("/etcdserverpb.KV/Range", {"reads", "own-check"}),
+        ("/etcdserverpb.Maintenance/Status", {"reads", "no-user", "learner"}),
+    ],
+)
+def test_traits_come_from_the_method_option(path, traits):
+    assert pb.METHODS[path].traits == traits
+
+
+def test_every_declared_trait_is_used():
+    declared = {field.name.replace("_", "-") for field in pb.Traits.DESCRIPTOR.fields}
+    assert declared == set().union(*(method.traits for method in pb.METHODS.values()))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "imports", ["aetcd.rpc, kvd.v3.messages", "kvd.v3.messages, aetcd.rpc"]
+)
+def test_another_etcd_client_can_share_the_process(imports):
+    program = (
+        f"import {imports}\n"
+        "ours, theirs = kvd.v3.messages.PutRequest, aetcd.rpc.PutRequest\n"
+        "assert ours.DESCRIPTOR.full_name == theirs.DESCRIPTOR.full_name\n"
+        "assert theirs.FromString(ours(key=b'a').SerializeToString()).key == b'a'\n"
     )
-    if os.environ.get("KVD_REWRITE") == "1":
-        STUB.write_text(stub, encoding="utf-8")
-    written = STUB.read_text(encoding="utf-8")
-    assert squeezed(written) == squeezed(stub)
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_a_message_is_encoded_as_etcd_does():
@@ -134,16 +119,3 @@ def test_methods_know_their_messages_and_what_streams():
     assert watch.server_streams
     observe = pb.METHODS["/v3electionpb.Election/Observe"]
     assert (observe.client_streams, observe.server_streams) == (False, True)
-
-
-def test_a_client_library_may_have_the_same_names_in_the_process():
-    from google.protobuf import descriptor_pool
-
-    with pytest.raises(KeyError):
-        descriptor_pool.Default().FindMessageTypeByName("etcdserverpb.PutRequest")
-
-
-def test_the_table_explains_each_trait_of_a_method():
-    _, explained = wire_table.__doc__.split("The traits of a method")
-    words = set(re.findall(r"^ {4}([a-z-]+) {2,}\w", explained, re.MULTILINE))
-    assert words == set().union(*(method.traits for method in pb.METHODS.values()))
