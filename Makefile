@@ -43,11 +43,11 @@ ifneq ($(shell cat $(VENV)/made 2> /dev/null),$(realpath $(VENV)) $(realpath $(I
 endif
 ENVIRONMENT := PYTHON='$(PYTHON)' $(or $(PYTHON),python3) tools/environment.py $(VENV)
 
-$(SERVER): setup.py tools/environment.py
+$(SERVER): pyproject.toml setup.py tools/environment.py
 	@$(ENVIRONMENT)
 	@touch $@
 
-$(TESTS): setup.py tools/environment.py
+$(TESTS): pyproject.toml setup.py tools/environment.py
 	@$(ENVIRONMENT) --tests
 	@touch $@ $(SERVER)
 

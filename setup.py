@@ -1,4 +1,4 @@
-"""Packaging of kvd; the distribution is called txkvd."""
+"""Builds kvd and computes its version. The project metadata is in pyproject.toml."""
 
 import os
 import re
@@ -161,13 +161,7 @@ for left in (HERE / "build").glob("lib*"):
     shutil.rmtree(left, ignore_errors=True)
 
 setup(
-    name="txkvd",
     version=VERSION,
-    description="An event-driven, etcd-compatible key-value daemon on Twisted",
-    long_description=(HERE / "README.rst").read_text(encoding="utf-8"),
-    long_description_content_type="text/x-rst",
-    license="MIT",
-    python_requires=">=3.11",
     # So an editable installation puts this folder on the path, where Twisted finds the plugin.
     package_dir={"": "."},
     packages=[*find_packages(include=["kvd", "kvd.*"]), "twisted.plugins"],
@@ -176,66 +170,8 @@ setup(
         "kvd.v3": ["*.pyi", "*.binpb"],
         "kvd.web": ["page/**/*"],
     },
+    include_package_data=False,
     ext_modules=compiled(),
     cmdclass={"build_py": BuildWithVersion, "build_ext": BuildInParallel},
-    install_requires=[
-        "attrs>=23.2",
-        "bcrypt>=4.1",
-        "cryptography>=43",
-        "dnspython>=2.7",
-        "google-crc32c>=1.5",
-        "hpack>=4.0",
-        "httptools>=0.6.1",
-        "klein>=24.8",
-        "prometheus-client>=0.21",
-        "protobuf>=5.26",
-        "pyjwt>=2.9",
-        "pyopenssl>=24.1",
-        "pyyaml>=6.0.1",
-        "rich>=13.9",
-        "service-identity>=24.1",
-        "treq>=24.9",
-        "twisted>=24.11",
-        "zlib-ng>=0.5",
-        "zope.interface>=6.1",
-    ],
-    extras_require={
-        "test": [
-            "aetcd>=1.0",
-            "axe-playwright-python>=0.1.4",
-            "coverage[toml]>=7.6",
-            "etcd3gw>=2.4",
-            "furo>=2024.8",
-            "grpcio>=1.66",
-            "grpcio-tools>=1.66",
-            "h2>=4.1",
-            "hypothesis>=6.112",
-            "import-linter>=2.1",
-            "mypy>=1.13",
-            "mypy-zope>=1.0.9",
-            "patroni>=4.0",
-            "playwright>=1.49",
-            "pytest>=8.3",
-            "pytest-xdist>=3.6",
-            "python-etcd>=0.4.5",
-            "ruff==0.17.6",
-            "sphinx>=8.1",
-            "sphinx-copybutton>=0.5.2",
-            "towncrier>=24.8",
-            "types-pyyaml",
-        ],
-    },
-    entry_points={
-        "console_scripts": ["kvd = kvd.command:main", "kvctl = kvd.kvctl.__main__:main"]
-    },
-    classifiers=[
-        "Framework :: Twisted",
-        # Those that the tests were run with: Debian 12's, 13's and the next one's.
-        "Programming Language :: Python :: 3.11",
-        "Programming Language :: Python :: 3.13",
-        "Programming Language :: Python :: 3.14",
-        "Topic :: Database",
-        "Topic :: System :: Distributed Computing",
-    ],
     zip_safe=False,
 )

@@ -391,9 +391,9 @@ def test_every_deployed_file_that_is_named_exists():
 
 def test_every_dependency_has_its_reason():
     text = (ROOT / "docs" / "design" / "dependencies.rst").read_text(encoding="utf-8")
-    setup = (ROOT / "setup.py").read_text(encoding="utf-8")
-    names = re.findall(r'^ +"([a-z.-]+)(?:\[\w+\])?[=>]=', setup, re.MULTILINE)
-    names += re.findall(r'^ +"(types-[a-z]+)",', setup, re.MULTILINE)
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    required = project["dependencies"] + project["optional-dependencies"]["test"]
+    names = [re.match(r"[\w.-]+", requirement)[0] for requirement in required]
     assert len(names) > 15
     assert [name for name in names if f"``{name}``" not in text] == []
 

@@ -108,7 +108,7 @@ def test_make_asks_again_once_the_folder_was_renamed(tmp_path):
     python = folder / ".venv" / "bin" / "python"
     python.parent.mkdir(parents=True)
     python.symlink_to(sys.executable)
-    for name in ("Makefile", "setup.py", "tools"):
+    for name in ("Makefile", "pyproject.toml", "setup.py", "tools"):
         (folder / name).symlink_to(ROOT / name)
     made = f"{folder / '.venv'} {os.path.realpath(sys.executable)}"
     (folder / ".venv" / "made").write_text(made)

@@ -151,7 +151,7 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
     log = os.path.join(folder, "install.log")
     pip = [python, "-m", "pip", "install", "-q", "--no-compile"]
     kvd = ["--no-build-isolation", "-e", ".[test]" if for_tests else "."]
-    if not (run([*pip, "setuptools>=70.1"], log) and run([*pip, *kvd], log)):
+    if not (run([*pip, "setuptools>=77"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:
             raise Unusable(f"{file.read()}\ncannot install kvd; see the output above")
     # Pip would do it on one processor. What is no Python for this version may fail.
