@@ -30,7 +30,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native test tools lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	soak clean
+	soak constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -42,12 +42,13 @@ ifneq ($(shell cat $(VENV)/made 2> /dev/null),$(realpath $(VENV)) $(realpath $(I
 .PHONY: $(SERVER) $(TESTS)
 endif
 ENVIRONMENT := PYTHON='$(PYTHON)' $(or $(PYTHON),python3) tools/environment.py $(VENV)
+ENVIRONMENT_INPUTS := constraints.txt pyproject.toml setup.py tools/environment.py
 
-$(SERVER): pyproject.toml setup.py tools/environment.py
+$(SERVER): $(ENVIRONMENT_INPUTS)
 	@$(ENVIRONMENT)
 	@touch $@
 
-$(TESTS): pyproject.toml setup.py tools/environment.py
+$(TESTS): $(ENVIRONMENT_INPUTS)
 	@$(ENVIRONMENT) --tests
 	@touch $@ $(SERVER)
 
@@ -187,6 +188,18 @@ bench-check: $(TESTS) ## compare instructions per request with the baseline; nee
 # MINUTES=5 make soak: a short one, with a fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
+
+# Resolves with the oldest supported Python, whose choices also run on the newer ones.
+RESOLVED := build/constraints
+constraints: ## update the pinned dependency versions in constraints.txt; needs Python 3.11
+	@$(or $(PYTHON),python3.11) -m venv --clear $(RESOLVED)
+	@$(RESOLVED)/bin/python -m pip install -q --no-compile --upgrade setuptools '.[test]'
+	@{ grep '^#' constraints.txt; \
+		$(RESOLVED)/bin/python -m pip freeze --all --exclude pip --exclude txkvd; \
+		} > $(RESOLVED)/constraints.txt
+	@mv $(RESOLVED)/constraints.txt constraints.txt
+	@rm -rf $(RESOLVED)
+	@echo "updated constraints.txt; run make test before you commit it"
 
 clean: ## remove build output and the virtual environment, but not member data
 	rm -rf $(VENV) docs/_build .mypy_cache .ruff_cache .pytest_cache .hypothesis \

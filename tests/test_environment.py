@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tools import environment
 
@@ -110,6 +113,7 @@ def test_make_asks_again_once_the_folder_was_renamed(tmp_path):
     python.symlink_to(sys.executable)
     for name in ("Makefile", "pyproject.toml", "setup.py", "tools"):
         (folder / name).symlink_to(ROOT / name)
+    (folder / "constraints.txt").touch()
     made = f"{folder / '.venv'} {os.path.realpath(sys.executable)}"
     (folder / ".venv" / "made").write_text(made)
     (folder / ".venv" / "server.stamp").touch()
@@ -122,6 +126,24 @@ def test_make_asks_again_once_the_folder_was_renamed(tmp_path):
         return done.stdout
 
     assert "environment.py" not in plan(folder)
+    for changed in ("constraints.txt", "pyproject.toml"):
+        assert "environment.py" in plan(folder, f"--what-if={changed}")
     other = interpreter(tmp_path, "other", "3.12")
     assert "environment.py" in plan(folder, f"PYTHON={other}")
     assert "environment.py" in plan(folder.rename(tmp_path / "renamed"))
+
+
+def test_constraints_pin_every_dependency_to_an_allowed_version():
+    lines = (ROOT / environment.CONSTRAINTS).read_text().splitlines()
+    pairs = [line.split("==") for line in lines if not line.startswith("#")]
+    pins = {canonicalize_name(name): version for name, version in pairs}
+    metadata = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    required = [
+        *metadata["build-system"]["requires"],
+        *metadata["project"]["dependencies"],
+        *metadata["project"]["optional-dependencies"]["test"],
+    ]
+    for requirement in map(Requirement, required):
+        pin = pins.get(canonicalize_name(requirement.name))
+        assert pin, f"{requirement} is not pinned; run make constraints"
+        assert pin in requirement.specifier, f"{requirement} excludes its pin, {pin}"

@@ -21,6 +21,7 @@ import sys
 from typing import Any
 
 OLDEST = (3, 11)
+CONSTRAINTS = "constraints.txt"
 CANDIDATES = (
     "python3",
     "/usr/bin/python3",
@@ -127,6 +128,8 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
     """
     Make or repair the environment, with kvd in it as an editable installation.
 
+    The dependencies get the versions that ``constraints.txt`` pins.
+
     :raises Unusable: there is no interpreter for it, or pip failed.
     """
     made = os.path.join(folder, "made")
@@ -149,7 +152,7 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
     print(f"installing {what} into {folder} ...", flush=True)
     python = os.path.join(folder, "bin", "python")
     log = os.path.join(folder, "install.log")
-    pip = [python, "-m", "pip", "install", "-q", "--no-compile"]
+    pip = [python, "-m", "pip", "install", "-q", "--no-compile", "-c", CONSTRAINTS]
     kvd = ["--no-build-isolation", "-e", ".[test]" if for_tests else "."]
     if not (run([*pip, "setuptools>=77"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:

@@ -6,7 +6,8 @@
 #
 # All of it is made in Debian's own systems, so it takes root, debootstrap and the network; PYTHON, which
 # has setuptools, tells the version. Files do not depend on where and when they are made, but on the
-# versions of other packages: these are written to versions.txt, which as VERSIONS brings them back.
+# versions of other packages. These come from constraints.txt, or from VERSIONS if it is given, and
+# are recorded in versions.txt.
 set -euo pipefail
 version=$("$1" setup.py --version) versions=${2:-}
 name=txkvd-$version
@@ -40,12 +41,12 @@ build() {
 	rm -rf "$root/source"
 	mkdir "$root/source"
 	tar -x -C "$root/source" --strip-components=1 -f "$made/$name.tar.gz"
-	[ -z "$versions" ] || cp "$work/versions.txt" "$root/source/"
+	[ -z "$versions" ] || cp "$work/versions.txt" "$root/source/constraints.txt"
 	unshare --mount --pid --fork --kill-child bash -c '
 		mount -t proc proc "$0/proc"
 		mount --rbind /dev "$0/dev"
 		exec chroot "$0" env -i -C /source "$@"' "$root" \
-		"${passed[@]}" ${versions:+PIP_CONSTRAINT=/source/versions.txt} \
+		"${passed[@]}" PIP_CONSTRAINT=/source/constraints.txt \
 		PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 LDFLAGS=-s PYTHONHASHSEED=0 \
 		SOURCE_DATE_EPOCH="$SOURCE_DATE_EPOCH" bash -euc '
 		umask 022
