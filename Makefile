@@ -1,4 +1,5 @@
 # make run      start a single member with default options on http://127.0.0.1:2379
+# make quick    lint and the fast unit tests, in under a minute
 # make test     run everything that CI runs
 # make help     list all targets
 
@@ -28,7 +29,7 @@ export PIP_ROOT_USER_ACTION := ignore
 # Tests start members by the hundred, and each would compile all sources anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run compiled native test tools lint types imports unit simulation conformance \
+.PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
 	soak constraints clean
 
@@ -78,6 +79,11 @@ native: $(TESTS)
 	@$(BIN)/python -m pip install -q --no-deps --target $(NATIVE) $(NATIVE)/wheel/*.whl
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
+# The packages whose tests are in memory and fast. Keep their total under a minute.
+QUICK := raft apply v2 v3 cluster storage node grpc
+quick: lint imports ## lint and run the fast unit tests, in under a minute
+	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
+
 # Three stages at a time: integration waits for most of its time, so it begins, and others compute
 # beside it. Stages that start servers take turns, for these choose ports by the number of a worker.
 # The comparison with etcd is a part of on-native.
@@ -97,6 +103,11 @@ endif
 # Debian's etcd, etcdctl, curl, wrk, iproute2, chromium: the oracle and the clients.
 tools:
 	@bash tests/tools.sh
+
+format: $(TESTS) ## format the code and apply ruff's automatic fixes
+	@$(BIN)/ruff check -q --fix-only .
+	@$(BIN)/ruff format -q .
+	@$(BIN)/ruff check -q .
 
 lint: $(TESTS) ## check formatting and lint rules with ruff
 	@$(BIN)/ruff format --check -q . || \
