@@ -255,7 +255,7 @@ def test_readme_renders_without_sphinx():
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("name", ["README.rst", "SECURITY.rst"])
+@pytest.mark.parametrize("name", ["CONTRIBUTING.rst", "README.rst", "SECURITY.rst"])
 def test_relative_links_point_to_existing_files(name):
     text = (ROOT / name).read_text(encoding="utf-8")
     targets = re.findall(r"<([^<>\s:]+)>`_", text)
