@@ -7,15 +7,15 @@ An accepted connection: checks the Hello of the member that dialled, then receiv
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.protocols import amp
 
 from kvd.errors import PeerError
-from kvd.peer.box_connection import ASK
 from kvd.peer.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     PIECE_BYTES_MAX,
@@ -32,6 +32,7 @@ from kvd.peer.commands import (
     SnapshotEnd,
     SnapshotStart,
     Urgent,
+    Values,
     encode_founders,
 )
 from kvd.peer.message_connection import MessageConnection
@@ -51,6 +52,10 @@ if TYPE_CHECKING:
     from kvd.peer.snapshot_receiver import SnapshotStream
 
 PING_SECONDS_MAX = 60.0
+
+_SNAPSHOT_RPCS = {
+    rpc.commandName for rpc in (SnapshotStart, SnapshotChunk, SnapshotEnd)
+}
 
 
 @attrs.frozen
@@ -148,60 +153,60 @@ class AcceptedConnection(MessageConnection):
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if not self.member_id:
-            if name == Members.commandName and ASK in box:
-                self._members_requested(box[ASK], box)
-            elif name != Hello.commandName or ASK not in box or self.member_list:
+            is_hello = name == Hello.commandName and not self.member_list
+            if amp.ASK not in box or not (is_hello or name == Members.commandName):
                 raise PeerError(
                     "expected a peer handshake (Hello), but received another command"
                 )
-            else:
-                self._hello_received(box[ASK], box)
+            self.dispatch(box)
         elif name == Batch.commandName:
             self.piece_received(box.get(b"piece", b""))
         elif name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif name == Received.commandName and self.send_queue is not None:
             pass  # it only shows that the connection works
-        elif ASK not in box:
-            raise PeerError("the peer sent a command without a request tag")
-        elif name == Ping.commandName:
-            self.count_unread()
-            self.answer(box[ASK], Ping)
-        elif name == Question.commandName:
-            self.answer_question(box)
-        elif self.purpose is Purpose.SNAPSHOT:
-            self._snapshot_command(name, box)
+        elif name in (Ping.commandName, Question.commandName) or (
+            name in _SNAPSHOT_RPCS and self.purpose is Purpose.SNAPSHOT
+        ):
+            self.dispatch(box)
         else:
             raise PeerError(
                 "the peer sent a command that is not valid on this connection"
             )
 
+    @Ping.responder
+    def _ping_received(self) -> Values:
+        self.count_unread()
+        return {}
+
     # -- Hello ---------------------------------------------------------------------
 
-    @staticmethod
-    def _common_version(box: amp.AmpBox) -> int | HelloRejection:
+    def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
         """
-        Choose the protocol version; these two fields keep their form for ever and are
-        read first.
-        """
-        number = Number()
-        newest = number.fromString(box.get(b"newest", b""))
-        oldest = number.fromString(box.get(b"oldest", b""))
-        version = min(newest, PROTOCOL_VERSION)
-        if version >= max(oldest, OLDEST_VERSION):
-            return version
-        return HelloRejection(
-            Refusal.VERSION,
-            f"no common peer protocol version: {oldest} to {newest} offered, "
-            f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported",
-        )
+        Reject a stranger without a common protocol version before parsing its request.
 
-    def _hello_received(self, tag: bytes, box: amp.AmpBox) -> None:
-        version = self._common_version(box)
-        if isinstance(version, HelloRejection):
-            self._refuse(tag, version)
-            return
-        values = self.parsed(Hello.parseArguments, box)
+        Only ``newest`` and ``oldest`` are guaranteed to have the same form in every
+        version.
+        """
+        if self.member_id:
+            return super().dispatchCommand(box)
+        newest = Number().fromString(box.get(b"newest", b""))
+        oldest = Number().fromString(box.get(b"oldest", b""))
+        if min(newest, PROTOCOL_VERSION) >= max(oldest, OLDEST_VERSION):
+            return super().dispatchCommand(box)
+        reason = (
+            f"no common peer protocol version: {oldest} to {newest} offered, "
+            f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported"
+        )
+        if box[amp.COMMAND] == Hello.commandName:
+            rejection = self._refuse(HelloRejection(Refusal.VERSION, reason))
+            return succeed(Hello.makeResponse(rejection, self))
+        self.after_dispatch(partial(self.finish, reason))
+        empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
+        return succeed(Members.makeResponse(empty, self))
+
+    @Hello.responder
+    def _hello_received(self, **values: Any) -> Values:  # noqa: ANN401 -- see Values
         try:
             purpose = Purpose(values["purpose"])
         except ValueError:
@@ -218,14 +223,13 @@ class AcceptedConnection(MessageConnection):
         )
         problem = self._listener.check_hello(hello)
         if problem is not None:
-            self._refuse(tag, problem)
-            return
+            return self._refuse(problem)
         self._end_hello()
         self.member_id = hello.member_id
         self.folder_id = hello.folder_id
         self.process_id = values["process"] or 0
         self.purpose = purpose
-        self.version = version
+        self.version = min(values["newest"], PROTOCOL_VERSION)
         if purpose is Purpose.MESSAGES:
             self.send_queue = SendQueue(
                 self,
@@ -233,25 +237,26 @@ class AcceptedConnection(MessageConnection):
                 settings=self._settings,
                 counts=PeerCounts(),
             )
-        self._answer_hello(tag, version)
         self.start_ticks(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
             # One more silent ping than the dialler allows, so that it notices first and says why.
             self._settings.silent_pings_max + 1,
         )
-        self._listener.hello_accepted(self)
+        # The listener may send Raft messages at once. They must follow the response.
+        self.after_dispatch(partial(self._listener.hello_accepted, self))
+        return self._hello_response(self.version)
 
-    def _refuse(self, tag: bytes, problem: HelloRejection) -> None:
+    def _refuse(self, problem: HelloRejection) -> Values:
         self.refusal = problem.refusal
-        self._answer_hello(tag, PROTOCOL_VERSION, problem)
-        self.finish(problem.reason)
+        self.after_dispatch(partial(self.finish, problem.reason))
+        return self._hello_response(PROTOCOL_VERSION, problem)
 
-    def _answer_hello(
-        self, tag: bytes, version: int, problem: HelloRejection | None = None
-    ) -> None:
+    def _hello_response(
+        self, version: int, problem: HelloRejection | None = None
+    ) -> Values:
         """
-        Answer a Hello; the id of our folder only goes to a member, which is recognised
-        by it.
+        Build the response to a Hello. Only a member learns the data directory ID, since
+        that ID identifies this member.
         """
         founding: dict[str, object] = {}
         if problem is None and self.purpose is Purpose.FOUNDING:
@@ -260,17 +265,15 @@ class AcceptedConnection(MessageConnection):
             # An older release takes each answer with ``founders`` for "it has begun".
             founding = {"founders": ids} if state.begun else {"known": ids}
             founding["level"] = state.founders.feature_level
-        self.answer(
-            tag,
-            Hello,
-            version=version,
-            cluster=self._identity.cluster_id,
-            member=self._identity.member_id,
-            refusal=problem.refusal.value if problem is not None else b"",
-            reason=problem.reason if problem is not None else "",
-            folder=self._identity.folder_id if problem is None else None,
+        return {
+            "version": version,
+            "cluster": self._identity.cluster_id,
+            "member": self._identity.member_id,
+            "refusal": problem.refusal.value if problem is not None else b"",
+            "reason": problem.reason if problem is not None else "",
+            "folder": self._identity.folder_id if problem is None else None,
             **founding,
-        )
+        }
 
     def _end_hello(self) -> None:
         if self._hello_call is not None and self._hello_call.active():
@@ -278,26 +281,23 @@ class AcceptedConnection(MessageConnection):
 
     # -- requests for the list of members ------------------------------------------
 
-    def _members_requested(self, tag: bytes, box: amp.AmpBox) -> None:
+    @Members.responder
+    def _members_requested(self, newest: int, start: int, **_: int) -> Values:
         """
         Send a piece of the list of members; the connection still counts as a
         stranger's.
         """
-        version = self._common_version(box)
-        if isinstance(version, HelloRejection):
-            self.answer(tag, Members, version=PROTOCOL_VERSION, size=0, piece=b"")
-            self.finish(version.reason)
-            return
-        start = self.parsed(Members.parseArguments, box)["start"]
         if not self.member_list:
             self.member_list = self._listener.facts()
         if start >= len(self.member_list):
             raise PeerError(
                 "the peer requested an offset past the end of the member list"
             )
-        piece = self.member_list[start : start + PIECE_BYTES_MAX]
-        size = len(self.member_list)
-        self.answer(tag, Members, version=version, size=size, piece=piece)
+        return {
+            "version": min(newest, PROTOCOL_VERSION),
+            "size": len(self.member_list),
+            "piece": self.member_list[start : start + PIECE_BYTES_MAX],
+        }
 
     # -- messages ------------------------------------------------------------------
 
@@ -317,38 +317,37 @@ class AcceptedConnection(MessageConnection):
 
     # -- snapshots -----------------------------------------------------------------
 
-    def _snapshot_command(self, name: bytes, box: amp.AmpBox) -> None:
-        tag = box[ASK]
-        if name == SnapshotStart.commandName:
-            if self._incoming_snapshot is not None:
-                raise PeerError(
-                    "the peer started a second snapshot on the same connection"
-                )
-            values = self.parsed(SnapshotStart.parseArguments, box)
-            message = self.decoded(values["message"])
-            if not isinstance(message, InstallSnapshot):
-                raise PeerError(
-                    "the snapshot transfer did not start with an InstallSnapshot "
-                    "message"
-                )
-            self._incoming_snapshot = self._listener.snapshot_offered(
-                self, message, values["size"]
+    @SnapshotStart.responder
+    def _snapshot_started(self, message: bytes, size: int) -> Values:
+        if self._incoming_snapshot is not None:
+            raise PeerError("the peer started a second snapshot on the same connection")
+        decoded = self.decoded(message)
+        if not isinstance(decoded, InstallSnapshot):
+            raise PeerError(
+                "the snapshot transfer did not start with an InstallSnapshot message"
             )
-            self.answer(tag, SnapshotStart, window=CHUNKS_IN_FLIGHT_MAX)
-        elif self._incoming_snapshot is None:
+        self._incoming_snapshot = self._listener.snapshot_offered(self, decoded, size)
+        return {"window": CHUNKS_IN_FLIGHT_MAX}
+
+    @SnapshotChunk.responder
+    def _snapshot_chunk_received(self, content: bytes) -> Deferred[Values]:
+        response: Deferred[Values] = Deferred()
+        # The stream may decline the chunk and close the connection in one step.
+        self.after_dispatch(partial(self._snapshot().chunk, content, response))
+        return response
+
+    @SnapshotEnd.responder
+    def _snapshot_ended(self, checksum: bytes) -> Deferred[Values]:
+        response: Deferred[Values] = Deferred()
+        self.after_dispatch(partial(self._snapshot().end, checksum, response))
+        return response
+
+    def _snapshot(self) -> SnapshotStream:
+        if self._incoming_snapshot is None:
             raise PeerError(
                 "the peer sent snapshot data before starting a snapshot transfer"
             )
-        elif name == SnapshotChunk.commandName:
-            values = self.parsed(SnapshotChunk.parseArguments, box)
-            self._incoming_snapshot.chunk(values["content"], tag)
-        elif name == SnapshotEnd.commandName:
-            values = self.parsed(SnapshotEnd.parseArguments, box)
-            self._incoming_snapshot.end(values["checksum"], tag)
-        else:
-            raise PeerError(
-                "the peer sent a command that is not valid on this connection"
-            )
+        return self._incoming_snapshot
 
     # -- ends ----------------------------------------------------------------------
 

@@ -1,22 +1,22 @@
-"""
-A connection that carries AMP boxes: framing, answers, timeouts and closing, for both
-sides.
-"""
+"""The base of all peer connections: AMP with limits, timeouts and orderly closing."""
 
 # Twisted leaves amp and Failure without annotations:
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import connectionDone
+from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
+from kvd.peer.commands import DECLINED, Values
 from kvd.peer.settings import PeerSettings
 
 BOX_KEYS_MAX = 64
@@ -28,14 +28,15 @@ members of this one must still read it.
 BOX_BYTES_MAX = 64 << 10
 """Maximum size of a box's values before its last value; any single value is smaller."""
 
-COMMAND = b"_command"
-ASK = b"_ask"
-ANSWER = b"_answer"
-ERROR = b"_error"
-ERROR_CODE = b"_error_code"
-ERROR_DESCRIPTION = b"_error_description"
+REQUESTS_PER_READ_MAX = 256
+"""
+Maximum number of requests in one read, which bounds the CPU time that a read takes.
+A correct peer never has more in flight than a window of snapshot chunks and a ping.
+"""
 
 REASON_CHARACTERS_MAX = 300
+
+_log = Logger()
 
 _HTTP = "received HTTP on the peer port; clients must connect to listen-client-urls"
 # Other protocols by their first two bytes, which stand where a box has a key's length.
@@ -43,13 +44,6 @@ _OTHER_PROTOCOLS = {
     **dict.fromkeys((b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), _HTTP),
     b"\x16\x03": "received a TLS handshake, but this URL in listen-peer-urls uses http",
 }
-
-# Any: each command has arguments of its own types.
-Values = dict[str, Any]
-
-
-class Declined(PeerError):
-    """A command that the other side does not carry out, with its reason."""
 
 
 def printable(reason: str) -> str:
@@ -59,23 +53,27 @@ def printable(reason: str) -> str:
     )
 
 
-class BoxConnection(amp.BinaryBoxProtocol):
+class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator):
     """
-    The base of all peer connections: Twisted's AMP framing with a dispatch of our own.
+    An AMP connection to a peer that is not trusted to follow the protocol.
 
-    ``amp.AMP`` answers garbage with tracebacks in the log and remembers unknown
-    answers as exceptions; here whatever is not understood is a :class:`PeerError`,
-    which drops this connection and nothing else. Nothing is delivered once ``closed``.
+    RPCs use ``callRemote`` and responders. The class combines the same parts as
+    ``amp.AMP``, but omits its ``StartTLS`` responder and its log lines. A protocol
+    violation is a :class:`PeerError`, which drops this connection without a traceback.
+    A responder raises ``Declined`` to fail one RPC and keep the connection. Nothing is
+    sent or delivered once the connection is ``closed``.
     """
 
     transport: Any  # TCP, TLS or a test's; their common interface is not declared
 
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
-        super().__init__(self)
+        amp.BinaryBoxProtocol.__init__(self, boxReceiver=self)
+        amp.BoxDispatcher.__init__(self, locator=self)
         self._clock = clock
         self._settings = settings
-        self._questions: dict[bytes, tuple[type[amp.Command], Deferred[Values]]] = {}
-        self._last_tag = 0
+        self._box_keys = self._box_bytes = 0  # of the box that is being parsed
+        self._requests_in_read = 0
+        self._after_dispatch: Callable[[], object] | None = None
         self._tick_call: IDelayedCall | None = None
         self._abort_call: IDelayedCall | None = None
         self._silent_ticks = 0
@@ -89,7 +87,9 @@ class BoxConnection(amp.BinaryBoxProtocol):
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         """
-        Handle a box with a command; raise :class:`PeerError` for what makes no sense.
+        Handle a one-way message, or pass an RPC to :meth:`dispatch`.
+
+        :raises PeerError: the command is not valid in the connection's state.
         """
         raise NotImplementedError
 
@@ -104,61 +104,32 @@ class BoxConnection(amp.BinaryBoxProtocol):
 
     # -- sending -------------------------------------------------------------------
 
-    def request(self, command: type[amp.Command], **arguments: object) -> Deferred[Any]:
-        """
-        Send a command; fires with its parsed answer.
-
-        Fails with :class:`PeerError` when the connection ends first.
-        """
+    def callRemote(
+        self, commandType: type[amp.Command], *args: object, **arguments: object
+    ) -> Deferred[Values]:
+        """Make an RPC, which fails with :class:`PeerError` if the connection closes."""
         if self.closed:
             return fail(PeerError(self.close_reason))
-        self._last_tag += 1
-        tag = b"%x" % self._last_tag
-        box = command.makeArguments(arguments, self)
-        box[COMMAND] = command.commandName
-        box[ASK] = tag
-        answer: Deferred[Values] = Deferred()
-        self._questions[tag] = (command, answer)
-        self.transport.write(box.serialize())
-        return answer
+        response: Deferred[Values] = super().callRemote(commandType, *args, **arguments)
+        return response
 
     def tell(self, command: type[amp.Command], **arguments: object) -> None:
-        """Send a command that has no answer."""
+        """Send a one-way message of the replication path."""
         box = command.makeArguments(arguments, self)
-        box[COMMAND] = command.commandName
-        self.transport.write(box.serialize())
+        box[amp.COMMAND] = command.commandName
+        self.sendBox(box)
 
-    def answer(
-        self, tag: bytes, command: type[amp.Command], **response: object
-    ) -> None:
-        """Answer one command of the other side; nothing once closed."""
-        if self.closed:
-            return
-        box = command.makeResponse(response, self)
-        box[ANSWER] = tag
-        self.transport.write(box.serialize())
-
-    def decline(self, tag: bytes, why: str) -> None:
-        """Answer one command with the reason why it is not carried out."""
+    def sendBox(self, box: amp.AmpBox) -> None:
         if not self.closed:
-            box = amp.AmpBox()
-            box[ERROR] = tag
-            box[ERROR_CODE] = b"declined"
-            box[ERROR_DESCRIPTION] = printable(why).encode()
-            self.transport.write(box.serialize())
+            super().sendBox(box)
 
     # -- receiving -----------------------------------------------------------------
-
-    def startReceivingBoxes(self, boxSender: object) -> None:
-        """Part of ``IBoxReceiver``; we are our own."""
-
-    def stopReceivingBoxes(self, reason: object) -> None:
-        """Part of ``IBoxReceiver``; ``connectionLost`` does the work."""
 
     def dataReceived(self, data: bytes) -> None:
         if self.closed:
             return
         self._silent_ticks = 0
+        self._requests_in_read = 0
         self.bytes_received += len(data)
         try:
             self.receive_boxes(data)
@@ -171,13 +142,21 @@ class BoxConnection(amp.BinaryBoxProtocol):
         """
         super().dataReceived(data)
 
+    def proto_init(self, string: bytes) -> str:
+        self._box_keys = self._box_bytes = 0
+        return str(super().proto_init(string))
+
     def proto_key(self, string: bytes) -> str:
-        box: amp.AmpBox = self._currentBox  # type: ignore[assignment]  # untyped
-        if string and len(box) >= BOX_KEYS_MAX:
+        if string and self._box_keys >= BOX_KEYS_MAX:
             raise PeerError("an AMP message from the peer has too many keys")
-        if string and sum(map(len, box.values())) > BOX_BYTES_MAX:
+        if string and self._box_bytes > BOX_BYTES_MAX:
             raise PeerError("an AMP message from the peer is too large")
         return str(super().proto_key(string))
+
+    def proto_value(self, string: bytes) -> str:
+        self._box_keys += 1
+        self._box_bytes += len(string)
+        return str(super().proto_value(string))
 
     def lengthLimitExceeded(self, length: int) -> None:
         raise PeerError(
@@ -188,46 +167,67 @@ class BoxConnection(amp.BinaryBoxProtocol):
     def ampBoxReceived(self, box: amp.AmpBox) -> None:
         if self.closed:
             return
-        name = box.get(COMMAND)
-        if name is not None:
-            self.command_received(name, box)
+        if amp.COMMAND in box and amp.ANSWER not in box and amp.ERROR not in box:
+            self.command_received(box[amp.COMMAND], box)
             return
-        refused = ANSWER not in box
-        tag = box.get(ERROR if refused else ANSWER, b"")
-        question = self._questions.get(tag)
-        if question is None:
+        if amp.ERROR in box:
+            # AMP requires both fields, and the description ends up in the server log.
+            why = box.get(amp.ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
+            why = printable(why) or "the peer returned an error without a description"
+            box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
+        try:
+            super().ampBoxReceived(box)
+        except (KeyError, amp.NoEmptyBoxes):  # an unknown tag, or none
             raise PeerError(
                 "an AMP message from the peer is neither a command nor a response to "
                 "one"
-            )
-        command, answer = question
-        if refused:
-            del self._questions[tag]
-            why = box.get(ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
-            answer.errback(
-                Declined(
-                    printable(why) or "the peer returned an error without a description"
-                )
-            )
-            return
-        # An answer without sense ends the connection, which fails all questions on it.
-        values = self.parsed(command.parseResponse, box)
-        del self._questions[tag]
-        answer.callback(values)
-
-    def parsed(self, parse: Any, box: amp.AmpBox) -> Values:  # noqa: ANN401 -- amp's
-        """
-        Decode the values of a box.
-
-        :raises PeerError: something is missing or not what it should be.
-        """
-        try:
-            values: Values = parse(box, self)
-        except (KeyError, ValueError) as problem:
-            raise PeerError(
-                f"malformed AMP message from the peer: {problem!r}"
             ) from None
-        return values
+
+    def dispatch(self, box: amp.AmpBox) -> None:
+        """
+        Pass an RPC to its responder, whose result AMP sends as the response.
+
+        :raises PeerError: the request has no tag, or too many arrived at once.
+        """
+        if amp.ASK not in box:
+            raise PeerError("the peer sent a command without a request tag")
+        self._requests_in_read += 1
+        if self._requests_in_read > REQUESTS_PER_READ_MAX:
+            raise PeerError("the peer sent too many requests at once")
+        super().ampBoxReceived(box)
+        action, self._after_dispatch = self._after_dispatch, None
+        if action is not None:
+            action()
+
+    def after_dispatch(self, action: Callable[[], object]) -> None:
+        """
+        Run an action as soon as AMP has taken the current responder's result.
+
+        A responder uses this for anything that must not overtake its response, such as
+        closing the connection.
+        """
+        self._after_dispatch = action
+
+    def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
+        response: Deferred[amp.AmpBox] = super().dispatchCommand(box)
+        return response.addErrback(self._responder_failed)
+
+    def _responder_failed(self, failure: Failure) -> amp.AmpBox:
+        if failure.check(amp.RemoteAmpError):  # declined
+            failure.raiseException()
+        if not failure.check(PeerError):
+            _log.failure("internal error while serving a peer's RPC", failure)
+        self.drop(failure.getErrorMessage())
+        return amp.AmpBox()  # never sent
+
+    def unhandledError(self, failure: Failure) -> Failure:  # type: ignore[override]  # an errback
+        """
+        Leave a failed RPC's error in its Deferred.
+
+        AMP would replace it with None, and a caller that pipelines requests and awaits
+        them later would take the error for an acknowledgment.
+        """
+        return failure
 
     # -- silence -------------------------------------------------------------------
 
@@ -280,15 +280,15 @@ class BoxConnection(amp.BinaryBoxProtocol):
         self.transport.unregisterProducer()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._lost:
+            return
         if not self.closed:
             self._close(f"connection lost: {reason.getErrorMessage()}")
         if self._abort_call is not None and self._abort_call.active():
             self._abort_call.cancel()
         self._lost = True
-        questions, self._questions = self._questions, {}
         self.connection_closed(self.close_reason)
-        for _, answer in questions.values():
-            answer.errback(PeerError(self.close_reason))
+        self.failAllOutgoing(PeerError(self.close_reason))
         waiters, self._end_waiters = self._end_waiters, []
         for waiter in waiters:
             waiter.callback(None)

@@ -13,9 +13,10 @@ million digits. Nothing here is ever pickled, evaluated or looked up by name.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 
 from twisted.protocols import amp
 
@@ -58,6 +59,16 @@ OTHER_FOLDER = (
 
 URGENT = frozenset({Heartbeat, HeartbeatResponse, RequestVote, VoteResponse})
 """Messages that may overtake others: they are urgent, and Raft takes them in any order."""
+
+DECLINED: Final = b"declined"
+"""The AMP error code of :class:`Declined`."""
+
+# Any: each command has arguments of its own types.
+Values = dict[str, Any]
+
+
+class Declined(PeerError):
+    """The peer did not carry out an RPC. The connection remains usable."""
 
 
 class Purpose(Enum):
@@ -116,7 +127,35 @@ def decode_founders(data: bytes) -> dict[int, int]:
     return dict(_FOUNDER.iter_unpack(data))
 
 
-class Hello(amp.Command):
+class Rpc(amp.Command):
+    """A command with a response. A malformed box is a :class:`PeerError`."""
+
+    errors = {Declined: DECLINED}
+
+    @classmethod
+    def parseArguments(cls, box: amp.AmpBox, protocol: object) -> Values:
+        with _parsing():
+            return dict(super().parseArguments(box, protocol))
+
+    @classmethod
+    def parseResponse(cls, box: amp.AmpBox, protocol: Any) -> Values:  # noqa: ANN401 -- a BoxConnection
+        try:
+            with _parsing():
+                return dict(super().parseResponse(box, protocol))
+        except PeerError as problem:
+            protocol.drop(str(problem))  # AMP itself would only fail this RPC
+            raise
+
+
+@contextmanager
+def _parsing() -> Iterator[None]:
+    try:
+        yield
+    except (KeyError, ValueError) as problem:
+        raise PeerError(f"malformed AMP message from the peer: {problem!r}") from None
+
+
+class Hello(Rpc):
     """
     The first box of a connection; nothing else is looked at before it is answered.
 
@@ -154,7 +193,7 @@ class Hello(amp.Command):
     ]
 
 
-class Members(amp.Command):
+class Members(Rpc):
     """
     Requests the list of members, in place of a Hello; for a process that is no member.
 
@@ -198,7 +237,7 @@ class Received(amp.Command):
     requiresAnswer = False
 
 
-class Question(amp.Command):
+class Question(Rpc):
     """
     Passes on a request that this member has to answer itself, without the log.
 
@@ -209,13 +248,13 @@ class Question(amp.Command):
     response = [(b"body", amp.String())]
 
 
-class Ping(amp.Command):
+class Ping(Rpc):
     """Checks that the other side lives; the answer is empty."""
 
     response = _EMPTY
 
 
-class SnapshotStart(amp.Command):
+class SnapshotStart(Rpc):
     """
     Begins a snapshot: ``message`` is an encoded ``InstallSnapshot``; ``size`` counts
     its content. ``window`` is the number of unacknowledged chunks that the receiver
@@ -226,7 +265,7 @@ class SnapshotStart(amp.Command):
     response = [(b"window", Number(optional=True))]
 
 
-class SnapshotChunk(amp.Command):
+class SnapshotChunk(Rpc):
     """
     A piece of a snapshot, acknowledged when it is written; see the ``window`` of
     :class:`SnapshotStart`.
@@ -236,7 +275,7 @@ class SnapshotChunk(amp.Command):
     response = _EMPTY
 
 
-class SnapshotEnd(amp.Command):
+class SnapshotEnd(Rpc):
     """
     Ends a snapshot: ``checksum`` is the SHA-256 of all content; answered when all is
     durable.

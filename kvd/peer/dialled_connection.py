@@ -16,7 +16,7 @@ from twisted.protocols import amp
 from kvd.cluster.feature_level import FIRST
 from kvd.cluster.folders import Founders, FounderState
 from kvd.errors import PeerError
-from kvd.peer.box_connection import Values, printable
+from kvd.peer.box_connection import printable
 from kvd.peer.commands import (
     OTHER_FOLDER,
     Batch,
@@ -27,6 +27,7 @@ from kvd.peer.commands import (
     Received,
     Refusal,
     Urgent,
+    Values,
     decode_founders,
 )
 from kvd.peer.connector import Connect, dial
@@ -100,7 +101,7 @@ class DialledConnection(MessageConnection):
         self.transport.setTcpKeepAlive(True)
         _keep_little_unsent(self.transport)
         self.transport.registerProducer(self, True)
-        self.request(
+        self.callRemote(
             Hello,
             newest=PROTOCOL_VERSION,
             oldest=OLDEST_VERSION,
@@ -162,7 +163,7 @@ class DialledConnection(MessageConnection):
         elif self.on_message is not None and name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif self.on_question is not None and name == Question.commandName:
-            self.answer_question(box)
+            self.dispatch(box)
         elif name != Received.commandName or not self.welcome.called:
             raise PeerError(
                 "the peer sent a command that is not valid on an outgoing connection"
@@ -191,7 +192,7 @@ class DialledConnection(MessageConnection):
             if self.on_round_trip is not None:
                 self.on_round_trip(self._clock.seconds() - sent_at)
 
-        self.request(Ping).addCallbacks(answered, lambda _: None)
+        self.callRemote(Ping).addCallbacks(answered, lambda _: None)
 
     def connection_closed(self, why: str) -> None:
         if not self.welcome.called:

@@ -14,8 +14,8 @@ from twisted.protocols import amp
 
 from kvd.cluster.facts import ClusterFacts, decode_facts
 from kvd.errors import PeerError, RequestError
-from kvd.peer.box_connection import BoxConnection, Values
-from kvd.peer.commands import FACTS_BYTES_MAX, Members
+from kvd.peer.box_connection import BoxConnection
+from kvd.peer.commands import FACTS_BYTES_MAX, Members, Values
 from kvd.peer.connector import Connect, dial
 from kvd.peer.settings import OLDEST_VERSION, PROTOCOL_VERSION, PeerSettings
 
@@ -77,7 +77,7 @@ class _MembersConnection(BoxConnection):
         self._ask()
 
     def _ask(self) -> None:
-        self.request(
+        self.callRemote(
             Members,
             newest=PROTOCOL_VERSION,
             oldest=OLDEST_VERSION,

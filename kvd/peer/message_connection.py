@@ -11,19 +11,20 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IPushProducer, IReactorTime
 from twisted.internet.tcp import Client
-from twisted.protocols import amp
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.errors import PeerError
-from kvd.peer.box_connection import ASK, BoxConnection, Values
+from kvd.peer.box_connection import BoxConnection, printable
 from kvd.peer.commands import (
     QUESTION_BYTES_MAX,
     QUESTIONS_IN_FLIGHT_MAX,
     URGENT,
+    Declined,
     Purpose,
     Question,
     Received,
+    Values,
 )
 from kvd.peer.message_stream import Reassembly, batch_box
 from kvd.peer.send_queue import SendQueue
@@ -162,39 +163,27 @@ class MessageConnection(BoxConnection):
             self._asked -= 1
             answer.callback(result if isinstance(result, Failure) else result["body"])
 
-        self.request(Question, kind=kind, body=body).addBoth(ended)
+        self.callRemote(Question, kind=kind, body=body).addBoth(ended)
         return answer
 
-    def answer_question(self, box: amp.AmpBox) -> None:
-        """
-        Answer a ``Question``, now or later.
-
-        :raises PeerError: it makes no sense, or too many wait for an answer.
-        """
-        if ASK not in box or self.purpose is not Purpose.MESSAGES:
-            raise PeerError(
-                "the peer sent an RPC without a tag or on the wrong connection"
-            )
+    @Question.responder
+    def _question_requested(self, kind: bytes, body: bytes) -> Deferred[Values]:
+        if self.purpose is not Purpose.MESSAGES:
+            raise PeerError("the peer sent an RPC on the wrong connection")
         if self._answering >= QUESTIONS_IN_FLIGHT_MAX:
             raise PeerError("the peer sent too many concurrent RPCs")
         self.count_unread()
-        values = self.parsed(Question.parseArguments, box)
-        tag = box[ASK]
         self._answering += 1
 
-        def answered(body: bytes) -> None:
+        def respond(result: bytes | Failure) -> Values:
             self._answering -= 1
-            if len(body) > QUESTION_BYTES_MAX:
-                self.decline(tag, "the RPC response is too large")
-            else:
-                self.answer(tag, Question, body=body)
+            if isinstance(result, Failure):
+                raise Declined(printable(result.getErrorMessage()))
+            if len(result) > QUESTION_BYTES_MAX:
+                raise Declined("the RPC response is too large")
+            return {"body": result}
 
-        def failed(failure: Failure) -> None:
-            self._answering -= 1
-            self.decline(tag, failure.getErrorMessage())
-
-        answer = self.question_received(values["kind"], values["body"])
-        answer.addCallbacks(answered, failed)
+        return self.question_received(kind, body).addBoth(respond)
 
     def count_unread(self) -> None:
         """

@@ -15,7 +15,8 @@ from kvd.errors import NoRoom, PeerError, StorageError
 from kvd.node.completion import completion_of
 from kvd.node.interfaces import Persistence, SnapshotWriter
 from kvd.peer.accepted_connection import AcceptedConnection
-from kvd.peer.commands import CHUNKS_IN_FLIGHT_MAX, Received, SnapshotChunk, SnapshotEnd
+from kvd.peer.box_connection import printable
+from kvd.peer.commands import CHUNKS_IN_FLIGHT_MAX, Declined, Received, Values
 from kvd.peer.settings import PeerSettings
 from kvd.raft.messages import InstallSnapshot
 
@@ -56,7 +57,7 @@ class SnapshotStream:
         self._stall_seconds = self._settings.snapshot_stall_seconds
         self._stall_call: IDelayedCall | None = None
         self._writer: SnapshotWriter | None = None
-        self._waiting: list[tuple[bytes, bytes]] = []
+        self._waiting: list[tuple[bytes, Deferred[Values]]] = []
         self._unwritten = 0
         self._busy = True
         self._begun = False
@@ -64,7 +65,7 @@ class SnapshotStream:
         self._released = False
         self._digest = hashlib.sha256()
         self._received_bytes = 0
-        self._ending: tuple[bytes, bytes] | None = None
+        self._ending: Deferred[Values] | None = None
         self.idle: Deferred[None] = Deferred()
         """Fires, once, when this receiver has left the disk alone for good."""
         self._ready.addCallback(self._open)
@@ -78,8 +79,8 @@ class SnapshotStream:
         self._writer = self._persistence.receive_snapshot(meta, self.size)
         self._go_on()
 
-    def chunk(self, content: bytes, tag: bytes) -> None:
-        """Take a chunk; the answer to ``tag`` leaves when it is written."""
+    def chunk(self, content: bytes, response: Deferred[Values]) -> None:
+        """Take a chunk; ``response`` fires when it is written."""
         self._unwritten += 1
         self._received_bytes += len(content)
         if (
@@ -93,15 +94,15 @@ class SnapshotStream:
                 "the end"
             )
         self._digest.update(content)
-        self._waiting.append((content, tag))
+        self._waiting.append((content, response))
         if self._busy:
             # On a slow link the sender's pings wait behind the rest of the window.
             self._connection.tell(Received, size=len(content))
         self._go_on()
 
-    def end(self, checksum: bytes, tag: bytes) -> None:
+    def end(self, checksum: bytes, response: Deferred[Values]) -> None:
         """
-        Check that all has arrived; the answer to ``tag`` leaves when all is durable.
+        Check that all has arrived; ``response`` fires when all is durable.
         """
         if self._received_bytes != self.size or self._ending is not None:
             raise PeerError(
@@ -110,7 +111,7 @@ class SnapshotStream:
             )
         if checksum != self._digest.digest():
             raise PeerError("checksum mismatch in the received snapshot")
-        self._ending = (checksum, tag)
+        self._ending = response
         self._go_on()
 
     def abort(self, why: str) -> None:
@@ -137,14 +138,17 @@ class SnapshotStream:
         if self._waiting:
             chunks, self._waiting = self._waiting, []
             self._busy = True
-            tag = chunks[0][1]
+            first = chunks[0][1]
             self._writer.write(b"".join(content for content, _ in chunks)).addCallbacks(
-                self._written, self._failed, callbackArgs=(chunks,), errbackArgs=(tag,)
-            ).addErrback(self._failed, tag)
+                self._written,
+                self._failed,
+                callbackArgs=(chunks,),
+                errbackArgs=(first,),
+            ).addErrback(self._failed, first)
         elif self._ending is not None:
             self._busy = True
             self._writer.commit().addCallback(self._committed).addErrback(
-                self._failed, self._ending[1]
+                self._failed, self._ending
             )
         else:
             self._stall_call = self._clock.callLater(
@@ -153,7 +157,7 @@ class SnapshotStream:
                 "the snapshot transfer stalled",
             )
 
-    def _written(self, _: object, chunks: list[tuple[bytes, bytes]]) -> None:
+    def _written(self, _: object, chunks: list[tuple[bytes, Deferred[Values]]]) -> None:
         self._busy = False
         if self._over:
             self._release()
@@ -167,9 +171,9 @@ class SnapshotStream:
                 member_id=self.member_id,
                 size=self.size,
             )
-        for _content, tag in chunks:
+        for _content, response in chunks:
             self._unwritten -= 1
-            self._connection.answer(tag, SnapshotChunk)
+            response.callback({})
         self._go_on()
 
     def _committed(self, _: object) -> None:
@@ -186,21 +190,20 @@ class SnapshotStream:
             index=self.message.meta.index,
             member_id=self.member_id,
         )
-        ending = self._ending
-        if ending is not None:
-            self._connection.answer(ending[1], SnapshotEnd)
+        if self._ending is not None:
+            self._ending.callback({})
         self._release()
         self._delivered(self.message)
 
-    def _failed(self, failure: Failure, tag: bytes) -> None:
+    def _failed(self, failure: Failure, response: Deferred[Values]) -> None:
         """Log that our disk failed; the node learns it from its own saves."""
         self._busy = False
         if isinstance(failure.value, NoRoom):
             self._over = True
             self._without_room(self, failure.value)
-            self._connection.decline(
-                tag, f"the receiver does not have enough disk space: {failure.value}"
-            )
+            why = f"the receiver does not have enough disk space: {failure.value}"
+            if not response.called:
+                response.errback(Declined(printable(why)))
             self._connection.finish("not enough disk space for the snapshot")
             self._release()
             return

@@ -15,7 +15,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.errors import PeerError
 from kvd.node.interfaces import Persistence, SnapshotReader
-from kvd.peer.box_connection import Values
 from kvd.peer.commands import (
     CHUNK_BYTES,
     CHUNKS_IN_FLIGHT_MAX,
@@ -23,6 +22,7 @@ from kvd.peer.commands import (
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
+    Values,
 )
 from kvd.peer.dialled_connection import DialledConnection
 from kvd.peer.settings import PeerSettings
@@ -100,7 +100,7 @@ class SnapshotSender:
     ) -> None:
         message = self._message._replace(meta=reader.meta)
         started = await self._answered(
-            connection.request(
+            connection.callRemote(
                 SnapshotStart, message=encode_message(message), size=reader.size
             )
         )
@@ -116,7 +116,9 @@ class SnapshotSender:
                     digest.update(chunk)
                     while len(unanswered) >= window:
                         await self._answered(unanswered.popleft())
-                    unanswered.append(connection.request(SnapshotChunk, content=chunk))
+                    unanswered.append(
+                        connection.callRemote(SnapshotChunk, content=chunk)
+                    )
                     if not self.sent_bytes:
                         # A receiver without free space rejects the first chunk and
                         # closes the connection. More data in flight could hide its
@@ -129,7 +131,7 @@ class SnapshotSender:
             for answer in unanswered:
                 answer.addErrback(lambda _: None)
         await self._answered(
-            connection.request(SnapshotEnd, checksum=digest.digest()),
+            connection.callRemote(SnapshotEnd, checksum=digest.digest()),
             self._settings.snapshot_commit_seconds,
         )
 

@@ -18,8 +18,7 @@ from kvd.cluster.folders import FolderIds
 from kvd.errors import PeerError, StorageError
 from kvd.node.completion import completion_of
 from kvd.node.interfaces import Persistence, TransportEvents
-from kvd.peer.box_connection import Declined
-from kvd.peer.commands import URGENT, Purpose
+from kvd.peer.commands import URGENT, Declined, Purpose
 from kvd.peer.dialled_connection import DialledConnection, Dialler
 from kvd.peer.listener import PeerListener
 from kvd.peer.message_connection import MessageConnection

@@ -87,14 +87,12 @@ def test_a_founder_that_has_begun_tells_the_founders():
 
 def older(monkeypatch):
     """Members of a release that says nothing of levels, nor of what it knows."""
-    answer = AcceptedConnection.answer
+    respond = AcceptedConnection._hello_response
 
-    def answers(self, tag, command, **values):
-        values.pop("known", None)
-        values.pop("level", None)
-        answer(self, tag, command, **values)
+    def older_response(self, *arguments):
+        return respond(self, *arguments) | {"known": None, "level": None}
 
-    monkeypatch.setattr(AcceptedConnection, "answer", answers)
+    monkeypatch.setattr(AcceptedConnection, "_hello_response", older_response)
 
 
 def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):

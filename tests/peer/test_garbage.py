@@ -240,8 +240,8 @@ def test_a_peer_that_does_not_read_its_answers_is_dropped():
     raw = Raw(world, one).hello()
     raw.stream.reading = False
     ping = box(_command=b"Ping", _ask=b"1")
-    for _ in range(20):
-        raw.stream.write(ping * 1000)
+    for _ in range(100):
+        raw.stream.write(ping * 200)
         world.run(0.001)
         assert len(raw.stream.other.buffer) < 100_000
     assert raw.stream.other.lost
@@ -365,7 +365,7 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
     for short in (True, False):
 
         class Connection(AcceptedConnection):
-            def _piece_received(self, piece):
+            def piece_received(self, piece):
                 seen.append(piece)
 
             if not short:
@@ -377,6 +377,7 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
         seen = []
         connection.transport = StringTransport()
         connection.transport.registerProducer(connection, True)
+        connection.startReceivingBoxes(connection)
         connection.member_id = 2
         for chunk in chunks:
             connection.dataReceived(chunk)

@@ -241,8 +241,8 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
         one, two = world.members
 
         class Impostor(AcceptedConnection):
-            def answer(self, tag, command, wrong=wrong, **response):
-                super().answer(tag, command, **(response | wrong))
+            def _hello_response(self, *arguments, wrong=wrong):
+                return super()._hello_response(*arguments) | wrong
 
         def accept(transport=two.transport, kind=Impostor):
             reception = transport._listener

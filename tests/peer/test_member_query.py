@@ -154,13 +154,13 @@ def test_a_query_cannot_move_a_term():
 
 
 def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
-    was = AcceptedConnection._members_requested
+    was = AcceptedConnection.dispatch
 
-    def members_asked(self, tag, box):
-        was(self, tag, box)
+    def dispatch(self, box):
+        was(self, box)
         self.member_id = 2
 
-    monkeypatch.setattr(AcceptedConnection, "_members_requested", members_asked)
+    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
     with pytest.raises(AssertionError):
         test_a_query_cannot_move_a_term()
 
@@ -212,22 +212,20 @@ def test_versions_that_do_not_meet_are_told_apart():
 )
 def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
     world = knowing()
-    was = AcceptedConnection.answer
-
-    def answer(self, tag, command, **response):
-        was(self, tag, command, **(response | changes))
-
-    monkeypatch.setattr(AcceptedConnection, "answer", answer)
+    was = Members.makeResponse
+    monkeypatch.setattr(
+        Members, "makeResponse", lambda values, amp: was(values | changes, amp)
+    )
     assert problem in Asked(world, "http://m1:2380").problem
 
 
 def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
     world = knowing()
 
-    def answer(self, tag, command, **response):
+    def dispatch(self, box):
         self.transport.write(question())
 
-    monkeypatch.setattr(AcceptedConnection, "answer", answer)
+    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
     assert (
         "unexpected command during a member list request"
         in Asked(world, "http://m1:2380").problem

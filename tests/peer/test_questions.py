@@ -79,7 +79,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
     world, one, two = connected()
     two.events.asked = lambda *_: succeed(b"")
     server = world.streams(one, two)[0][1].protocol
-    server.answer = lambda tag, *_, **__: server.transport.write(box(_answer=tag))
+    server.sendBox = lambda sent: server.transport.write(box(_answer=sent[b"_answer"]))
     answer = one.transport.ask(2, b"echo", b"")
     assert "malformed AMP message" in str(outcome(world, answer))
     assert server.closed

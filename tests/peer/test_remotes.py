@@ -228,10 +228,10 @@ def test_a_dialler_that_asks_and_does_not_read_is_dropped():
     world.run(0.01)
     assert server.protocol.full
     for _ in range(UNREAD_MAX):
-        client.protocol.request(Ping).addErrback(lambda _: None)
+        client.protocol.callRemote(Ping).addErrback(lambda _: None)
     world.run(0.01)
     assert not server.lost
-    client.protocol.request(Ping).addErrback(lambda _: None)
+    client.protocol.callRemote(Ping).addErrback(lambda _: None)
     world.run(0.01)
     assert server.lost
 
@@ -286,6 +286,6 @@ def test_parts_of_a_snapshot_have_no_place_among_messages():
     world = leader_and_newcomer()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
-    client.protocol.request(SnapshotChunk, content=b"x").addErrback(lambda _: None)
+    client.protocol.callRemote(SnapshotChunk, content=b"x").addErrback(lambda _: None)
     world.run(0.01)
     assert server.lost

@@ -314,8 +314,8 @@ def test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(boxes):
 
 
 def test_a_receiver_that_checks_nothing_would_be_noticed(monkeypatch):
-    def end(self, checksum, tag):
-        self._ending = (checksum, tag)
+    def end(self, checksum, response):
+        self._ending = response
         self._go_on()
 
     monkeypatch.setattr(SnapshotStream, "end", end)
@@ -408,7 +408,7 @@ def test_the_request_of_a_closed_connection_fails():
     connection = one.transport._peers[2].connection
     connection.drop("over")
     failures = []
-    connection.request(SnapshotEnd, checksum=b"").addErrback(failures.append)
+    connection.callRemote(SnapshotEnd, checksum=b"").addErrback(failures.append)
     assert isinstance(failures[0].value, PeerError)
     ends = []
     world.run(0.01)

@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 from twisted.internet.defer import fail
+from twisted.protocols import amp
 
 from kvd.peer.commands import PIECE_BYTES_MAX, Batch, Ping
 from kvd.peer.listener import PeerListener
@@ -258,8 +259,8 @@ def test_answers_are_heard_while_our_own_buffer_is_full():
     world.run(0.01)
     assert connection.full
     heard = []
-    connection.request(Ping).addCallback(heard.append)
-    server.protocol.answer(b"%x" % connection._last_tag, Ping)
+    connection.callRemote(Ping).addCallback(heard.append)
+    server.protocol.sendBox(amp.AmpBox(_answer=b"%x" % connection._counter))
     world.run(0.01)
     assert heard == [{}]
 
