@@ -40,7 +40,7 @@ VERSION = (
 # With KVD_COMPILE=1 mypyc makes native code of what each request passes;
 # docs/design/compiled.rst says how it is written, and why some of it is left out.
 COMPILED = {
-    "": "errors histogram machine sorted_map timers turn value_class",
+    "": "errors histogram machine sorted_map turn value_class",
     "raft": "*",
     "apply": "*",
     "v2": "*",

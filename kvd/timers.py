@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 _Work: TypeAlias = Callable[[], object]
@@ -36,7 +36,7 @@ class Timers:
     ) -> None:
         self._clock = clock
         self._failed = failed
-        self._loops: list[_Loop] = []
+        self._loops: list[LoopingCall] = []
 
     @property
     def running(self) -> bool:
@@ -54,76 +54,19 @@ class Timers:
         """
         if seconds <= 0:
             raise ValueError(f"a timer interval must be positive, got {seconds} s")
-        loop = _Loop(self._clock, seconds, work, self._failed)
-        self._loops = [*(each for each in self._loops if each.running), loop]
-        if now:
-            loop.run()
-        else:
-            loop.wait()
-        loop.align()  # only now, or the first wait would be short, too
+        loop = LoopingCall(work)
+        loop.clock = self._clock
+        self._loops = [*(other for other in self._loops if other.running), loop]
+        started: float = self._clock.seconds()
+        loop.start(seconds, now=now).addErrback(self._failed)
+        origin = getattr(self._clock, _ORIGIN, None)
+        if origin is not None:
+            # Shift the schedule only now, so that the first interval is not shortened.
+            loop.starttime = started - (started - origin) % _GRID_SECONDS
 
     def stop(self) -> None:
         """Repeat nothing any more; :meth:`every` may begin anew."""
         loops, self._loops = self._loops, []
         for loop in loops:
-            loop.stop()
-
-
-class _Loop:
-    """
-    Repeats one function, and leaves out the calls for which it is too late.
-
-    As Twisted's ``LoopingCall``, but without a Deferred for each call: these took an idle member
-    as long as the work itself.
-    """
-
-    def __init__(
-        self,
-        clock: IReactorTime,
-        seconds: float,
-        work: _Work,
-        failed: Callable[[Failure], object],
-    ) -> None:
-        self._clock: Final = clock
-        self._seconds: Final = seconds
-        self._work: Final = work
-        self._failed: Final = failed
-        self._began: float = clock.seconds()
-        self._call: IDelayedCall | None = None
-        self.running = True
-
-    def align(self) -> None:
-        origin = getattr(self._clock, _ORIGIN, None)
-        if origin is not None:
-            self._began -= (self._began - origin) % _GRID_SECONDS
-
-    def run(self) -> None:
-        self._call = None
-        try:
-            result = self._work()
-        except BaseException:  # noqa: BLE001 -- it goes where the owner listens
-            self._fail(Failure())  # type: ignore[no-untyped-call]  # Twisted's
-            return
-        # Nearly all return None, and the test for a Deferred is slow.
-        if result is not None and isinstance(result, Deferred):
-            result.addCallbacks(lambda _: self.wait(), self._fail)
-        else:
-            self.wait()
-
-    def wait(self) -> None:
-        if self.running:
-            now: float = self._clock.seconds()
-            seconds = self._seconds - (now - self._began) % self._seconds
-            if now + seconds == now:  # this call's own time, but for rounding
-                seconds = self._seconds
-            self._call = self._clock.callLater(seconds, self.run)
-
-    def stop(self) -> None:
-        self.running = False
-        call, self._call = self._call, None
-        if call is not None:
-            call.cancel()
-
-    def _fail(self, failure: Failure) -> None:
-        self.running = False
-        self._failed(failure)
+            if loop.running:
+                loop.stop()
