@@ -250,7 +250,6 @@ class Standalone:
         )
         timers.every(_GC_LOOK_SECONDS, self._pauses.catch_up)
         main_loop.dispatch_directly(self._reactor)
-        main_loop.skip_idle_timers(self._reactor)
         self.turns = main_loop.measure_turns(self._reactor)
         if problems:
             raise ConfigError(problems)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from twisted.internet.epollreactor import EPollReactor
@@ -14,7 +13,6 @@ from kvd.histogram import Histogram, doubling
 from kvd.reactor import Reactor
 
 _log: Final = Logger(__name__)
-_POLL_SECONDS_MAX: Final = 3600.0  # the kernel takes no more than 24 days
 _READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
 TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
 
@@ -55,46 +53,6 @@ def dispatch_directly(reactor: Reactor) -> None:
                 disconnect(selectable, ended, was_read)
 
     reactor.doIteration = poll  # type: ignore[method-assign]  # it is a hook of the main loop
-
-
-def skip_idle_timers(reactor: Reactor) -> None:
-    """
-    Go from one poll to the next without Twisted's work for timers, while none is new or due.
-
-    A write that is alone takes three or four turns at each of three members, and hardly ever is a
-    timer due. Call it before the reactor runs; other reactors stay as they are, as in
-    :func:`dispatch_directly`.
-
-    .. versionadded:: 1.0
-    """
-    names = ("_started", "_justStopped", "_newTimedCalls", "_pendingTimedCalls")
-    if type(reactor) is not EPollReactor or not all(hasattr(reactor, n) for n in names):
-        return
-    reactor.mainLoop = partial(_main_loop, reactor)  # type: ignore[method-assign]  # run() calls it
-
-
-def _main_loop(reactor: Reactor) -> None:
-    while reactor._started:  # noqa: SLF001 -- as Twisted's own loop
-        try:
-            seconds = _idle_seconds(reactor)
-            if seconds > 0:
-                reactor.doIteration(min(seconds, _POLL_SECONDS_MAX))
-            else:
-                reactor.runUntilCurrent()
-                timeout = reactor.timeout()
-                reactor.doIteration(reactor.running and timeout)
-        except BaseException:  # noqa: BLE001 -- as Twisted's own loop
-            _log.failure("internal error in the event loop")
-
-
-def _idle_seconds(reactor: Reactor) -> float:
-    """The time until the reactor has more to do than to poll; 0 or less: now, or not known."""
-    timers = reactor._pendingTimedCalls  # noqa: SLF001 -- a heap, the next one first
-    has_news = reactor._newTimedCalls or reactor._justStopped  # noqa: SLF001
-    if has_news or reactor.threadCallQueue or not timers or not reactor.running:
-        return 0.0
-    seconds: float = timers[0].time - reactor.seconds()
-    return seconds
 
 
 def measure_turns(

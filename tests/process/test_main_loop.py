@@ -8,11 +8,7 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.selectreactor import SelectReactor
 
-from kvd.process.main_loop import (
-    dispatch_directly,
-    measure_turns,
-    skip_idle_timers,
-)
+from kvd.process.main_loop import dispatch_directly, measure_turns
 
 
 class Reader:
@@ -127,74 +123,10 @@ def test_other_reactors_stay_as_they_are():
         before = reactor.doIteration
         dispatch_directly(reactor)
         assert reactor.doIteration == before
-    del strange._newTimedCalls
-    for reactor in (other, strange):
-        skip_idle_timers(reactor)
-        assert "mainLoop" not in vars(reactor)
     strange._poller = poller
     for reactor in (other, strange):
         end(reactor)
     poller.close()
-
-
-def run_turns(reactor, *turns):
-    """
-    Run the main loop, with one function in the place of each poll, until the reactor stops.
-
-    :returns: for each poll its timeout, and whether timers were looked at before it.
-    """
-    polls, left, looks = [], list(turns), []
-    run_timers = reactor.runUntilCurrent
-
-    def poll(seconds):
-        polls.append((seconds, bool(looks)))
-        looks.clear()
-        if left:
-            left.pop(0)()
-        else:
-            reactor.crash()
-
-    reactor.seconds = lambda: reactor.now
-    reactor.runUntilCurrent = lambda: (looks.append(True), run_timers())
-    reactor.doIteration = poll
-    reactor.now = 0.0
-    skip_idle_timers(reactor)
-    reactor.run(installSignalHandlers=False)
-    return polls
-
-
-def test_timers_are_looked_at_when_one_is_new_or_due_and_not_in_between(reactor):
-    fired, calls = [], []
-    polls = run_turns(
-        reactor,
-        lambda: calls.append(reactor.callLater(10, fired.append, "first")),
-        lambda: setattr(reactor, "now", 1.0),
-        lambda: calls.append(reactor.callLater(1e7, fired.append, "never")),
-        lambda: calls[0].reset(2),
-        lambda: setattr(reactor, "now", 3.0),
-        lambda: None,
-    )
-    assert polls[:5] == [(None, True), (10, True), (9, False), (9, True), (2, False)]
-    assert fired == ["first"]
-    assert polls[6] == (3600, False)
-
-
-def test_a_call_from_a_thread_and_a_stop_do_not_wait_for_a_timer(reactor):
-    called = []
-    polls = run_turns(
-        reactor,
-        lambda: reactor.callLater(10, fail),
-        lambda: reactor.callFromThread(called.append, "from a thread"),
-        lambda: called.append("next turn"),
-        reactor.stop,
-    )
-    assert called == ["from a thread", "next turn"]
-    assert polls[-1] == (False, True)
-
-
-def test_the_main_loop_logs_an_exception_and_goes_on(reactor, logged_failures):
-    assert len(run_turns(reactor, fail)) == 2
-    assert logged_failures.pop().type is ZeroDivisionError
 
 
 def test_a_turn_is_measured_from_one_poll_to_the_next():
