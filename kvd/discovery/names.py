@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import attrs
@@ -35,6 +36,17 @@ Payload = Any  # twisted.names does not say which record has what
 Answers = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
 
 
+class OneShotResolver(Resolver):
+    """A resolver that reads resolv.conf once, and so leaves no timer in the reactor."""
+
+    def maybeParseConfig(self) -> None:
+        if self.resolv is not None:
+            lines: list[bytes] = []
+            with suppress(FileNotFoundError):
+                lines = Path(self.resolv).read_bytes().splitlines()
+            self.parseConfig(lines)
+
+
 @attrs.frozen(eq=False)
 class DnsRecords:
     """
@@ -48,7 +60,7 @@ class DnsRecords:
 
     _reactor: Reactor
     _servers: Sequence[tuple[str, int]] = ()
-    _resolver: Callable[..., ResolverBase] = Resolver
+    _resolver: Callable[..., ResolverBase] = OneShotResolver
     _hosts: bytes = _HOSTS
 
     def targets(self, name: str) -> Deferred[Sequence[Target]]:
@@ -58,8 +70,7 @@ class DnsRecords:
         return Deferred.fromCoroutine(self._addresses(host))
 
     async def _targets(self, name: str) -> Sequence[Target]:
-        with self._make_resolver() as resolver:
-            answers = await _look_up(name, resolver.lookupService(name))
+        answers = await _look_up(name, self._make_resolver().lookupService(name))
         payloads: list[Payload] = [
             each.payload for each in answers if each.type == dns.SRV
         ]
@@ -81,27 +92,16 @@ class DnsRecords:
     async def _addresses(self, host: str) -> frozenset[str]:
         with suppress(LookupFailed):
             return await _look_up_addresses(HostsResolver(self._hosts), host)
-        with self._make_resolver() as resolver:
-            return await _look_up_addresses(resolver, host)
+        return await _look_up_addresses(self._make_resolver(), host)
 
-    @contextmanager
-    def _make_resolver(self) -> Iterator[ResolverBase]:
-        """
-        Make a resolver for a question or two: one that is kept would read resolv.conf
-        every minute.
-        """
-        resolver = self._resolver(
+    def _make_resolver(self) -> ResolverBase:
+        """Make a resolver for one lookup, so that it sees the current resolv.conf."""
+        return self._resolver(
             resolv=None if self._servers else _RESOLV_CONF,
             servers=list(self._servers),
             timeout=TRIES_SECONDS,
             reactor=self._reactor,
         )
-        try:
-            yield resolver
-        finally:
-            reading = getattr(resolver, "_parseCall", None)
-            if reading is not None and reading.active():
-                reading.cancel()
 
 
 async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str]:

@@ -52,6 +52,7 @@ class PolledServer(tcp.Server):
         self._wanted = False  # Twisted has something to write, or to end
         self._queued = False  # waits for the end of the turn
         self._polled = False  # known to the reactor as a writer
+        self._half_closed = False  # loseWriteConnection was called
         super().__init__(*accepted)
         # Else an event waits until the client has confirmed the one before it.
         self.setTcpNoDelay(True)
@@ -103,7 +104,7 @@ class PolledServer(tcp.Server):
             or self._waiting  # since an earlier turn
             or self._turn == turn
             or not self.connected
-            or self._writeDisconnected
+            or self._half_closed
         ):
             joined = self._waiting + data
             if self._waiting and not self._wanted and len(joined) <= _ANSWER_BYTES_MAX:
@@ -141,6 +142,7 @@ class PolledServer(tcp.Server):
 
     def loseWriteConnection(self) -> None:
         self.answer_now()
+        self._half_closed = True
         super().loseWriteConnection()  # type: ignore[no-untyped-call]  # Twisted's
 
     def abortConnection(self) -> None:

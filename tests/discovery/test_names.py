@@ -16,7 +16,7 @@ from twisted.names.error import (
 )
 
 from kvd.discovery.failures import LookupFailed, Unreachable
-from kvd.discovery.names import DnsRecords
+from kvd.discovery.names import DnsRecords, OneShotResolver
 from kvd.discovery.srv import Target
 
 
@@ -31,7 +31,6 @@ class Answers(ResolverBase):
 
     def __call__(self, **arguments):
         self.made.append(arguments)
-        self._parseCall = arguments["reactor"].callLater(60, lambda: None)
         return self
 
     def _lookup(self, name, cls, kind, timeout):
@@ -83,7 +82,6 @@ class Asked:
     def __call__(self, what, name):
         found = []
         getattr(self.records, what)(name).addBoth(found.append)
-        assert self.clock.getDelayedCalls() == []  # it would read resolv.conf for ever
         return getattr(found[0], "value", found[0])
 
 
@@ -160,3 +158,15 @@ def test_a_lookup_can_be_given_up(tmp_path):
     looking.cancel()
     assert len(found) == 1
     assert ask.clock.getDelayedCalls() == []
+
+
+@pytest.mark.parametrize(
+    ("content", "host"), [("nameserver 10.0.0.53\n", "10.0.0.53"), (None, "127.0.0.1")]
+)
+def test_the_resolver_reads_resolv_conf_and_leaves_no_timer(tmp_path, content, host):
+    path, clock = tmp_path / "resolv.conf", Clock()
+    if content is not None:
+        path.write_text(content)
+    resolver = OneShotResolver(resolv=str(path), servers=[], reactor=clock)
+    assert resolver.pickServer() == (host, 53)
+    assert clock.getDelayedCalls() == []

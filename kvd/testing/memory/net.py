@@ -2,7 +2,7 @@
 Hosts, ports and TCP connections in memory, and a reactor for the program under test.
 """
 
-# Twisted leaves Failure and BaseConnector without annotations:
+# Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -10,22 +10,23 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import cycle
-from typing import Any, cast
+from typing import Any
 
 import attrs
 from twisted.internet import error
-from twisted.internet._resolver import SimpleResolverComplexifier
 from twisted.internet.address import IPv4Address
-from twisted.internet.base import BaseConnector
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import (
+    IAddress,
     IConnector,
+    IDelayedCall,
     IHostnameResolver,
+    IHostResolution,
     IListeningPort,
     IProtocolFactory,
     IReactorPluggableNameResolver,
     IReactorTCP,
-    IResolverSimple,
+    IResolutionReceiver,
 )
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -74,7 +75,7 @@ class Net:
 
     def _refuse(self, connector: Connector, line: Line) -> None:
         refused = error.ConnectionRefusedError(111, "Connection refused")
-        line.carry(connector.process, connector.failIfNotConnected, refused)
+        line.carry(connector.process, connector.failed, refused)
 
     def _arrive(self, connector: Connector, line: Line) -> None:
         listening = self.ports.get((connector.host, connector.port))
@@ -100,8 +101,8 @@ class Net:
 
 
 @implementer(IConnector)
-class Connector(BaseConnector):
-    """The connector that ``connectTCP`` returns; and, until it is connected, its own transport."""
+class Connector:
+    """The connector that ``connectTCP`` returns."""
 
     def __init__(
         self,
@@ -110,36 +111,56 @@ class Connector(BaseConnector):
         host: str,
         port: int,
         factory: Any,  # noqa: ANN401 -- a ClientFactory of any protocol
-        timeout: float,
+        timeout: float | None,
     ) -> None:
-        super().__init__(factory, timeout, cast(Any, reactor))
+        self.factory = factory
+        self.transport: Pipe | None = None
+        self.state = "disconnected"
         self.process = reactor
         self.host = host
         self.port = port
         self._net = net
-        self._waits = False
+        self._timeout = timeout
+        self._timer: IDelayedCall | None = None
+        self._factory_started = False
 
     def getDestination(self) -> IPv4Address:
         return IPv4Address("TCP", self.host, self.port)
 
-    def _makeTransport(self) -> Any:  # noqa: ANN401 -- Twisted wants a tcp.Client
-        self._waits = True
+    def connect(self) -> None:
+        if self.state != "disconnected":
+            raise RuntimeError(f"cannot connect while {self.state}")
+        self.state = "connecting"
+        if not self._factory_started:
+            self._factory_started = True
+            self.factory.doStart()
         self._net.connecting(self)
-        return self
+        if self._timeout is not None:
+            late = error.TimeoutError()
+            self._timer = self.process.callLater(self._timeout, self.failed, late)
+        self.factory.startedConnecting(self)
 
-    def failIfNotConnected(self, reason: Exception) -> None:
-        """Give up connecting; called by the base class of a transport."""
-        if self._waits:
-            self._waits = False
-            self.connectionFailed(Failure(reason))
+    def stopConnecting(self) -> None:
+        if self.state != "connecting":
+            raise error.NotConnectingError(f"the connector is {self.state}")
+        self.failed(error.UserError())
+
+    def disconnect(self) -> None:
+        if self.transport is not None:
+            self.transport.loseConnection()
+        self.failed(error.UserError())
+
+    def failed(self, reason: Exception) -> None:
+        """Fail the connection attempt, if one is in progress."""
+        if self.state == "connecting":
+            self._ended(self.factory.clientConnectionFailed, Failure(reason))
 
     def succeeded(self, pipe: Pipe) -> None:
         """The connection is there; close it if the caller has given up meanwhile."""
         protocol = None
-        if self._waits:
-            self._waits = False
-            self.transport = cast(Any, pipe)
-            protocol = self.buildProtocol(self.getDestination())
+        if self.state == "connecting":
+            self._enter("connected", pipe)
+            protocol = self.factory.buildProtocol(self.getDestination())
         if protocol is None:
             pipe.vanish()
             return
@@ -149,7 +170,19 @@ class Connector(BaseConnector):
     def lost(self, pipe: Pipe, reason: Failure) -> None:
         """The connection is over."""
         self.process.pipes.discard(pipe)
-        self.connectionLost(reason)
+        self._ended(self.factory.clientConnectionLost, reason)
+
+    def _enter(self, state: str, transport: Pipe | None) -> None:
+        self.state, self.transport = state, transport
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _ended(self, notify: Callable[..., object], reason: Failure) -> None:
+        self._enter("disconnected", None)
+        notify(self, reason)
+        if self.state == "disconnected":  # the factory may have reconnected
+            self._factory_started = False
+            self.factory.doStop()
 
 
 @implementer(IListeningPort)
@@ -219,20 +252,38 @@ class Listening:
         return IPv4Address("TCP", *self._place)
 
 
-@implementer(IResolverSimple)
+@implementer(IHostResolution)
+@attrs.define
+class _Resolution:
+    """A name lookup, which is complete before its caller can cancel it."""
+
+    name: str
+
+    def cancel(self) -> None: ...
+
+
+@implementer(IHostnameResolver)
 @attrs.frozen
 class _Names:
     """The addresses of the hosts, by name."""
 
     _net: Net
 
-    def getHostByName(
+    def resolveHostName(
         self,
-        name: str,
-        timeout: Sequence[int] | None = None,  # noqa: ARG002 -- Twisted's
-    ) -> Deferred[str]:
-        address = self._net.hosts.get(name.lower())
-        return succeed(address) if address else fail(error.DNSLookupError(name))
+        resolutionReceiver: IResolutionReceiver,
+        hostName: str,
+        portNumber: int = 0,
+        addressTypes: Sequence[type[IAddress]] | None = None,  # noqa: ARG002 -- IPv4 only
+        transportSemantics: str = "TCP",  # noqa: ARG002 -- TCP only
+    ) -> IHostResolution:
+        resolution = _Resolution(hostName)
+        resolutionReceiver.resolutionBegan(resolution)
+        address = self._net.hosts.get(hostName.lower())
+        if address:
+            resolutionReceiver.addressResolved(IPv4Address("TCP", address, portNumber))
+        resolutionReceiver.resolutionComplete()
+        return resolution
 
 
 @implementer(IReactorTCP, IReactorPluggableNameResolver)
@@ -265,7 +316,7 @@ class MemoryReactor(SimulatedProcess):
         super().__init__(timeline, clock, crashed=lambda: None)
         self.address = address
         self._net = net
-        self.nameResolver: IHostnameResolver = SimpleResolverComplexifier(_Names(net))
+        self.nameResolver: IHostnameResolver = _Names(net)
         self.pipes: set[Pipe] = set()
         self.ports: set[Listening] = set()
 
