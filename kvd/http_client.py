@@ -23,7 +23,6 @@ from twisted.internet.error import (
     DNSLookupError,
 )
 from twisted.internet.interfaces import (
-    IAddress,
     IConsumer,
     IOpenSSLClientConnectionCreator,
     IProtocol,
@@ -32,17 +31,10 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
-from twisted.web._newclient import (  # client has most of them, but not in __all__
-    BODY,
-    DONE,
-    HTTP11ClientProtocol,
-    ParseError,
-    RequestNotSent,
-)
-from twisted.web.client import (
+from twisted.web.client import (  # type: ignore[attr-defined]  # not all in __all__
     HTTPConnectionPool,
+    RequestNotSent,
     ResponseDone,
-    _HTTP11ClientFactory,
 )
 from twisted.web.http import PotentialDataLoss
 from twisted.web.iweb import IBodyProducer, IResponse
@@ -51,6 +43,7 @@ from zope.interface import implementer
 from kvd.certificate_names import is_for, read_name
 from kvd.errors import KvdError
 from kvd.reactor import Reactor
+from kvd.twisted_compat import guard_responses
 
 HEAD_BYTES_MAX: Final = 1 << 20
 """Size limit of what comes before the body of an answer."""
@@ -105,38 +98,6 @@ def cancellable(
     return outcome
 
 
-class _Connection(HTTP11ClientProtocol):
-    """
-    A connection whose other end cannot fill the memory with the head of an answer, nor have
-    what comes after an answer taken for the next one.
-    """
-
-    _head_bytes = 0
-
-    def dataReceived(self, data: bytes) -> None:
-        super().dataReceived(data)
-        self._head_bytes += len(data)
-        if self._parser is None or self._parser.state in {BODY, DONE}:
-            self._head_bytes = 0
-        elif self._head_bytes > HEAD_BYTES_MAX:
-            problem = ParseError(
-                f"the response headers are larger than {HEAD_BYTES_MAX} bytes", b""
-            )
-            self._giveUp(Failure(problem))
-
-    def _finishResponse(self, rest: bytes) -> None:
-        if rest and self._currentRequest is not None:
-            self._currentRequest.persistent = False
-        super()._finishResponse(rest)
-
-
-class _ConnectionFactory(_HTTP11ClientFactory):
-    noisy = False  # a client that tries again makes many
-
-    def buildProtocol(self, addr: IAddress | None) -> HTTP11ClientProtocol:  # noqa: ARG002 -- Twisted's
-        return _Connection(self._quiescentCallback)
-
-
 def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnectionPool:
     """
     Make a pool of connections for an agent.
@@ -144,7 +105,7 @@ def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnect
     :param persistent: whether they are used again.
     """
     pool = HTTPConnectionPool(reactor, persistent=persistent)
-    pool._factory = _ConnectionFactory  # noqa: SLF001 -- no public way
+    guard_responses(pool, HEAD_BYTES_MAX)
     return pool
 
 

@@ -36,6 +36,7 @@ from kvd.peer.settings import (
 )
 from kvd.raft.codec import Data, decode_message
 from kvd.raft.messages import InstallSnapshot, Message
+from kvd.twisted_compat import has_unsent_data
 
 RECEIVED_BYTES = 32 << 10
 """Batch bytes between two signs of life while a long batch arrives."""
@@ -202,7 +203,11 @@ class MessageConnection(BoxConnection):
         """Send one piece of the stream of messages, at most ``PIECE_BYTES_MAX``."""
         data = batch_box(piece)
         transport = self.transport
-        if isinstance(transport, Client) and _is_idle(transport):
+        if (
+            isinstance(transport, Client)
+            and transport.connected
+            and not has_unsent_data(transport)
+        ):
             # The kernel nearly always takes the data at once. Twisted would write it only in
             # the reactor's next iteration.
             try:
@@ -224,9 +229,3 @@ class MessageConnection(BoxConnection):
 
     def stopProducing(self) -> None:
         """Nothing to stop: what waits is in the send queue, and it is bounded."""
-
-
-def _is_idle(transport: Client) -> bool:
-    """True if nothing waits in a connection that we have dialled; Twisted does not tell."""
-    waiting = transport.dataBuffer or transport._tempDataBuffer  # noqa: SLF001
-    return bool(transport.connected) and not waiting

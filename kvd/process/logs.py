@@ -39,6 +39,7 @@ import kvd
 import twisted
 from kvd import value_class
 from kvd.errors import ConfigError
+from kvd.twisted_compat import log_observers
 
 _LEVELS: Final = {
     "debug": LogLevel.debug,
@@ -254,7 +255,7 @@ class Logs:
 
         :raises ConfigError: a file cannot be written; all is as before.
         """
-        before = list(self._publisher._observers)  # noqa: SLF001 -- no public way
+        before = log_observers(self._publisher)
         keep = _DEFAULT in self._outputs and not self._structured
         observers = [*map(_OneLine, before if keep else ()), *self._opened()]
         for observer in before:

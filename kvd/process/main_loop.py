@@ -11,6 +11,7 @@ from twisted.logger import Logger
 
 from kvd.histogram import Histogram, doubling
 from kvd.reactor import Reactor
+from kvd.twisted_compat import epoll_internals
 
 _log: Final = Logger(__name__)
 _READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
@@ -19,21 +20,19 @@ TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
 
 def dispatch_directly(reactor: Reactor) -> None:
     """
-    Hand events to their readers and writers without a logging context for each.
+    Dispatch read events without creating a logging context for each.
 
-    Only Twisted's old log functions use that context, and a write that is alone would pay for it
-    twice. A descriptor that is only readable is read here, and dropped as Twisted would drop it;
-    other events go through Twisted's dispatch. An exception from dropping one reaches the main
-    loop, which logs it; the events behind it come again with the next poll. Other reactors than
-    Twisted's epoll reactor stay as they are, and so does one of a release that has other private
-    names.
+    Only Twisted's legacy log functions use that context. See ``epoll_internals`` for
+    the measured gain. Other events go through Twisted's dispatch. If disconnecting a
+    descriptor raises, the main loop logs the error, and the next poll reports the
+    remaining events again. Only Twisted's epoll reactor is changed.
 
     .. versionadded:: 1.0
     """
-    names = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
-    if type(reactor) is not EPollReactor or not all(hasattr(reactor, n) for n in names):
+    internals = epoll_internals(reactor) if type(reactor) is EPollReactor else None
+    if internals is None:
         return
-    poller, selectables, handle, disconnect = (getattr(reactor, name) for name in names)
+    poller, selectables, handle, disconnect = internals
 
     def poll(seconds: float | None) -> None:
         timeout = -1 if seconds is None else seconds
@@ -52,7 +51,7 @@ def dispatch_directly(reactor: Reactor) -> None:
             if ended:
                 disconnect(selectable, ended, was_read)
 
-    reactor.doIteration = poll  # type: ignore[method-assign]  # it is a hook of the main loop
+    reactor.doIteration = poll
 
 
 def measure_turns(

@@ -34,6 +34,7 @@ from kvd.tls.rejections import VerifiedConnection, check_host, check_names
 from kvd.tls.settings import TlsSettings
 from kvd.tls.sniffer import SnifferFactory
 from kvd.tls.transports import PromptTransport, RecordTransport
+from kvd.twisted_compat import check_tls_transport
 
 REFUSAL_SECONDS: Final = 60.0
 """Time between two log lines with the same reason for a refused handshake."""
@@ -101,6 +102,7 @@ class TlsPort:
         files, before = (self.settings, self._read_file), self._current
         if before and before.material.fingerprint == read_fingerprint(*files):
             return False
+        check_tls_transport()
         material = read_material(*files)
         accepting = None
         if material.chain:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Final
 
 from OpenSSL import SSL
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
+
+from kvd.twisted_compat import openssl_bindings, openssl_handles
 
 # RFC 8446, 5.1: type, version and length of a record stand before its content.
 HEADER_BYTES: Final = 5
@@ -48,19 +49,18 @@ class OpenSslFunctions:
     The functions of OpenSSL that pyOpenSSL's methods call, and one buffer for what they
     return: it is copied out before the next call.
 
-    :param module: ``OpenSSL.SSL``, whose private names these are.
-    :raises AttributeError: one is missing.
+    :param library: the first result of ``openssl_bindings``; ``ffi`` is the second.
+    :raises AttributeError: a function is missing.
     """
 
-    def __init__(self, module: Any) -> None:  # noqa: ANN401 -- no type has private names
-        library = module._lib  # noqa: SLF001
+    def __init__(self, library: Any, ffi: Any) -> None:  # noqa: ANN401 -- cffi has no types
         self.write_input: Final = library.BIO_write
         self.read_content: Final = library.SSL_read
         self.write_content: Final = library.SSL_write
         self.read_output: Final = library.BIO_read
         self.buffer_bytes: Final = _CONTENT_BYTES_MAX + _OVERHEAD_BYTES
-        self.buffer: Final = module._ffi.new("char[]", self.buffer_bytes)  # noqa: SLF001
-        self.returned: Final = module._ffi.buffer(self.buffer)  # noqa: SLF001
+        self.buffer: Final = ffi.new("char[]", self.buffer_bytes)
+        self.returned: Final = ffi.buffer(self.buffer)
 
 
 class DirectRecordLayer(RecordLayer):
@@ -70,17 +70,21 @@ class DirectRecordLayer(RecordLayer):
     pyOpenSSL's methods make a new buffer for each call and check its arguments, which
     takes longer than the cryptography of a small record.
 
-    :raises AttributeError: the connection lacks a private name of pyOpenSSL's.
+    :param handles: the result of ``openssl_handles``.
     """
 
-    def __init__(self, connection: SSL.Connection, functions: OpenSslFunctions) -> None:
+    def __init__(
+        self,
+        connection: SSL.Connection,
+        functions: OpenSslFunctions,
+        handles: tuple[Any, ...],
+    ) -> None:
         super().__init__(connection)
-        private: Any = connection
         self._functions: Final = functions
-        self._ssl: Final = private._ssl  # noqa: SLF001
-        self._input: Final = private._into_ssl  # noqa: SLF001
-        self._output: Final = private._from_ssl  # noqa: SLF001
-        self._raise_error: Final = private._raise_ssl_error  # noqa: SLF001
+        self._ssl: Final = handles[0]
+        self._input: Final = handles[1]
+        self._output: Final = handles[2]
+        self._raise_error: Final = handles[3]
 
     def decrypt(self, record: bytes) -> bytes:
         openssl = self._functions
@@ -103,10 +107,13 @@ class DirectRecordLayer(RecordLayer):
         return openssl.returned[:read], size
 
 
-def openssl_functions(module: Any) -> OpenSslFunctions | None:  # noqa: ANN401 -- see there
+def openssl_functions(module: object) -> OpenSslFunctions | None:
     """Find the functions; None where pyOpenSSL has other private names."""
+    bindings = openssl_bindings(module)
+    if bindings is None:
+        return None
     try:
-        return OpenSslFunctions(module)
+        return OpenSslFunctions(bindings[0], bindings[1])
     except AttributeError:
         return None
 
@@ -118,10 +125,10 @@ def record_layer(
     connection: SSL.Connection, functions: OpenSslFunctions | None = _FUNCTIONS
 ) -> RecordLayer:
     """Make a connection's record layer: the direct one, if it is possible."""
-    if functions is not None:
-        with suppress(AttributeError):
-            return DirectRecordLayer(connection, functions)
-    return RecordLayer(connection)
+    handles = openssl_handles(connection)
+    if functions is None or handles is None:
+        return RecordLayer(connection)
+    return DirectRecordLayer(connection, functions, handles)
 
 
 class DataPath:
@@ -163,8 +170,8 @@ class DataPath:
         transport = self._transport
         return self.is_between_records and not (
             transport.disconnecting
-            or transport._lostTLSConnection  # noqa: SLF001
-            or transport._appSendBuffer  # noqa: SLF001
+            or transport.is_shut_down
+            or transport.blocked_writes
         )
 
     def dataReceived(self, data: bytes) -> None:
@@ -180,9 +187,9 @@ class DataPath:
         try:
             content = self._layer.decrypt(data)
         except (SSL.WantReadError, SSL.ZeroReturnError):  # new keys, or a goodbye
-            self._transport._flushReceiveBIO()  # noqa: SLF001
+            self._transport.deliver_plaintext()
         except SSL.Error:
-            self._transport._tlsShutdownFinished(Failure())  # type: ignore[no-untyped-call]  # noqa: SLF001
+            self._transport.finish_shutdown(Failure())  # type: ignore[no-untyped-call]
         else:
             self.is_asked = True
             self._transport.wrappedProtocol.dataReceived(content)
@@ -191,10 +198,10 @@ class DataPath:
         """Take what the protocol writes."""
         transport = self._transport
         if not self.is_asked:
-            transport._aggregator.write(data)  # noqa: SLF001
+            transport.write_aggregator.write(data)
             return
         self.is_asked = False
-        transport._aggregator.flush()  # noqa: SLF001 -- what was written before
+        transport.write_aggregator.flush()  # what was written before
         if 0 < len(data) <= _CONTENT_BYTES_MAX and self._is_open():
             try:
                 record, size = self._layer.encrypt(data)

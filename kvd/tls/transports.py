@@ -1,5 +1,8 @@
 """TLS transports: what differs from Twisted's on accepted and on dialled connections."""
 
+# Twisted leaves its TLS transport and Failure without annotations:
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 from typing import Final, cast
@@ -12,11 +15,12 @@ from twisted.internet.interfaces import (
     ITransport,
 )
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
+from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from kvd.tls.handshake import Handshake
 from kvd.tls.records import HEADER_BYTES, DataPath, record_layer
+from kvd.twisted_compat import TLSTransport
 
 RECORDS_MAX: Final = 16
 """
@@ -64,7 +68,7 @@ class RecordBoundary:
         return taken - before, records
 
 
-class RecordTransport(BufferingTLSTransport):
+class RecordTransport(TLSTransport):
     """
     The TLS transport of connections: Twisted's, beside a :class:`DataPath` for
     what most of them do most of the time.
@@ -85,8 +89,8 @@ class RecordTransport(BufferingTLSTransport):
         self._contents = 0  # records of data that were read
 
     def makeConnection(self, transport: ITransport) -> None:
-        super().makeConnection(transport)  # type: ignore[no-untyped-call]  # Twisted's
-        path = DataPath(self, record_layer(self._tlsConnection))
+        super().makeConnection(transport)
+        path = DataPath(self, record_layer(self.getHandle()))
         self._path = path
         self.dataReceived = path.dataReceived  # type: ignore[method-assign]
         self.write = path.write  # type: ignore[method-assign]  # as Twisted's
@@ -106,42 +110,43 @@ class RecordTransport(BufferingTLSTransport):
         size_read, idle = len(data), 0
         while data:
             if idle > RECORDS_MAX:
-                self.abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
+                self.abortConnection()
                 return
-            was_done, contents = self._handshakeDone, self._contents
+            was_done, contents = self.is_handshake_done, self._contents
             size, records = self._boundary.take(data)
-            super().dataReceived(data[:size])  # type: ignore[no-untyped-call]  # Twisted's
+            super().dataReceived(data[:size])
             data = data[size:]
             if was_done:
                 idle += records - self._contents + contents
-        if not (self._handshakeDone or self._lostTLSConnection):
+        if not (self.is_handshake_done or self.is_shut_down):
             # Behind the last bytes of a handshake there may be a long request.
             cast(Handshake, self.wrappedProtocol).hear(size_read)
-        path.is_between_records = self._boundary.is_reached and self._handshakeDone
+        path.is_between_records = self._boundary.is_reached and self.is_handshake_done
 
-    def _flushReceiveBIO(self) -> None:
+    def deliver_plaintext(self) -> None:
         """Give the protocol all that has come; Twisted's, but for the end."""
-        while not (self._lostTLSConnection or self._has_input_ended):
+        connection = self.getHandle()
+        while not (self.is_shut_down or self._has_input_ended):
             try:
-                content = self._tlsConnection.recv(1 << 15)
+                content = connection.recv(1 << 15)
             except SSL.WantReadError:
                 break
             except SSL.ZeroReturnError:
                 self._end_input()
             except SSL.Error:
-                self._tlsShutdownFinished(Failure())  # type: ignore[no-untyped-call]  # Twisted's
+                self.finish_shutdown(Failure())
             else:
                 self._contents += 1
-                if not self._aborted:
+                if not self.is_aborted:
                     self._path.is_asked = True
                     self.wrappedProtocol.dataReceived(content)
-        self._flushSendBIO()  # type: ignore[no-untyped-call]  # Twisted's
+        self.send_ciphertext()
 
     def _end_input(self) -> None:
         protocol = IHalfCloseableProtocol(self.wrappedProtocol, None)
         if protocol is None or self.disconnecting:
-            self._shutdownTLS()  # type: ignore[no-untyped-call]  # Twisted's
-            self._tlsShutdownFinished(None)  # type: ignore[no-untyped-call]  # Twisted's
+            self.send_close_notify()
+            self.finish_shutdown(None)
             return
         self._has_input_ended = True
         # The end of the TCP stream, which may follow, must not end the answer.

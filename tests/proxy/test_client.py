@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.http_client import Lost, NotSent
+from kvd.http_client import HEAD_BYTES_MAX, Lost, NotSent
 from kvd.proxy.client import IDLE_MAX, IDLE_SECONDS, UpstreamRequest
 from tests.proxy.members import Members, Taken
 
@@ -158,6 +158,36 @@ def test_what_comes_after_an_answer_is_not_the_next_one(members):
     results(members.send(URL, GET))
     assert len(members.wires) == 2
     assert members.wires[0].end == "closed"
+
+
+@pytest.mark.parametrize(
+    ("start", "unit"),
+    [
+        (b"HTTP/1.1 200 OK\r\n", b"X-Filler: %b\r\n" % (b"x" * 8000)),
+        (b"", b"HTTP/1.1 100 %b\r\n\r\n" % (b"x" * 8000)),
+    ],
+    ids=["headers", "interim responses"],
+)
+def test_endless_response_headers_close_the_connection(members, start, unit):
+    got = results(members.send(URL, GET))
+    members.last.answer(start)
+    for _ in range(HEAD_BYTES_MAX // len(unit)):
+        members.last.answer(unit)
+    assert got == []
+    members.last.answer(unit)
+    assert isinstance(problem(got), Lost)
+    assert "the response headers are larger than" in str(problem(got))
+    assert members.last.end == "closed"
+
+
+def test_a_large_body_does_not_count_as_headers(members):
+    got = results(members.send(URL, GET))
+    size = 2 * HEAD_BYTES_MAX
+    members.last.answer(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
+    taken = body_of(got[0])
+    for _ in range(4):
+        members.last.answer(bytes(size // 4))
+    assert taken.end_seen == "ended"
 
 
 def used_once(members, question):

@@ -19,7 +19,6 @@ from twisted.internet.task import Clock
 
 from kvd.tls.records import (
     DirectRecordLayer,
-    OpenSslFunctions,
     RecordLayer,
     openssl_functions,
     record_layer,
@@ -38,7 +37,7 @@ class Talk:
     """A client that has connected, and whose bytes the test carries."""
 
     def __init__(
-        self, certificates, *, version=SSL.TLS1_3_VERSION, functions=OpenSslFunctions
+        self, certificates, *, version=SSL.TLS1_3_VERSION, functions=openssl_functions
     ):
         self.clock = Clock()
         self.secrets = {}
@@ -101,7 +100,7 @@ def no_functions(_module):
     """Those of a pyOpenSSL that has other private names."""
 
 
-@pytest.fixture(params=[OpenSslFunctions, no_functions], ids=["direct", "public"])
+@pytest.fixture(params=[openssl_functions, no_functions], ids=["direct", "public"])
 def functions(request):
     return request.param
 

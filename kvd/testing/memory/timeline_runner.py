@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutine
 
@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
+from kvd.twisted_compat import awaiting_coroutines
 
 _SHOWN_MAX = 5
 _LOOKED_AT = 200  # of the last turns, when there are too many
@@ -30,19 +31,11 @@ def name_of(timer: Timer) -> str:
         function = function.func
     deferred = getattr(function, "__self__", None)
     if isinstance(deferred, Deferred):
-        for coroutine in _awaiting(deferred):
+        for coroutine in awaiting_coroutines(deferred):
             return place_of(coroutine)
     module = getattr(function, "__module__", "")
     name = getattr(function, "__qualname__", repr(function))
     return f"{module}.{name}" if module else name
-
-
-def _awaiting(deferred: Deferred[object]) -> Iterator[object]:
-    """Coroutines that go on when this fires, as far as Twisted lets us see."""
-    own = vars(deferred)
-    for pair in own.get("_callbacks", own.get("callbacks", ())):
-        for _, arguments, *_ in pair:
-            yield from filter(iscoroutine, arguments)
 
 
 def place_of(coroutine: object) -> str:
