@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 
 from kvd.client import Change, KeyNotFound, NoResponse, OutcomeUnknown, Response, Watch
 from kvd.client.recipes import (
@@ -127,6 +128,20 @@ def noted(work: Work, of: str, item: Message | Missed, **facts: object) -> None:
         work.note("missed", of=of, after=item.after, before=item.before, **facts)
 
 
+async def until_removed(work: Work, of: str, offset: int) -> None:
+    """
+    Wait until the topic retains no message up to ``offset``, or the storm is over.
+
+    A fixed pause is not enough to miss messages: a busy machine publishes too few.
+    """
+    while not work.calm:
+        with closing(topic_of(work, of).subscribe(after=0)) as retained:
+            oldest = await work.until_over(retained.next())
+        if oldest.position > offset:
+            return
+        await work.pause(0.5, 0.5)
+
+
 async def hear_all(
     work: Work, of: str, subscription: Subscription, *, dozes: float
 ) -> None:
@@ -140,6 +155,7 @@ async def hear_all(
             noted(work, of, await work.until_over(subscription.next()), by="")
             if work.chance.random() < dozes and not work.calm:
                 await work.pause(1.0, 3.0)
+                await until_removed(work, of, subscription.position)
     finally:
         subscription.close()
 
