@@ -25,15 +25,16 @@ class Batch:
 
     def has_room(self, changes: tuple[Record, ...]) -> bool:
         """True if these can be written with the others; what is alone always can."""
+        size_bytes = sum(record.size_bytes for record in changes)
         return not self._records or (
             len(self._records) + len(changes) <= _OPERATIONS_MAX
-            and self._bytes + sum(map(_size, changes)) <= _BATCH_BYTES
+            and self._bytes + size_bytes <= _BATCH_BYTES
         )
 
     def add(self, changes: tuple[Record, ...]) -> None:
         for each in changes:
             self._records[each.key] = each
-            self._bytes += _size(each)
+            self._bytes += each.size_bytes
 
     def take(self) -> list[tuple[Record, ...]]:
         """Remove all changes; return them in pieces, each for one transaction."""
@@ -43,10 +44,6 @@ class Batch:
             records[first : first + _OPERATIONS_MAX]
             for first in range(0, len(records), _OPERATIONS_MAX)
         ]
-
-
-def _size(record: Record) -> int:
-    return len(record.key) + len(record.value or b"")
 
 
 async def pairs(

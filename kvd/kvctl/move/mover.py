@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 import attrs
@@ -24,6 +25,7 @@ from kvd.client import (
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 from kvd.kvctl.errors import SERVER_ERROR, Failed
+from kvd.kvctl.move.backlog import Backlog, BacklogReader
 from kvd.kvctl.move.comparison import Batch, Comparison, Names, pairs
 from kvd.kvctl.move.timeline import Step, Timeline
 from kvd.kvctl.transfer.record_writer import Store
@@ -119,6 +121,8 @@ class Mover:
     _overtaken: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
+    # True once the backlog has stopped shrinking: a busy source never leaves it empty.
+    _is_steady: bool = attrs.field(default=False, init=False)
     # True if a key was written, not only removed, since the last look.
     _has_put: bool = attrs.field(default=False, init=False)
     # Position up to which the watch or a comparison has told all changes.
@@ -162,9 +166,14 @@ class Mover:
         """True if the end would take no less time if it began later."""
         return (
             self._is_short
-            or (self.is_level and self._written is not None)
+            or (self._has_caught_up and self._written is not None)
             or self._preparations >= _TRIES  # programs write faster than it can follow
         )
+
+    @property
+    def _has_caught_up(self) -> bool:
+        """True if following for longer would not bring the target any closer."""
+        return self.is_level or self._is_steady
 
     @property
     def is_in_place(self) -> bool:
@@ -297,6 +306,7 @@ class Mover:
             self.complete = self.comparison
             self._written, self._written_bytes = set(), 0
             self._applied, self.is_level, self._overtaken = position, False, 0
+            self._is_steady = False
         timeline = Timeline(self.comparison.position, recreates=not self.is_in_place)
         batch = Batch()
         sides = self.source.records(only), self.target.records(only)
@@ -385,22 +395,21 @@ class Mover:
         looking.every(LOOK_SECONDS, lambda: Deferred.fromCoroutine(self._look(watch)))
         self._seen = _NO_LOOK
         self._is_following = True
-        batch = Batch()
-        next_change = watch.next()
+        reader = BacklogReader(self.source, watch)
+        reader.start()
+        previous_size = inf
         try:
             while True:
-                if not next_change.called:
-                    await self._write(batch)
-                    self._is_idle = True
-                change: Any = await next_change  # as the source's store knows it
+                self._is_idle = True
+                backlog = await reader.next()
                 self._is_idle = False
-                position, changes = self.source.changed(change)
-                self._has_put |= any(each.value is not None for each in changes)
-                await self._add(batch, changes)
-                if not self.imports:  # merging revisions would lose their order
-                    await self._write(batch)
-                self._applied = position
-                next_change = watch.next()
+                self._has_put |= backlog.has_put
+                # Only a backlog that reaches the present shows how much is left to do.
+                is_recent = backlog.position >= self._seen[0]
+                self._is_steady |= is_recent and backlog.size >= previous_size
+                previous_size = backlog.size if is_recent else inf
+                await self._write_backlog(backlog)
+                self._applied = backlog.position
         except _DENIED:
             raise
         except Closed:
@@ -411,9 +420,21 @@ class Mover:
             await deferLater(self._clock, LOOK_SECONDS)
         finally:
             self._is_idle = self._is_following = False
-            next_change.addErrback(lambda _: None)
             watch.close()
             looking.stop()
+
+    async def _write_backlog(self, backlog: Backlog) -> None:
+        """Write coalesced changes, in the source's order unless they are imported."""
+        if not self.imports and self.is_ahead and backlog.revisions > 1:
+            # Make up for the skipped changes first, so that no key's revision falls.
+            await self._raise_revision(backlog.position)
+        batch = Batch()
+        for group in backlog.groups():
+            for record in group:
+                await self._add(batch, (record,))
+            if not self.imports:  # merging revisions would lose their order
+                await self._write(batch)
+        await self._write(batch)
 
     async def _look(self, watch: Watch | V3Watch) -> None:
         """Find out how far behind the target is; end the watch if that is the moment."""
@@ -431,7 +452,7 @@ class Mover:
         is_over = self.is_switching and (
             is_still or (self._is_short and position == seen_position)
         )
-        is_late = self.is_preparing and self.is_level and not self.is_ready
+        is_late = self.is_preparing and self._has_caught_up and not self.is_ready
         if is_over or is_late:
             watch.close()
 

@@ -99,6 +99,11 @@ class Record:
         return abs(self.ttl - other.ttl) <= TTL_SECONDS + min(self.ttl // 10, 3)
 
     @property
+    def size_bytes(self) -> int:
+        """The length of the key and the value."""
+        return len(self.key) + len(self.value or b"")
+
+    @property
     def stays(self) -> bool:
         """True if the key has no time to live, neither its own nor a lease's."""
         return self.ttl is None and not self.lease

@@ -749,7 +749,7 @@ def test_a_bar_shows_the_keys_that_are_compared_and_then_the_changes_behind(clus
     clusters.until(lambda: source.member.seconds > before + 1)  # it is being written
     for number in range(5):
         put_all(source, {"/0": f"{number}"})
-    clusters.until(lambda: shown[-1] == (0, 5, "v3: 5 changes behind"))
+    clusters.until(lambda: shown[-1] == (0, 6, "v3: 6 changes behind"))
     fill("DEACTIVATE")
     clusters.until(lambda: shown[-1][:2] == (1, 1))
     switched(clusters, move, ends)

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
 from kvd.client.v3 import Compacted, Put, prefix
@@ -18,6 +19,7 @@ from kvd.kvctl.transfer.side import MARKER, is_supported
 from kvd.kvctl.transfer.v2_store import MigratedStore, V2Store
 from kvd.kvctl.transfer.v3_store import Leases, V3Store
 from tests.kvctl.move.test_move import slow
+from tests.kvctl.move.two_clusters import STEP_SECONDS
 
 KEYS = [f"/{directory}/{name}" for directory in "ab" for name in "uvwxyz"]
 RESTORED = 10**15  # a revision that only a restore reaches
@@ -160,6 +162,78 @@ def test_writes_during_the_copy_and_the_watch_keep_their_order(
     clusters.finish(ends)
     assert move.is_equal
     assert_preserved(clusters, api, imports)
+
+
+def delay_writes(store, clock, seconds):
+    """Add latency to each request that writes keys or the marker."""
+
+    def delayed(method):
+        async def call(self, argument):
+            await deferLater(clock, seconds)
+            await method(self, argument)
+
+        return call
+
+    kind = type(store)
+    names = "write", "import_all", "mark"
+    methods = {name: delayed(getattr(kind, name)) for name in names}
+    store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
+
+
+@apis
+@targets
+def test_a_move_catches_up_with_a_source_that_outpaces_the_target_requests(
+    clusters, api, imports
+):
+    source, random = clusters.source, Random(0)
+    move = move_of(clusters, api, imports, when_equal=False)
+    (mover,) = move.movers
+    mover.few_keys = len(KEYS) + 1
+    for cluster in (source, clusters.target):
+        put = cluster.v2.set if api == 2 else cluster.v3.put
+        for number in range(mover.few_keys):  # too many for a full final comparison
+            cluster.do(put(f"/old{number}", ""))
+    write_randomly(source, api, random, 50)
+    clock = source.side.v3.clock
+    delay_writes(mover.target, clock, STEP_SECONDS)
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    complete, lags = mover.complete, []
+    for step in range(120):
+        write_randomly(source, api, random, 4)
+        clusters.pass_time()
+        lags.append(mover.behind)
+        if step == 10:
+            move.switch()
+    assert mover.is_switching, "the switchover starts although the writer never pauses"
+    assert max(lags) < 200
+    stopped_seconds = clock.seconds()
+    clusters.finish(ends)
+    assert clock.seconds() - stopped_seconds < 5
+    assert api == 2 or mover.complete is complete, "no key had to be repaired"
+    assert move.is_equal
+    assert_preserved(clusters, api, imports)
+    assert position(clusters.target, api) > position(source, api)
+
+
+@targets
+def test_coalescing_does_not_reorder_keys_and_the_deletion_of_their_directory(
+    clusters, imports
+):
+    source = clusters.source
+    move = move_of(clusters, 2, imports, when_equal=False)
+    (mover,) = move.movers
+    delay_writes(mover.target, source.side.v3.clock, 1)
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    for key in ("/first", "/a/old"):
+        source.do(source.v2.set(key, "1"))
+    source.do(source.v2.delete("/a", recursive=True))
+    source.do(source.v2.set("/a/new", "1"))
+    clusters.until(lambda: "/a/new" in clusters.target.tree())
+    assert clusters.target.tree() == source.tree()
+    move.switch()
+    clusters.finish(ends)
 
 
 @apis
