@@ -70,9 +70,11 @@ class AuthApi:
     _authentication: Authentication
     _slices: SliceQueue
 
-    def resource(self) -> IResource:
-        """Return the application, which is unavailable without a cluster version."""
-        if not self._member.cluster.version:
+    def resource(self, request: server.Request) -> IResource:
+        """Return the application. Its routes fail without a cluster version."""
+        path = request.postpath or [b""]
+        is_known = path == [b"enable"] or path[0] in {b"users", b"roles"}
+        if is_known and not self._member.cluster.version:
             text = "Not capable of accessing auth feature during rolling upgrades."
             return ResponseResource(common_responses.message(500, text))
         return self.app.resource()

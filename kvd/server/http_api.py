@@ -88,9 +88,9 @@ class HttpApi:
         return _reject_writes(request) or self._members.machines()
 
     @app.route("/v2/auth/", branch=True)
-    def auth(self, _request: Request) -> IResource:
+    def auth(self, request: Request) -> IResource:
         """Manage users and roles, and enable or disable authentication."""
-        return self._auth.resource()
+        return self._auth.resource(request)
 
     @app.route("/v2/stats/", branch=True)
     def stats(self, _request: Request) -> IResource:

@@ -156,6 +156,12 @@ def test_until_the_cluster_has_a_version_nothing_can_be_asked(port):
         assert message(ask(port, "GET", target)) == refusal
 
 
+@pytest.mark.parametrize("rest", ["", "x", "usersx", "enable/", "enable/x"])
+def test_unknown_auth_path_is_not_found_without_a_cluster_version(port, rest):
+    port.cluster.version = ""
+    assert ask(port, "GET", f"/v2/auth/{rest}").status == 404
+
+
 @pytest.mark.parametrize(
     ("target", "body", "text"),
     [
