@@ -214,6 +214,9 @@ class ClientPort(HttpPort):
         has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
         if len(request.path) > _PATH_LENGTH_MAX and not has_key:
             return NOT_FOUND
+        if request.path.startswith("//"):
+            # werkzeug would strip the slashes, and match a path that route() never saw.
+            return NOT_FOUND
         await self.member.late_imports.wait()
         size = len(request.path) + len(request.body)
         if not self.slices.has_time(size):

@@ -82,6 +82,12 @@ def test_methods_are_matched_exactly(example, method):
     assert (response.status, response["Allow"]) == (405, "GET")
 
 
+@pytest.mark.parametrize("path", ["//v2/keys/a", "/%2Fv2/members", "//metrics"])
+def test_extra_leading_slashes_reach_no_route(path):
+    """Only CONNECT skips the redirect to a clean path."""
+    assert Port().request("CONNECT", path).body == b"404 page not found\n"
+
+
 def test_long_header_names_stay_out_of_twisteds_cache(example):
     Port().request("GET", "/echo/a", headers=f"{'a' * 65}: 1\r\nShort: 2\r\n")
     assert sorted(example.names) == [b"Host", b"Short"]
