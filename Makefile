@@ -22,7 +22,7 @@ WAITING_WORKERS ?= 4
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # The rooms of which every branch is tested, each by its own tests; the slow ones would take
 # twice their time where branches are counted, and none is theirs alone.
-COMPLETE := raft apply v2 v3 storage
+COMPLETE := raft replica/apply store/v2 store/mvcc replica/storage
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PIP_ROOT_USER_ACTION := ignore
@@ -80,7 +80,7 @@ native: $(TESTS)
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
 # The packages whose tests are in memory and fast. Keep their total under a minute.
-QUICK := raft apply v2 v3 cluster storage node grpc
+QUICK := raft replica/apply store/v2 store/mvcc store/membership replica/storage replica/node frontend/grpc
 quick: lint imports ## lint and run the fast unit tests, in under a minute
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
@@ -149,7 +149,7 @@ browser: $(TESTS) ## test the web UI in Debian's Chromium
 # Planted bugs stay with the source, for what is compiled cannot be patched. All of integration
 # is for a release.
 ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/test_process.py \
-	tests/storage/test_disk.py
+	tests/replica/storage/test_disk.py
 # make test runs them on native code alone; what they find there they would find in the source.
 ELSEWHERE = $(if $(ONCE),$(ON_NATIVE:%=--ignore=%))
 
@@ -179,11 +179,11 @@ deb: compiled ## build a Debian package for this machine's Debian release
 release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
 	@bash tools/release.sh $(BIN)/python $(VERSIONS)
 
-# To be run after an option was added or changed in kvd/options.
+# To be run after an option was added or changed in kvd/server/options.
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
 
-proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/v3
+proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/store/mvcc
 	@$(BIN)/python tools/schema.py
 
 news: $(TESTS) ## preview the release notes of the next release

@@ -40,34 +40,37 @@ VERSION = (
 # With KVD_COMPILE=1 mypyc makes native code of what each request passes;
 # docs/design/compiled.rst says how it is written, and why some of it is left out.
 COMPILED = {
-    "": "errors histogram machine sorted_map turn value_class",
+    "": "errors",
+    "base": "completion histogram sorted_map turn value_class",
+    "base/gocompat": "strings",
+    "base/process": "main_loop",
+    "frontend/admin": "audit_log request_counts",
+    "frontend/grpc": "*",
+    "frontend/ui": "change_memory change_rates changes",
+    "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
+    "frontend/v3": "audit authorization availability calls headers key_checks "
+    "key_responses keys leader_numbers lease_clock lease_deadlines leases quota "
+    "unapplied_leases v2_users waiting_line watch_responses watches",
+    "net/http": "address_shares admission channel chunked_body common_responses "
+    "exchange headers json_text long_forms long_responses query request_line "
+    "request_parser response_framing slices stalled_clients write_buffer",
+    "net/http2": "*",
+    "net/listeners": "poll_set",
+    "net/tls": "records",
     "raft": "*",
-    "apply": "*",
-    "v2": "*",
-    "v3": "accounts change_log importing interval_tree intervals leases machine "
-    "permissions plain_puts ranges records refusals results snapshot "
-    "store stored transaction watchers",
-    "cluster": "*",
-    "node": "*",
-    "operations": "audit_log request_counts",
-    "go": "strings",
-    "http": "address_shares admission channel chunked_body common_responses exchange "
-    "headers json_text long_forms long_responses query request_line request_parser "
-    "response_framing slices stalled_clients write_buffer",
-    "http2": "*",
-    "grpc": "*",
-    "api_v2": "audit authorization key_json key_params key_responses keys watches",
-    "api_v3": "audit authorization availability calls headers key_checks key_responses keys "
-    "leader_numbers lease_clock lease_deadlines leases quota unapplied_leases v2_users "
-    "waiting_line watch_responses watches",
-    "peer": "message_stream peer_counts send_queue transport",
-    "ports": "poll_set",
-    "process": "main_loop",
-    "web": "change_memory change_rates changes",
-    "storage": "disk log_state persistence records segments snapshots wal worker",
-    "tls": "records",
+    "replica/apply": "*",
+    "replica/node": "*",
+    "replica/storage": "disk log_state persistence records segments snapshots wal "
+    "worker",
+    "replica/transport": "message_stream peer_counts send_queue transport",
+    "store": "state_machine",
+    "store/membership": "*",
+    "store/mvcc": "accounts change_log importing interval_tree intervals leases "
+    "machine permissions plain_puts ranges records refusals results snapshot store "
+    "stored transaction watchers",
+    "store/v2": "*",
 }
-INTERPRETED = ("kvd/v2/accounts.py",)
+INTERPRETED = ("kvd/store/v2/accounts.py",)
 # So many have work for all processors to the end, and leave memory for each compiler.
 C_FILES = 16
 
@@ -167,8 +170,8 @@ setup(
     packages=[*find_packages(include=["kvd", "kvd.*"]), "twisted.plugins"],
     package_data={
         "kvd": ["py.typed"],
-        "kvd.v3": ["*.pyi", "*.binpb"],
-        "kvd.web": ["page/**/*"],
+        "kvd.store.mvcc": ["*.pyi", "*.binpb"],
+        "kvd.frontend.ui": ["page/**/*"],
     },
     include_package_data=False,
     ext_modules=compiled(),

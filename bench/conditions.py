@@ -22,7 +22,7 @@ from importlib.util import find_spec
 
 import twisted
 
-found = find_spec("kvd.value_class")
+found = find_spec("kvd.base.value_class")
 options = sysconfig.get_config_var("CONFIG_ARGS") or ""
 print(json.dumps({
     "python": f"{platform.python_implementation()} {platform.python_version()}",

@@ -43,14 +43,14 @@ TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 PROGRAM = """
 import itertools, operator, signal, time
 from functools import partial
-from kvd.process import host
+from kvd.base.process import host
 slow = map(operator.mul, iter(time.monotonic, None), itertools.repeat(0.01))
 host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=slow.__next__)
 def put_off(*_):
     from twisted.internet import reactor
     reactor.callFromThread(lambda: [call.delay(1e6) for call in reactor.getDelayedCalls()])
 signal.signal(signal.SIGUSR1, put_off)
-from kvd.command import main
+from kvd.cli.command import main
 main()
 """
 OPTIONS = {"heartbeat-interval": 10, "election-timeout": 100, "hang-timeout": 0}

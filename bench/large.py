@@ -22,7 +22,7 @@ from conditions import longest_turn, turn_counts
 from table import Load
 from v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
 
-from kvd.v3 import messages as pb
+from kvd.store.mvcc import messages as pb
 from tests.servers import Server
 
 PROBE_SECONDS = 0.02

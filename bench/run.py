@@ -39,8 +39,8 @@ from conditions import Machine, ProcessorTime, use_build
 from loads import KEYS, fan_out, load_keys, wrk
 from table import BenchFailed, Figure, Load, table
 
+from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
-from kvd.tls.generate import generate
 from tests.servers import (
     HOST,
     Make,

@@ -20,10 +20,10 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from kvd.machine import at_once
-from kvd.v2.commands import Command, Op, encode_command
-from kvd.v2.machine import V2
-from kvd.v2.tree import Directory, make_file
+from kvd.store.state_machine import at_once
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
+from kvd.store.v2.tree import Directory, make_file
 
 KEYS_MAX = 5_000_000
 VALUE_BYTES = 32

@@ -17,8 +17,8 @@ from typing import Any, Final
 import grpc
 from soak_judge import GuardedKey, HeardEvents, Violation, judge_list, record_of
 
+from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
-from kvd.v3 import messages as pb
 from tests.servers import HOST, Make, Server
 
 KINDS: Final = ("configmaps", "events", "nodes", "pods")

@@ -16,9 +16,9 @@ from hpack import Encoder
 from loads import PATIENCE_SECONDS, VALUE, Clients
 from table import BenchFailed, Load
 
-from kvd.grpc.messages import prefix
-from kvd.http2 import frames
-from kvd.v3 import messages as pb
+from kvd.frontend.grpc.messages import prefix
+from kvd.net.http2 import frames
+from kvd.store.mvcc import messages as pb
 from tests.servers import HOST, Server
 
 KEYS = 10_000

@@ -7,7 +7,7 @@ from pathlib import Path
 from sphinx import addnodes
 from zope.interface.interface import InterfaceClass
 
-from kvd.deprecation import RENAMED
+from kvd.base.deprecation import RENAMED
 
 HERE = Path(__file__).parent
 

@@ -5,18 +5,18 @@ See also :mod:`kvd.embedding` and :mod:`kvd.client`. Internal modules of the ``k
 package may change between releases.
 """
 
+from kvd.base.deprecation import renamed_in_module
+from kvd.base.process.clock import use_monotonic_clock
+from kvd.base.process.host import Embedded, Standalone
 from kvd.config import Config
-from kvd.deprecation import renamed_in_module
 from kvd.errors import (
     ConfigError,
     InvariantViolated,
     KvdError,
     StorageError,
 )
-from kvd.options.load import Loaded, load
-from kvd.process.clock import use_monotonic_clock
-from kvd.process.host import Embedded, Standalone
-from kvd.proxy.service import ProxyService
+from kvd.server.options.load import Loaded, load
+from kvd.server.proxy.service import ProxyService
 from kvd.server.service import KvdService
 
 __all__ = [

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import attrs
 
-from kvd.go.flags import duration_seconds
+from kvd.base.gocompat.flags import duration_seconds
 
 _T = TypeVar("_T")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
-from kvd.operations.audit_log import WRITE_SECONDS, AuditLog
+from kvd.frontend.admin.audit_log import WRITE_SECONDS, AuditLog
 from tests.client_port import NOW_NS
 
 

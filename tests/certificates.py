@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 from collections.abc import Sequence
 
-from kvd.kvctl import program
-from kvd.kvctl.streams import Streams
+from kvd.cli.kvctl import program
+from kvd.cli.kvctl.streams import Streams
 
 
 def make_certificates(words: Sequence[str]) -> None:

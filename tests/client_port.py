@@ -13,26 +13,26 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides
 
-from kvd.api_v2.audit import Audit
-from kvd.api_v2.client_port import ClientPort
-from kvd.api_v3.calls import Rpcs
-from kvd.cluster.machine import ClusterMachine
-from kvd.cluster.members import MemberRecord
+from kvd.base.process.late_imports import LateImports
+from kvd.base.turn import AfterReading
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
-from kvd.machine import Applying
-from kvd.node.interfaces import Applied, MemberStatus
-from kvd.node.raft_traffic import RaftTraffic
-from kvd.operations.password_checks import PasswordChecks
-from kvd.operations.served_member import ServedMember
-from kvd.process.late_imports import LateImports
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.v2.audit import Audit
+from kvd.frontend.v3.calls import Rpcs
 from kvd.raft.messages import ConfigChange, Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
+from kvd.replica.node.interfaces import Applied, MemberStatus
+from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.server.http_api import HttpApi
-from kvd.turn import AfterReading
-from kvd.v2.auth import Auth
-from kvd.v2.machine import V2
-from kvd.v3.machine import V3, at_once
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.mvcc.machine import V3, at_once
+from kvd.store.state_machine import Applying
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
 
 NOW_NS = 1_700_000_000 * 10**9  # Tue, 14 Nov 2023 22:13:20 GMT
 MEMBER_ID = 0xD15CD804F6DE6AAF

@@ -12,9 +12,9 @@ from hypothesis import HealthCheck, settings
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
-import kvd.value_class
-from kvd.process.gc_pauses import YOUNG_MAX
-from kvd.process.logs import is_compiled
+import kvd.base.value_class
+from kvd.base.process.gc_pauses import YOUNG_MAX
+from kvd.base.process.logs import is_compiled
 
 # No test fails because the machine is busy.
 settings.register_profile(
@@ -28,7 +28,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 # "compiled" where the Makefile means to test native code.
 if (os.environ.get("KVD_TESTED") == "compiled") != is_compiled():
-    raise pytest.UsageError(f"tests found {kvd.value_class.__file__}")
+    raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -19,7 +19,7 @@ import pytest
 
 _CONTEXT = get_context("forkserver")
 _CONTEXT.set_forkserver_preload(
-    ["kvd.server.service", "kvd.tap", "twisted.scripts._twistd_unix", __name__]
+    ["kvd.server.service", "kvd.cli.tap", "twisted.scripts._twistd_unix", __name__]
 )
 
 
@@ -97,7 +97,7 @@ def _run(
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = ["kvd", *options]
-    from kvd.command import main
+    from kvd.cli.command import main
 
     try:
         main()

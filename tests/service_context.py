@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvd.api_v3.context import ServiceContext
+from kvd.base.turn import AfterReading
 from kvd.config import Config
-from kvd.turn import AfterReading
+from kvd.frontend.v3.context import ServiceContext
 
 
 def service_context(

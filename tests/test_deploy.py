@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from kvd.config import Config
-from kvd.options.load import load
+from kvd.server.options.load import load
 from tests.integration.conftest import require
 from tests.servers import missing_tools
 

@@ -18,15 +18,15 @@ from pathlib import Path
 import attrs
 import pytest
 
-from kvd.api_v2.key_responses import ERRORS
 from kvd.config import Config
-from kvd.diagnostics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
-from kvd.diagnostics.table import ETCD, OWN, PROCESS
-from kvd.operations.versions import SERVER_VERSION
-from kvd.options.document import SECTIONS
-from kvd.options.load import load
-from kvd.options.table import DEPRECATED_NAMES, OPTIONS
-from kvd.options.unsupported_options import UNHONOURED, UNHONOURED_BY_NAME
+from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.frontend.metrics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
+from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
+from kvd.frontend.v2.key_responses import ERRORS
+from kvd.server.options.document import SECTIONS
+from kvd.server.options.load import load
+from kvd.server.options.table import DEPRECATED_NAMES, OPTIONS
+from kvd.server.options.unsupported_options import UNHONOURED, UNHONOURED_BY_NAME
 
 ROOT = Path(__file__).parent.parent
 REWRITE = os.environ.get("KVD_REWRITE") == "1"
@@ -204,7 +204,7 @@ def test_the_configuration_page_lists_every_option_and_every_limit():
 
 
 def test_the_page_for_operators_lists_every_metric():
-    """Nothing else is served: see tests/diagnostics/test_exposition.py."""
+    """Nothing else is served: see tests/frontend/metrics/test_exposition.py."""
     page = ROOT / "docs" / "monitoring.rst"
     tables = {"metrics": metrics_table()}
     check(page, with_tables(page.read_text(encoding="utf-8"), tables))

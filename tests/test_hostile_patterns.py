@@ -17,7 +17,7 @@ from tests.turns import TURN_MAX_MS, turn_ms
 
 ROOT = Path(kvd.__file__).parent
 # They run in processes of their own, beside a member.
-BESIDE = ("kvd.client.", "kvd.kvctl.", "kvd.testing.")
+BESIDE = ("kvd.client.", "kvd.cli.kvctl.", "kvd.testing.")
 FUNCTIONS = frozenset(
     ("compile", "match", "fullmatch", "search", "sub", "subn", "split")
 ) | {"findall", "finditer"}
@@ -39,43 +39,43 @@ def option(unit: str, end: str = "") -> bytes:
 # What each pattern has most work with: it nearly matches, and does not at the very end, or
 # it matches in as many pieces as possible. Patterns of text get it decoded.
 WORST = {
-    "kvd.backup._DATED": [fill("0")],
-    "kvd.discovery.registry._DIGITS": [fill("0")],
-    "kvd.go.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],
-    "kvd.go.strings._MEDIA_PARAMETER": [
+    "kvd.cli.backup._DATED": [fill("0")],
+    "kvd.server.discovery.registry._DIGITS": [fill("0")],
+    "kvd.base.gocompat.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],
+    "kvd.base.gocompat.strings._MEDIA_PARAMETER": [
         fill("\\(", begin=';a="'),
         fill("\\", begin=';a="'),
         fill(" ", begin=";"),
         fill("a", begin=";"),
         fill("a", begin=";a="),
     ],
-    "kvd.go.strings._MEDIA_TYPE": [
+    "kvd.base.gocompat.strings._MEDIA_TYPE": [
         fill("a"),
         fill("a", "("),
         fill("a", begin="a/"),
         fill("a", "(", "a/"),
     ],
-    "kvd.go.strings._TOKEN": [fill("a"), fill("a", "(")],
-    "kvd.http_client._REJECTION": [fill("certificat"), fill("unknown c")],
-    "kvd.http.chunked_body._HEX": [fill("a"), fill("a", "x")],
-    "kvd.http.chunked_body._SIZE_LINE": [
+    "kvd.base.gocompat.strings._TOKEN": [fill("a"), fill("a", "(")],
+    "kvd.net.http_client._REJECTION": [fill("certificat"), fill("unknown c")],
+    "kvd.net.http.chunked_body._HEX": [fill("a"), fill("a", "x")],
+    "kvd.net.http.chunked_body._SIZE_LINE": [
         fill("a"),
         fill("a", begin="1;"),
         fill(" ", "x", "1"),
     ],
-    "kvd.api_v2.authentication._BASE64": [
+    "kvd.frontend.v2.authentication._BASE64": [
         fill("YTph"),
         fill("YTph", "!"),
         fill("YTph", "="),
     ],
-    "kvd.go.json_struct._BRACKETS": [fill("a")],
-    "kvd.go.json_struct._NO_CHARACTER": [fill("\u00e9")],
-    "kvd.go.json_struct._STRING": [
+    "kvd.base.gocompat.json_struct._BRACKETS": [fill("a")],
+    "kvd.base.gocompat.json_struct._NO_CHARACTER": [fill("\u00e9")],
+    "kvd.base.gocompat.json_struct._STRING": [
         fill("a", begin='"'),
         fill("\\", begin='"'),
         fill("a\\n", begin='"'),
     ],
-    "kvd.http.headers._CREDENTIALS_LINE": [
+    "kvd.net.http.headers._CREDENTIALS_LINE": [
         each[: 16 << 10]  # longer blocks are not looked at with it
         for each in (
             fill("a ", begin="Authorization: "),
@@ -84,51 +84,54 @@ WORST = {
             fill("Authorization: "),
         )
     ],
-    "kvd.http.headers._DIGITS": [fill("1"), fill("1", "x")],
-    "kvd.http.bridge._HEADER_NAME": [fill("a")],
-    "kvd.http.headers.HOST": [fill("a"), fill("a", "/")],
-    "kvd.http.request_parser._HEAD_END": [fill("\n\r"), fill("\r")],
-    "kvd.api_v2.members._ID": [fill("0"), fill("0", "x")],
-    "kvd.http.request_line._ABSOLUTE": [fill("a")],
-    "kvd.http.request_line._PORT": [fill("1", begin=":"), fill("1", "x", begin=":")],
-    "kvd.http.request_line._VERSION": [fill("HTTP/1.1")],
-    "kvd.api_v2.discovery_tokens._DIGITS": [fill("1")],
-    "kvd.options.values._PACKAGE": [option("a"), option("a", "!")],
-    "kvd.options.discovery_types._DOMAIN": [
+    "kvd.net.http.headers._DIGITS": [fill("1"), fill("1", "x")],
+    "kvd.net.http.bridge._HEADER_NAME": [fill("a")],
+    "kvd.net.http.headers.HOST": [fill("a"), fill("a", "/")],
+    "kvd.net.http.request_parser._HEAD_END": [fill("\n\r"), fill("\r")],
+    "kvd.frontend.v2.members._ID": [fill("0"), fill("0", "x")],
+    "kvd.net.http.request_line._ABSOLUTE": [fill("a")],
+    "kvd.net.http.request_line._PORT": [
+        fill("1", begin=":"),
+        fill("1", "x", begin=":"),
+    ],
+    "kvd.net.http.request_line._VERSION": [fill("HTTP/1.1")],
+    "kvd.frontend.v2.discovery_tokens._DIGITS": [fill("1")],
+    "kvd.server.options.values._PACKAGE": [option("a"), option("a", "!")],
+    "kvd.server.options.discovery_types._DOMAIN": [
         option("a"),
         option("a.", "!"),
         option("a-", "!"),
         option(f"{'a' * 62}-."),
     ],
-    "kvd.options.discovery_types._PRINTABLE": [option("a", " ")],
-    "kvd.options.discovery_types._SUFFIX": [option("a"), option("a-")],
-    "kvd.storage.tail._SEAL_NAME": [fill("0"), fill("0-")],
-    "kvd.options.values._VERSION": [option("1"), option("1.")],
-    "kvd.options.values._NO_PATH": [fill("a")],
-    "kvd.options.values._CONTROL": [option("a")],
-    "kvd.options.values._DIGITS": [option("1")],
-    "kvd.options.values._HOST": [option("a", "!")],
-    "kvd.go.flags._DURATION": [
+    "kvd.server.options.discovery_types._PRINTABLE": [option("a", " ")],
+    "kvd.server.options.discovery_types._SUFFIX": [option("a"), option("a-")],
+    "kvd.replica.storage.tail._SEAL_NAME": [fill("0"), fill("0-")],
+    "kvd.server.options.values._VERSION": [option("1"), option("1.")],
+    "kvd.server.options.values._NO_PATH": [fill("a")],
+    "kvd.server.options.values._CONTROL": [option("a")],
+    "kvd.server.options.values._DIGITS": [option("1")],
+    "kvd.server.options.values._HOST": [option("a", "!")],
+    "kvd.base.gocompat.flags._DURATION": [
         option("1"),
         option("1m", "!"),
         option("1.1m", "1"),
     ],
-    "kvd.api_v3.json_body._BLANKS": [fill(" ", "a")],
-    "kvd.api_v3.json_body._INTEGER": [fill("1", "x"), fill("0")],
-    "kvd.api_v3.json_body._NO_CHARACTER": [fill("a")],
-    "kvd.api_v3.json_body._NOT_BASE64": [fill("a"), fill("a", "=")],
-    "kvd.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],  # of refusals only
-    "kvd.http2.request_head._NAME": [fill("a"), fill("a", "A")],
-    "kvd.http2.request_head._NOT_IN_VALUE": [fill("a")],
-    "kvd.http2.request_head._USUAL_TIMEOUT": [fill("1")],
+    "kvd.frontend.v3.json_body._BLANKS": [fill(" ", "a")],
+    "kvd.frontend.v3.json_body._INTEGER": [fill("1", "x"), fill("0")],
+    "kvd.frontend.v3.json_body._NO_CHARACTER": [fill("a")],
+    "kvd.frontend.v3.json_body._NOT_BASE64": [fill("a"), fill("a", "=")],
+    "kvd.frontend.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],  # of refusals only
+    "kvd.net.http2.request_head._NAME": [fill("a"), fill("a", "A")],
+    "kvd.net.http2.request_head._NOT_IN_VALUE": [fill("a")],
+    "kvd.net.http2.request_head._USUAL_TIMEOUT": [fill("1")],
     # Of durations only.
-    "kvd.go.flags._PIECE": [option("1m"), option("1", "m"), option("1.1m")],
-    "kvd.tls.material._PEM_LINE": [
+    "kvd.base.gocompat.flags._PIECE": [option("1m"), option("1", "m"), option("1.1m")],
+    "kvd.net.tls.material._PEM_LINE": [
         fill("-"),
         fill("-----BEGIN "),
         fill("-----BEGIN A"),
     ],
-    "kvd.go.urls._PEER_URL": [
+    "kvd.base.gocompat.urls._PEER_URL": [
         fill(unit, begin="http://")[: 4 << 10]  # longer ones are not looked at with it
         for unit in ("a", "a@", "@", "%41", "%25", "[", ":", "a:1?", "a:1#%")
     ]

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import kvd
-from kvd.process.logs import release
+from kvd.base.process.logs import release
 
 ROOT = Path(__file__).parent.parent
 
@@ -119,8 +119,8 @@ def test_the_command_is_an_entry_point(wheel):
     archive = zipfile.ZipFile(wheel)
     (name,) = [each for each in archive.namelist() if each.endswith("entry_points.txt")]
     names = archive.read(name).decode()
-    assert "kvd = kvd.command:main" in names
-    assert "kvctl = kvd.kvctl.__main__:main" in names
+    assert "kvd = kvd.cli.command:main" in names
+    assert "kvctl = kvd.cli.kvctl.__main__:main" in names
 
 
 def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):

@@ -1,5 +1,5 @@
 """
-Compiles ``proto/`` into the descriptor set and the type stubs in ``kvd/v3``.
+Compiles ``proto/`` into the descriptor set and the type stubs in ``kvd/store/mvcc``.
 
 Run it with ``make proto``. A test fails if its output is out of date.
 """
@@ -20,7 +20,7 @@ from google.protobuf.descriptor_pb2 import (
 
 ROOT = Path(__file__).parent.parent
 SOURCES = ROOT / "proto"
-OUTPUT = ROOT / "kvd" / "v3"
+OUTPUT = ROOT / "kvd" / "store" / "mvcc"
 DESCRIPTOR_SET = "schema.binpb"
 STUBS = "messages.pyi"
 # Each file comes after those that it imports. This is also the order of METHODS.

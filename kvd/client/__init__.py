@@ -7,6 +7,8 @@ exported here are stable. Other names may change between releases.
 .. versionadded:: 1.0
 """
 
+from kvd.base.deprecation import renamed_in_module
+from kvd.base.process.clock import use_monotonic_clock
 from kvd.client.client import Client
 from kvd.client.errors import (
     Attempt,
@@ -38,8 +40,6 @@ from kvd.client.tls import TLS
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 from kvd.client.watch import Change, Relisted, Watch
 from kvd.client.wire import Request
-from kvd.deprecation import renamed_in_module
-from kvd.process.clock import use_monotonic_clock
 
 __all__ = [
     "TLS",

@@ -11,6 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.reactor import Reactor
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
@@ -19,7 +20,6 @@ from kvd.client.retries import Retries
 from kvd.client.tls import TLS
 from kvd.client.values import Member
 from kvd.client.wire import Http, Request, Wire
-from kvd.reactor import Reactor
 
 
 def _or_usual(limits: Limits | None) -> Limits:

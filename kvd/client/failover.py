@@ -21,7 +21,7 @@ from kvd.client.errors import (
 from kvd.client.hold import closing
 from kvd.client.limits import Limits
 from kvd.client.wire import Answer, Request, Wire
-from kvd.http_client import Lost, NotSent, TooLong
+from kvd.net.http_client import Lost, NotSent, TooLong
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from kvd.deprecation import renamed
+from kvd.base.deprecation import renamed
 
 
 @renamed(silent_seconds="watch_idle_seconds")

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.deprecation import renamed
 from kvd.client.errors import (
     ClientError,
     KeysError,
@@ -19,7 +20,6 @@ from kvd.client.errors import (
     RequestRejected,
     Unacknowledged,
 )
-from kvd.deprecation import renamed
 
 T = TypeVar("T")
 AGAIN_SECONDS: Final = 0.2

@@ -23,8 +23,8 @@ from twisted.internet.ssl import (
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvd.deprecation import renamed
-from kvd.http_client import HostCheck
+from kvd.base.deprecation import renamed
+from kvd.net.http_client import HostCheck
 
 
 @renamed(authorities="ca_certificates")

@@ -22,11 +22,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.iweb import IPolicyForHTTPS, IResponse
 
+from kvd.base.deprecation import renamed
+from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS, Policy
-from kvd.deprecation import renamed
-from kvd.http_client import Body, answered, collect_body, connection_pool
-from kvd.reactor import Reactor
+from kvd.net.http_client import Body, answered, collect_body, connection_pool
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"

@@ -20,11 +20,11 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from zope.interface import implementer
 
 from kvd.client.endpoints import endpoint_of
-from kvd.http.call_queue import CallQueue
-from kvd.http.calls import STOPPED, Call, CallRequest, header_lines
-from kvd.http.exchange import Client, Response
-from kvd.http_client import Lost, NotSent
-from kvd.v2.accounts import ROOT
+from kvd.net.http.call_queue import CallQueue
+from kvd.net.http.calls import STOPPED, Call, CallRequest, header_lines
+from kvd.net.http.exchange import Client, Response
+from kvd.net.http_client import Lost, NotSent
+from kvd.store.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
 _NOT_YET = "the embedded member is not serving requests yet"

@@ -10,7 +10,7 @@ from kvd.client.endpoints import endpoints_of
 from kvd.client.v3 import Client as V3Client
 from kvd.embedding.inprocess import ENDPOINT, InProcess
 from kvd.server.service import KvdService
-from kvd.v2.accounts import ROOT
+from kvd.store.v2.accounts import ROOT
 
 AnyClient = TypeVar("AnyClient", Client, V3Client)
 

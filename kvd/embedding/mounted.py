@@ -13,13 +13,13 @@ from twisted.web.resource import IResource, Resource
 from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
-from kvd.http.call_queue import CallQueue
-from kvd.http.calls import Call, CallRequest, header_lines
-from kvd.http.common_responses import plain_error
-from kvd.http.exchange import Client, Response
-from kvd.http.response_framing import LENGTH_MAX, REASONS
+from kvd.net.http.call_queue import CallQueue
+from kvd.net.http.calls import Call, CallRequest, header_lines
+from kvd.net.http.common_responses import plain_error
+from kvd.net.http.exchange import Client, Response
+from kvd.net.http.response_framing import LENGTH_MAX, REASONS
+from kvd.net.tls.port import peer_names
 from kvd.server.service import KvdService
-from kvd.tls.port import peer_names
 
 if TYPE_CHECKING:
     from twisted.web.server import Request

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias, cast
 
 import attrs
 
-from kvd.value_class import ValueClass
+from kvd.base.value_class import ValueClass
 
 NOBODY: Final = 0
 ENTRIES_MAX: Final = 20_000

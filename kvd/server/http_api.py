@@ -1,7 +1,7 @@
 """
 The HTTP API of a member: the root Klein application, which mounts all the others.
 
-kvd's listener renders it through :mod:`kvd.http.bridge`, and an application's own
+kvd's listener renders it through :mod:`kvd.net.http.bridge`, and an application's own
 ``Site`` through :func:`kvd.embedding.resource`. Before a request gets here, the client
 port has checked its host, path and origin, and limited the size of its body.
 
@@ -20,20 +20,20 @@ from twisted.web.resource import IResource
 from twisted.web.server import Request
 from werkzeug.exceptions import NotFound
 
-from kvd.api_v2.auth import AuthApi
-from kvd.api_v2.client_port import ClientPort
-from kvd.api_v2.discovery_tokens import Tokens
-from kvd.api_v2.imports import Imports
-from kvd.api_v2.members import MembersApi
-from kvd.api_v2.stats import StatsApi
-from kvd.http.common_responses import METRICS, method_not_allowed
-from kvd.http.exchange import Answer, PendingAnswer, Reply, Response
-from kvd.http.resources import default_errors, endpoint, mapper, parsed
-from kvd.operations.log_level import put_log_level
-from kvd.operations.status import Status, alive, ready
-from kvd.operations.variables import variables
+from kvd.frontend.admin.log_level import put_log_level
+from kvd.frontend.admin.status import Status, alive, ready
+from kvd.frontend.admin.variables import variables
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.ui.page_files import is_entry, redirect_to_ui
+from kvd.frontend.v2.auth import AuthApi
+from kvd.frontend.v2.discovery_tokens import Tokens
+from kvd.frontend.v2.imports import Imports
+from kvd.frontend.v2.members import MembersApi
+from kvd.frontend.v2.stats import StatsApi
+from kvd.net.http.common_responses import METRICS, method_not_allowed
+from kvd.net.http.exchange import Answer, PendingAnswer, Reply, Response
+from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
 from kvd.server.web_page import WebPage
-from kvd.web.page_files import is_entry, redirect_to_ui
 
 _READS: Final = ("GET", "HEAD")
 

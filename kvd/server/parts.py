@@ -8,50 +8,50 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from kvd.api_v2.audit import Audit as AuditOfV2
-from kvd.api_v2.client_port import ClientPort
-from kvd.api_v3.audit import Audit as AuditOfV3
-from kvd.api_v3.context import ServiceContext
-from kvd.api_v3.quota import untaken_bytes_max
-from kvd.apply.applier import Applier
-from kvd.bootstrap.forced_log import removals
-from kvd.bootstrap.identity import CLUSTER_VERSION, Log
-from kvd.cluster.facts import ClusterFacts
-from kvd.cluster.folders import FolderIds
-from kvd.cluster.machine import ClusterMachine
+from kvd.base.process.host import Process, StallWatchdog
+from kvd.base.process.late_imports import LateImports
+from kvd.base.reactor import Reactor
+from kvd.base.turn import AfterReading
 from kvd.config import Config
-from kvd.machine import StateMachine
-from kvd.node.context import NodeContext
-from kvd.node.node import Node
-from kvd.node.settings import NodeSettings
-from kvd.operations.audit_log import AuditLog
-from kvd.operations.metrics_port import MetricsPort, metrics_settings
-from kvd.operations.password_checks import LowPriorityThreads, PasswordChecks
-from kvd.operations.process_diagnosis import ProcessDiagnosis
-from kvd.operations.served_member import ServedMember
-from kvd.peer.connector import Connect
-from kvd.peer.settings import PeerIdentity, PeerSettings
-from kvd.peer.transport import AmpTransport
-from kvd.process.host import Process, StallWatchdog
-from kvd.process.late_imports import LateImports
+from kvd.frontend.admin.audit_log import AuditLog
+from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
+from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
+from kvd.frontend.admin.process_diagnosis import ProcessDiagnosis
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.ui.member_report import METRICS
+from kvd.frontend.v2.audit import Audit as AuditOfV2
+from kvd.frontend.v3.audit import Audit as AuditOfV3
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.quota import untaken_bytes_max
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
-from kvd.reactor import Reactor
+from kvd.replica.apply.applier import Applier
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.node import Node
+from kvd.replica.node.settings import NodeSettings
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.folder import Folder
+from kvd.replica.storage.persistence import Storage
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from kvd.replica.transport.transport import AmpTransport
+from kvd.server.bootstrap.forced_log import removals
+from kvd.server.bootstrap.identity import CLUSTER_VERSION, Log
 from kvd.server.v3_api import V3Api
 from kvd.server.web_page import EARLY, WebPage
-from kvd.storage.data_dir import Identity
-from kvd.storage.folder import Folder
-from kvd.storage.persistence import Storage
-from kvd.turn import AfterReading
-from kvd.v2.auth import Auth
-from kvd.v2.machine import V2
-from kvd.v3.machine import V3
-from kvd.web.member_report import METRICS
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.folders import FolderIds
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
+from kvd.store.state_machine import StateMachine
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
 
 if TYPE_CHECKING:
     from twisted.web.resource import IResource
 
-    from kvd.diagnostics.exposition import Exposition
+    from kvd.frontend.metrics.exposition import Exposition
 
 _REQUEST_SECONDS = 5.0  # time limit of requests as in etcd, plus two election timeouts
 _MACHINE_BYTES = 2 << 20  # maximum size of a command without its value
@@ -418,8 +418,8 @@ class Parts:
     @cached_property
     def exposition(self) -> Exposition:
         """The metrics page; a start does without its library."""
-        from kvd.diagnostics.collector import MemberCollector, Surroundings  # noqa: PLC0415
-        from kvd.diagnostics.exposition import Exposition, ProcessFigures  # noqa: PLC0415
+        from kvd.frontend.metrics.collector import MemberCollector, Surroundings  # noqa: PLC0415
+        from kvd.frontend.metrics.exposition import Exposition, ProcessFigures  # noqa: PLC0415
 
         exposition = Exposition(self.world.reactor)
         exposition.add(

@@ -16,17 +16,17 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
-from kvd.bootstrap.discover import FounderDiscovery
+from kvd.base.completion import completion_of
+from kvd.base.process.host import Process
+from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.node.completion import completion_of
-from kvd.process.host import Process
-from kvd.reactor import Reactor
+from kvd.replica.storage.disk import Disk, RealDisk
+from kvd.server.bootstrap.discover import FounderDiscovery
 from kvd.server.service import KvdService
-from kvd.storage.disk import Disk, RealDisk
 
 if TYPE_CHECKING:
-    from kvd.proxy.service import ProxyService
+    from kvd.server.proxy.service import ProxyService
 
 MEMBER_FILE: Final = "member/identity"
 PROXY_FOLDER: Final = "proxy"
@@ -118,7 +118,7 @@ class Daemon(MultiService):
                 self._member, become_proxy=self._fall_back
             )
         else:
-            from kvd.proxy.service import ProxyService  # noqa: PLC0415 -- a member needs none
+            from kvd.server.proxy.service import ProxyService  # noqa: PLC0415 -- a member needs none
 
             discovery = FounderDiscovery(config=self.config, reactor=self._reactor)
             make = partial(

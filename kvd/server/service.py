@@ -13,12 +13,14 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.bootstrap.discover import lines_about, peer_urls
-from kvd.bootstrap.folders import folder_problem, storage_settings
-from kvd.bootstrap.identity import Log
-from kvd.bootstrap.start import Bootstrap
+from kvd.base.completion import completion_of
+from kvd.base.process.host import Process
+from kvd.base.process.late_imports import LateImports
+from kvd.base.process.logs import EMBEDDING
+from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.reactor import Reactor
+from kvd.base.turn import AfterReading
 from kvd.config import Config
-from kvd.discovery.failures import ClusterIsFull
 from kvd.errors import (
     ConfigError,
     Damaged,
@@ -28,26 +30,24 @@ from kvd.errors import (
     StorageError,
     UpgradeRequired,
 )
-from kvd.http.call_queue import CallQueue
-from kvd.http.calls import STOPPED
-from kvd.node.completion import completion_of
-from kvd.operations.audit_log import AuditLog
-from kvd.options.schemes import open_peer_urls
-from kvd.ports.listeners import Ports
-from kvd.ports.service import PortService
-from kvd.process.host import Process
-from kvd.process.late_imports import LateImports
-from kvd.process.logs import EMBEDDING
-from kvd.process.systemd import NOT_AGAIN
-from kvd.reactor import Reactor
+from kvd.frontend.admin.audit_log import AuditLog
+from kvd.net.http.call_queue import CallQueue
+from kvd.net.http.calls import STOPPED
+from kvd.net.listeners.listeners import Ports
+from kvd.net.listeners.service import PortService
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.disk import Disk, RealDisk
+from kvd.replica.storage.open import Opened, open_storage
+from kvd.replica.storage.persistence import Storage
+from kvd.replica.storage.worker import ThreadWorker, Worker
+from kvd.server.bootstrap.discover import lines_about, peer_urls
+from kvd.server.bootstrap.folders import folder_problem, storage_settings
+from kvd.server.bootstrap.identity import Log
+from kvd.server.bootstrap.start import Bootstrap
+from kvd.server.discovery.failures import ClusterIsFull
+from kvd.server.options.schemes import open_peer_urls
 from kvd.server.parts import Environment, Parts
-from kvd.storage.data_dir import Identity
-from kvd.storage.disk import Disk, RealDisk
-from kvd.storage.open import Opened, open_storage
-from kvd.storage.persistence import Storage
-from kvd.storage.worker import ThreadWorker, Worker
-from kvd.turn import AfterReading
-from kvd.v2.expiry import EARLIEST_NS, SECOND_NS
+from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
 _DAMAGED: Final = (

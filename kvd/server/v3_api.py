@@ -6,36 +6,36 @@ from functools import cached_property, partial
 
 import attrs
 
-from kvd.api_v3.audit import Audit
-from kvd.api_v3.auth import Auth
-from kvd.api_v3.authorization import Authorization, Tokens
-from kvd.api_v3.auto_compaction import AutoCompaction
-from kvd.api_v3.availability import Availability
-from kvd.api_v3.calls import Rpcs, service_rpcs
-from kvd.api_v3.cluster import Cluster
-from kvd.api_v3.context import ServiceContext
-from kvd.api_v3.coroutine_calls import coroutine_rpcs
-from kvd.api_v3.elections import Elections
-from kvd.api_v3.garbage import GarbageCollection
-from kvd.api_v3.health import Health
-from kvd.api_v3.keys import Keys
-from kvd.api_v3.leases import Leases
-from kvd.api_v3.locks import Locks
-from kvd.api_v3.maintenance import Maintenance
-from kvd.api_v3.migration import Migration
-from kvd.api_v3.quota import Quota
-from kvd.api_v3.service_client import ServiceClient
-from kvd.api_v3.signed_tokens import SignedTokens
-from kvd.api_v3.simple_tokens import SimpleTokens
-from kvd.api_v3.v2_users import Prove, V2Users
-from kvd.api_v3.watches import Watches
-from kvd.cluster.machine import ClusterMachine
-from kvd.etcd_database.bolt_file import BoltFile
-from kvd.etcd_database.saving import database_of
-from kvd.operations.membership import Membership
-from kvd.operations.password_checks import PasswordChecks
-from kvd.operations.passwords import ComparedPasswords
-from kvd.v2.auth import Auth as AuthOfV2
+from kvd.frontend.admin.membership import Membership
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.admin.passwords import ComparedPasswords
+from kvd.frontend.v3.audit import Audit
+from kvd.frontend.v3.auth import Auth
+from kvd.frontend.v3.authorization import Authorization, Tokens
+from kvd.frontend.v3.auto_compaction import AutoCompaction
+from kvd.frontend.v3.availability import Availability
+from kvd.frontend.v3.calls import Rpcs, service_rpcs
+from kvd.frontend.v3.cluster import Cluster
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.elections import Elections
+from kvd.frontend.v3.garbage import GarbageCollection
+from kvd.frontend.v3.health import Health
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.leases import Leases
+from kvd.frontend.v3.locks import Locks
+from kvd.frontend.v3.maintenance import Maintenance
+from kvd.frontend.v3.migration import Migration
+from kvd.frontend.v3.quota import Quota
+from kvd.frontend.v3.service_client import ServiceClient
+from kvd.frontend.v3.signed_tokens import SignedTokens
+from kvd.frontend.v3.simple_tokens import SimpleTokens
+from kvd.frontend.v3.v2_users import Prove, V2Users
+from kvd.frontend.v3.watches import Watches
+from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.store.bbolt.saving import database_of
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.v2.auth import Auth as AuthOfV2
 
 
 @attrs.frozen(kw_only=True, slots=False, eq=False)

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING, Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.api_v2.client_port import ClientPort
-from kvd.histogram import Peak
-from kvd.operations.served_member import ServedMember
-from kvd.web.change_memory import ChangeMemory
-from kvd.web.cluster_survey import ClusterSurvey
-from kvd.web.figure_sampler import FigureSampler
-from kvd.web.member_report import Metrics
-from kvd.web.own_report import OwnReport
-from kvd.web.page_files import PageFiles
+from kvd.base.histogram import Peak
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.cluster_survey import ClusterSurvey
+from kvd.frontend.ui.figure_sampler import FigureSampler
+from kvd.frontend.ui.member_report import Metrics
+from kvd.frontend.ui.own_report import OwnReport
+from kvd.frontend.ui.page_files import PageFiles
 
 if TYPE_CHECKING:
-    from kvd.web.cluster_page import ClusterPage
-    from kvd.web.site import UiApi
+    from kvd.frontend.ui.cluster_page import ClusterPage
+    from kvd.frontend.ui.site import UiApi
 
 EARLY: Final = (b"GET /ui", b"GET / ")
 """
@@ -38,7 +38,7 @@ class WebPage:
     The page itself is made when it is first looked at: a start does without its modules.
 
     :ivar port: returns the port that serves it, and authenticates its viewers.
-    :ivar lease_seconds: see :class:`kvd.web.keys.Keys`, also for ``client_of``.
+    :ivar lease_seconds: see :class:`kvd.frontend.ui.keys.Keys`, also for ``client_of``.
     :ivar metrics: reads the metrics named in ``METRICS``.
     :ivar sync: returns the slowest sync of the log; None while there is no log.
     :ivar loop_lag: the longest delay of the event loop.
@@ -78,8 +78,8 @@ class WebPage:
     @cached_property
     def cluster(self) -> ClusterPage:
         """The endpoint that shows the cluster."""
-        from kvd.web.cluster_page import ClusterPage  # noqa: PLC0415
-        from kvd.web.key_count import KeyCount  # noqa: PLC0415
+        from kvd.frontend.ui.cluster_page import ClusterPage  # noqa: PLC0415
+        from kvd.frontend.ui.key_count import KeyCount  # noqa: PLC0415
 
         keys = KeyCount(self.member)
         return ClusterPage(self.member, keys, self._own, self._survey)
@@ -87,7 +87,7 @@ class WebPage:
     @cached_property
     def api(self) -> UiApi:
         """The Klein application behind ``/ui/api/``."""
-        from kvd.web.site import UiApi  # noqa: PLC0415
+        from kvd.frontend.ui.site import UiApi  # noqa: PLC0415
 
         return UiApi(
             self.port(),

@@ -13,7 +13,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kvd.deprecation import renamed_in_module
+from kvd.base.deprecation import renamed_in_module
 
 if TYPE_CHECKING:
     from kvd.testing.cases import KvdTestMixin

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random
 
-from kvd.storage.tail import SECTOR_BYTES
+from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Folder, Inode, apply
 from kvd.testing.handles import SimulatedFile, SimulatedHeldFile, SimulatedLock
@@ -29,7 +29,7 @@ def _whole_sectors(offset: int, size: int) -> int:
 
 class SimulatedDisk:
     """
-    Provides :class:`kvd.storage.disk.Disk`, in memory.
+    Provides :class:`kvd.replica.storage.disk.Disk`, in memory.
 
     What is appended is seen at once and kept by :meth:`power_cut` only after ``sync``;
     what is created, renamed or removed only after ``sync_folder``. Of the rest a power

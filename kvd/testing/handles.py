@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class SimulatedFile:
-    """Provides :class:`kvd.storage.disk.AppendFile`."""
+    """Provides :class:`kvd.replica.storage.disk.AppendFile`."""
 
     def __init__(self, disk: SimulatedDisk, inode: Inode) -> None:
         self._disk = disk
@@ -49,7 +49,7 @@ class SimulatedFile:
 
 @attrs.define(eq=False, repr=False)
 class SimulatedHeldFile:
-    """Provides :class:`kvd.storage.disk.HeldFile`."""
+    """Provides :class:`kvd.replica.storage.disk.HeldFile`."""
 
     _disk: SimulatedDisk
     _inode: Inode
@@ -65,7 +65,7 @@ class SimulatedHeldFile:
 
 
 class SimulatedLock:
-    """Provides :class:`kvd.storage.disk.Lock`."""
+    """Provides :class:`kvd.replica.storage.disk.Lock`."""
 
     def __init__(self, disk: SimulatedDisk, path: str) -> None:
         self._disk = disk

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 import attrs
 
-from kvd.deprecation import renamed
+from kvd.base.deprecation import renamed
 from kvd.testing.servers import (
     HOST,
     Server,

@@ -105,7 +105,7 @@ class Server:
         return self._process.pid
 
     def _command(self, file: Path) -> list[str]:
-        kvd = "from kvd.command import main; main()"
+        kvd = "from kvd.cli.command import main; main()"
         return [sys.executable, "-c", kvd, "--config-file", str(file)]
 
     def _file_options(self) -> dict[str, object]:

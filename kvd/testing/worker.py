@@ -21,7 +21,7 @@ T = TypeVar("T")
 @attrs.define(eq=False, repr=False)
 class SimulatedWorker:
     """
-    Runs one job after the other; provides :class:`kvd.storage.worker.Worker`.
+    Runs one job after the other; provides :class:`kvd.replica.storage.worker.Worker`.
 
     A job happens at one moment, and time passes before and after it: ``disk.sync_seconds``
     for each sync in it, of which half a sync comes before. So a crash finds it not begun,

@@ -13,7 +13,7 @@ from soak_judge import (
     record_of,
 )
 
-from kvd.v3 import messages as pb
+from kvd.store.mvcc import messages as pb
 
 KEY = b"/k"
 

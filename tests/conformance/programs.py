@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
-from kvd.kvctl import program
-from kvd.kvctl.streams import ERRORS, Streams
+from kvd.cli.kvctl import program
+from kvd.cli.kvctl.streams import ERRORS, Streams
 from tests.servers import missing_tools
 
 COMMAND_SECONDS = 60

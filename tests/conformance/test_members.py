@@ -11,14 +11,14 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
-from tests.api_v2.test_members import IDS
+from tests.base.gocompat.test_json_struct import MISTAKES, TYPES
+from tests.base.gocompat.test_urls import REFUSED, TAKEN
 from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.member_side import MemberSide
 from tests.conformance.rows import Json, Row, names
 from tests.conformance.side_by_side import Pair
 from tests.conformance.test_random import EXAMPLES
-from tests.go.test_json_struct import MISTAKES, TYPES
-from tests.go.test_urls import REFUSED, TAKEN
+from tests.frontend.v2.test_members import IDS
 from tests.servers import SAID_PEER_URL, Make, Server, free_ports
 
 pytestmark = pytest.mark.oracle

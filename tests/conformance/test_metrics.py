@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 import attrs
 import pytest
 
-from kvd.diagnostics.table import ETCD, PROCESS
+from kvd.frontend.metrics.table import ETCD, PROCESS
 from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import Pair, Side

@@ -14,10 +14,10 @@ import subprocess
 import attrs
 import pytest
 
-from kvd.options.load import name_of_today
-from kvd.options.table import BY_NAME
-from kvd.options.unsupported_options import UNHONOURED_BY_NAME
-from kvd.tap import Options
+from kvd.cli.tap import Options
+from kvd.server.options.load import name_of_today
+from kvd.server.options.table import BY_NAME
+from kvd.server.options.unsupported_options import UNHONOURED_BY_NAME
 from tests.patience import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.oracle

@@ -58,7 +58,14 @@ def test_kvd_goes_on_from_a_snapshot_of_a_real_etcd(lone_servers, tmp_path):
     file = tmp_path / "etcd.db"
     etcdctl(oracle, "snapshot", "save", file)
     done = subprocess.run(
-        [sys.executable, "-m", "kvd.restore", file, "--data-dir", tmp_path / "data"],
+        [
+            sys.executable,
+            "-m",
+            "kvd.cli.restore",
+            file,
+            "--data-dir",
+            tmp_path / "data",
+        ],
         capture_output=True,
         text=True,
         check=True,

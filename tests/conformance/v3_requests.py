@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.v3 import messages as pb
+from kvd.store.mvcc import messages as pb
 
 # Of sorts and of comparisons, whose numbers are not the same.
 KEY, VERSION, CREATE, MOD, VALUE, LEASE = [

@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 import grpc
 
-from kvd.v3 import messages as pb
+from kvd.store.mvcc import messages as pb
 from tests.patience import PATIENCE_SECONDS
 
 ANSWER_SECONDS: Final = 10.0

@@ -27,13 +27,13 @@ from kvd.client.recipes import Lock
 from kvd.embedding import InProcess
 from kvd.embedding.inprocess import ENDPOINT
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.http.call_queue import CallQueue
-from kvd.http.calls import Call, CallRequest
-from kvd.v2.accounts import PutUser
-from kvd.v2.auth_codec import Switch
-from tests.api_v2.accounts import HASH, change
+from kvd.net.http.call_queue import CallQueue
+from kvd.net.http.calls import Call, CallRequest
+from kvd.store.v2.accounts import PutUser
+from kvd.store.v2.auth_codec import Switch
 from tests.client.cluster import result, waiting
 from tests.client_port import Port
+from tests.frontend.v2.accounts import HASH, change
 
 
 class Inside:

@@ -16,8 +16,8 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from kvd.embedding.mounted import MemberResource
-from kvd.http.call_queue import CallQueue
-from kvd.v2.commands import Command, Op, encode_command
+from kvd.net.http.call_queue import CallQueue
+from kvd.store.v2.commands import Command, Op, encode_command
 from tests.embedding.test_inprocess import Inside
 
 

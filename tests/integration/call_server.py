@@ -19,9 +19,9 @@ from twisted.internet import reactor  # noqa: E402 -- the one above, not the usu
 from twisted.internet.defer import Deferred  # noqa: E402
 from twisted.internet.task import LoopingCall  # noqa: E402
 
-from kvd.api_v3.calls import Caller, LongMessage, ResponseOutlet, Rpc  # noqa: E402
-from kvd.ports.listeners import Ports  # noqa: E402
-from kvd.v3 import messages as pb  # noqa: E402
+from kvd.frontend.v3.calls import Caller, LongMessage, ResponseOutlet, Rpc  # noqa: E402
+from kvd.net.listeners.listeners import Ports  # noqa: E402
+from kvd.store.mvcc import messages as pb  # noqa: E402
 from tests.client_port import Port  # noqa: E402
 
 RECORD = pb.RangeResponse(

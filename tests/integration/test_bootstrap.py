@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kvd.cluster.members import member_id_of
+from kvd.store.membership.members import member_id_of
 from tests.integration.conftest import require
 from tests.integration.nameserver import name_server
 from tests.patience import PATIENCE_SECONDS, until

@@ -45,7 +45,7 @@ react(main)
 """
 
 PYTHON = shlex.quote(sys.executable)
-KVCTL = f"{PYTHON} -m kvd.kvctl --endpoints $URL"
+KVCTL = f"{PYTHON} -m kvd.cli.kvctl --endpoints $URL"
 CONTENDERS = {
     "etcdctl": "ETCDCTL_API=3 etcdctl --endpoints $URL lock $LOCK -- sh critical.sh",
     "v3 recipe": f"{PYTHON} v3.py $URL $LOCK",

@@ -17,7 +17,7 @@ import pytest
 
 from tests.servers import free_ports, missing_tools
 
-KVD = (sys.executable, "-c", "from kvd.command import main; main()")
+KVD = (sys.executable, "-c", "from kvd.cli.command import main; main()")
 SECONDS = 120
 
 

@@ -15,12 +15,12 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvd.http2 import frames
-from kvd.http2.frames import PREFACE, frame, settings, window_update
-from kvd.v3 import messages as pb
-from tests.http2.wire import headers
+from kvd.net.http2 import frames
+from kvd.net.http2.frames import PREFACE, frame, settings, window_update
+from kvd.store.mvcc import messages as pb
 from tests.integration.conftest import require, run
 from tests.integration.secure import Folder, secure_port, secured
+from tests.net.http2.wire import headers
 from tests.patience import PATIENCE_SECONDS
 from tests.servers import HOST, Make, free_ports, kill_all, missing_tools, start_all
 

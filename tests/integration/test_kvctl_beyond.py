@@ -16,12 +16,12 @@ from unittest.mock import ANY
 
 import pytest
 
+from tests.cli.kvctl.conftest import typed
 from tests.integration.secure import Folder, secure_port, secured
-from tests.kvctl.conftest import typed
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, cluster, kill_all, lone_member, start_all
 
-KVCTL = [sys.executable, "-m", "kvd.kvctl"]
+KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 HEADER = (
     '{"format":"kvd-export","version":1,"prefix":"/","index":1,"consistency":"index"}'
 )
@@ -522,7 +522,7 @@ def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
 def test_a_second_ctrl_c_does_not_wait_for_the_cleaning_up():
     program = """
 import os, signal
-from kvd.kvctl import __main__, program
+from kvd.cli.kvctl import __main__, program
 
 def run(*_):
     try:

@@ -35,7 +35,7 @@ SERVICES = [
         for port in range(2379, 2379 + 50)
     ),
 ]
-PROGRAMS = {"etcdctl": ["etcdctl"], "kvctl": [sys.executable, "-m", "kvd.kvctl"]}
+PROGRAMS = {"etcdctl": ["etcdctl"], "kvctl": [sys.executable, "-m", "kvd.cli.kvctl"]}
 
 
 class Inside(Server):

@@ -17,7 +17,7 @@ from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
 
 END_SECONDS = 120.0
 ETCDCTL = ["etcdctl"]
-KVCTL = [sys.executable, "-m", "kvd.kvctl"]
+KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 
 
 class Terminal:

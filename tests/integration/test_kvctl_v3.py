@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import pytest
 
-from kvd.kvctl import program
-from kvd.kvctl.streams import Streams
+from kvd.cli.kvctl import program
+from kvd.cli.kvctl.streams import Streams
+from tests.cli.kvctl.conftest import typed
 from tests.conformance.programs import PATIENTLY
 from tests.integration.conftest import COMMAND_SECONDS
-from tests.kvctl.conftest import typed
 from tests.servers import Make, kill_all, lone_member, start_all
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
@@ -206,7 +206,7 @@ def test_a_watch_shows_what_etcdctl_shows(member):
         words = ["watch", "--prefix", "/w/", "--rev", first, *more]
         theirs, ours = (
             first_lines(member, program, words, lines)
-            for program in (["etcdctl"], [sys.executable, "-m", "kvd.kvctl"])
+            for program in (["etcdctl"], [sys.executable, "-m", "kvd.cli.kvctl"])
         )
         assert ours == theirs
     etcdctl(member, "compaction", str(int(first) + 1))

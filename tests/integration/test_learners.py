@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tests.cli.kvctl.conftest import typed
 from tests.integration.conftest import SUBJECT
 from tests.integration.growing import Growing, ask_v3, votes
-from tests.kvctl.conftest import typed
 from tests.patience import until
 from tests.servers import start_all
 

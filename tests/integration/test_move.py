@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvd.kvctl.move.mover import FEW_KEYS
+from kvd.cli.kvctl.move.mover import FEW_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held, revisions
@@ -21,7 +21,7 @@ from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
-KVCTL = [sys.executable, "-m", "kvd.kvctl", "--no-sync"]
+KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
 # By release of etcd: more keys than a move compares at its end, and fewer.
 KEYS = {"3.4": FEW_KEYS + 2000, "3.5": 1000}
 GATEWAY = {"enable-grpc-gateway": True}
@@ -101,7 +101,7 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
 ):
     """
     The writers wait for what was written lately, not for all keys. ``pytest -s`` shows for how
-    long; ``tests/kvctl/move`` has the bound, in simulated time. ``KVD_MOVE_KEYS=100000``, as before
+    long; ``tests/cli/kvctl/move`` has the bound, in simulated time. ``KVD_MOVE_KEYS=100000``, as before
     a release, takes some minutes.
     """
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
@@ -175,7 +175,7 @@ def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_side
         etcdctl(old, "--user=root:old", "snapshot", "save", file)
         etcdctl(old, "--user=root:old", "user", "add", "bob:his")
         etcdctl(old, "--user=root:old", "put", "/many/late", "1")
-        restore = [sys.executable, "-m", "kvd.restore", file]
+        restore = [sys.executable, "-m", "kvd.cli.restore", file]
         assert run(*restore, "--data-dir", new.options["data-dir"]).returncode == 0
         new.start()
         new.wait_ready()

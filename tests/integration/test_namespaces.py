@@ -32,7 +32,7 @@ initial-cluster-token: etcd-cluster-token
 initial-cluster-state: new
 election-timeout: 2000
 """
-KVD = [sys.executable, "-c", "from kvd.command import main; main()"]
+KVD = [sys.executable, "-c", "from kvd.cli.command import main; main()"]
 ENDPOINTS = ",".join(f"http://10.10.0.{number}:2379" for number in HOSTS)
 
 pytestmark = pytest.mark.netns

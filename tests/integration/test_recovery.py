@@ -14,9 +14,9 @@ from http.client import HTTPConnection, HTTPException
 
 import pytest
 
-from kvd import backup
-from kvd.kvctl import program
-from kvd.kvctl.streams import Streams
+from kvd.cli import backup
+from kvd.cli.kvctl import program
+from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.integration.pages import steps
 from tests.integration.reader import Chapter, Reader, needs_clients

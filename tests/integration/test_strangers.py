@@ -9,12 +9,12 @@ from typing import Self
 
 from twisted.protocols import amp
 
-from kvd.cluster.facts import decode_facts
-from kvd.peer.commands import Hello, Members
-from kvd.peer.message_stream import batch_box, frame
-from kvd.peer.settings import PROTOCOL_VERSION
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
+from kvd.replica.transport.commands import Hello, Members
+from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.settings import PROTOCOL_VERSION
+from kvd.store.membership.facts import decode_facts
 from tests.patience import until
 from tests.servers import HOST, Server, kill_all, start_all
 

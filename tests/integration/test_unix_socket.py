@@ -11,8 +11,8 @@ from http.client import HTTPConnection
 import grpc
 import pytest
 
+from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
-from kvd.v3 import messages as pb
 from tests.patience import PATIENCE_SECONDS
 from tests.servers import Make, kill_all, lone_member, start_all
 

@@ -15,7 +15,7 @@ from itertools import count
 import grpc
 import pytest
 
-from kvd.v3 import messages as pb
+from kvd.store.mvcc import messages as pb
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import HOST
 

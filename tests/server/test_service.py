@@ -15,14 +15,9 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
-from kvd.apply.request import Request, RequestId, encode_request, peek_request_id
-from kvd.bootstrap.folders import folder_problem
-from kvd.bootstrap.identity import founders, identity_of
-from kvd.cluster.facts import ClusterFacts
-from kvd.cluster.feature_level import NEWEST
-from kvd.cluster.folders import Founders
-from kvd.cluster.machine import ClusterMachine
-from kvd.cluster.members import MemberRecord
+from kvd.base.histogram import Histogram
+from kvd.base.process.descriptors import ConnectionLimits
+from kvd.base.process.systemd import NOT_AGAIN
 from kvd.config import Config, TokenSigning
 from kvd.errors import (
     NOTHING_HERE,
@@ -33,25 +28,35 @@ from kvd.errors import (
     RequestError,
     StorageError,
 )
-from kvd.histogram import Histogram
-from kvd.operations.versions import SERVER_VERSION
-from kvd.options.table import BY_NAME
-from kvd.peer.settings import PeerSettings
-from kvd.process.descriptors import ConnectionLimits
-from kvd.process.systemd import NOT_AGAIN
+from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import AppendEntries, Entry, EntryKind, Heartbeat
-from kvd.server.parts import node_settings
-from kvd.server.service import KvdService
-from kvd.storage.data_dir import Identity
-from kvd.storage.folder import (
+from kvd.replica.apply.request import (
+    Request,
+    RequestId,
+    encode_request,
+    peek_request_id,
+)
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.folder import (
     FOLDER_BYTES_MAX,
     Folder,
     decode_folder,
     encode_folder,
 )
+from kvd.replica.transport.settings import PeerSettings
+from kvd.server.bootstrap.folders import folder_problem
+from kvd.server.bootstrap.identity import founders, identity_of
+from kvd.server.options.table import BY_NAME
+from kvd.server.parts import node_settings
+from kvd.server.service import KvdService
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.folders import Founders
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.disk import SimulatedDisk
-from kvd.v2.commands import Command, Op, encode_command
 from tests.client_port import FakeImports
 
 CONFIG = Config(
@@ -275,7 +280,7 @@ def house():
 
     def observe(event):
         if str(event.get("log_namespace", "")).startswith(
-            ("kvd.server.service", "kvd.bootstrap.start")
+            ("kvd.server.service", "kvd.server.bootstrap.start")
         ):
             text = event["log_format"].format(**event)
             made.lines.append((event["log_level"].name, text))
@@ -307,7 +312,7 @@ def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monke
     house.ask(PUT)
     house.stop()
     house.lines.clear()
-    monkeypatch.setattr("kvd.storage.replay.PROGRESS_BYTES", 1)
+    monkeypatch.setattr("kvd.replica.storage.replay.PROGRESS_BYTES", 1)
     house.start()
     house.worker.hold_when = lambda: True
     house.run(0.1)
@@ -555,7 +560,7 @@ class Answer:
 def found(monkeypatch, answer=None):
     """The other founders were there, and are silent ever after."""
     answer = answer or succeed(Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
-    monkeypatch.setattr("kvd.bootstrap.start.Founding", Answer(answer))
+    monkeypatch.setattr("kvd.server.bootstrap.start.Founding", Answer(answer))
 
 
 PAGE = b"GET /ui/ HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -958,7 +963,9 @@ FACTS = ClusterFacts(
 
 
 def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypatch):
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(succeed(FACTS)))
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+    )
     house.start(EXISTING)
     house.run(0.5)
     house.line(level="info", text="joining cluster c1, which has 3 members")
@@ -972,7 +979,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.stop()
     # Joining again in the middle of it is safe, also while nobody answers.
     house.lines.clear()
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining())
+    monkeypatch.setattr("kvd.server.bootstrap.join.ask_members", joining())
     house.start(EXISTING)
     house.run(0.5)
     house.line(level="info", text="starting member default (ID 1) of cluster c1")
@@ -980,7 +987,9 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
 
 
 def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(succeed(FACTS)))
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+    )
     house.start(EXISTING)
     house.run(0.5)
     house.service._parts.node.received(Heartbeat(1, 2, 7, 0, 1))
@@ -988,7 +997,9 @@ def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
     assert house.service._parts.node.status().raft.term == 7
     house.run(5)
     house.stop()
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(succeed(FACTS)))
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+    )
     house.start(EXISTING)
     house.run(0.5)
     assert house.service._parts.node.status().raft.term >= 7
@@ -1001,7 +1012,9 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
     house, monkeypatch, heard
 ):
     """Its folder says who it is, also before the first snapshot has come."""
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(succeed(FACTS)))
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+    )
     house.start(EXISTING)
     house.run(0.5)
     if heard:
@@ -1026,7 +1039,7 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
 def test_a_joiner_that_is_no_member_begins_nothing(house, monkeypatch):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     answers = succeed(facts), succeed(facts)
-    monkeypatch.setattr("kvd.bootstrap.join.ask_members", joining(*answers))
+    monkeypatch.setattr("kvd.server.bootstrap.join.ask_members", joining(*answers))
     house.start(EXISTING)
     house.run(0.5)
     assert house.process.said == ["prepare", 1]

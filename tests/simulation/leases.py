@@ -3,21 +3,21 @@
 from functools import partial
 from random import Random
 
-from kvd.api_v3.calls import Caller
-from kvd.api_v3.coroutine_calls import coroutine_rpcs
-from kvd.api_v3.leases import Leases
-from kvd.api_v3.quota import Quota
-from kvd.apply.applier import Applier
-from kvd.apply.request import decode_request
-from kvd.node.node import Node
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.leases import Leases
+from kvd.frontend.v3.quota import Quota
 from kvd.raft.messages import EntryKind
-from kvd.v3.messages import (
+from kvd.replica.apply.applier import Applier
+from kvd.replica.apply.request import decode_request
+from kvd.replica.node.node import Node
+from kvd.store.mvcc.messages import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
     Request,
 )
-from kvd.v3.results import Done
+from kvd.store.mvcc.results import Done
 from tests.service_context import service_context
 from tests.simulation.world import World
 from tests.simulator.member import Parts

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.storage import recovery, segments
-from kvd.storage.tail import START
+from kvd.replica.storage import recovery, segments
+from kvd.replica.storage.tail import START
 from tests.simulator.simulation import plan_of, simulate
 
 from .test_seeds import ENOUGH_TO_COUNT

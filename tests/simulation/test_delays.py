@@ -4,11 +4,11 @@ import re
 
 import pytest
 
-from kvd.api_v3.lease_clock import LeaseClock
-from kvd.node.interfaces import Applied
-from kvd.node.leader_contact import LeaderContact
-from kvd.node.node import Node
-from kvd.v2.commands import Op
+from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.leader_contact import LeaderContact
+from kvd.replica.node.node import Node
+from kvd.store.v2.commands import Op
 from tests.simulation.test_seeds import ENOUGH_TO_COUNT
 from tests.simulation.world import World
 from tests.simulator.simulation import plan_of, simulate

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvd.cluster.codec import encode_level, encode_record
 from kvd.errors import ConfigError, Unavailable, UnavailableReason, UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.codec import encode_level, encode_record
 from tests.simulator.ledger import NEW, OLD
 from tests.simulator.simulated_member import record_of
 

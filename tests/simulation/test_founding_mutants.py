@@ -2,10 +2,10 @@
 
 import attrs
 
-from kvd.bootstrap import start
-from kvd.bootstrap.join import JoinRequest
-from kvd.cluster.folders import Founders
-from kvd.storage.folder import Folder
+from kvd.replica.storage.folder import Folder
+from kvd.server.bootstrap import start
+from kvd.server.bootstrap.join import JoinRequest
+from kvd.store.membership.folders import Founders
 from tests.simulator.member import Parts
 
 from .test_mutants import expect

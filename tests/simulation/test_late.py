@@ -1,7 +1,7 @@
 """No request takes effect long after its client has given up on it."""
 
 from kvd.errors import Unavailable
-from kvd.v2.commands import Op
+from kvd.store.v2.commands import Op
 
 from .world import World
 

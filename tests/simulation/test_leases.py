@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvd.api_v3.lease_clock import LeaseClock
-from kvd.api_v3.leases import Leases
-from kvd.v3.messages import LeaseRevokeRequest, LeaseTimeToLiveRequest
+from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.frontend.v3.leases import Leases
+from kvd.store.mvcc.messages import LeaseRevokeRequest, LeaseTimeToLiveRequest
 from tests.simulation.leases import BrokenPromise, LeaseWorld, run_story
 from tests.simulator.faults import Nemesis
 

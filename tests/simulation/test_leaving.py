@@ -10,12 +10,12 @@ from random import Random
 
 import pytest
 
-from kvd.cluster.codec import encode_record
-from kvd.cluster.members import MemberRecord
-from kvd.node.interfaces import Applied
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.raft.quorum import majority
-from kvd.v2.commands import Op
+from kvd.replica.node.interfaces import Applied
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.commands import Op
 from tests.simulator.simulated_member import record_of
 
 from .world import World

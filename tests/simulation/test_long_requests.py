@@ -7,8 +7,8 @@ tests are not among those of ``make on-native``.
 
 import pytest
 
-from kvd.node import driver
-from kvd.v3 import machine, ranges, transaction, watchers
+from kvd.replica.node import driver
+from kvd.store.mvcc import machine, ranges, transaction, watchers
 from tests.simulator import __main__ as simulator
 from tests.simulator.__main__ import describe
 

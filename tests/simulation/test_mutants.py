@@ -17,18 +17,7 @@ import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import LoopingCall
 
-from kvd.apply.applier import Applier
-from kvd.bootstrap.founding import Founding
-from kvd.cluster.folders import UNKNOWN, FolderIds
-from kvd.cluster.machine import ClusterMachine
 from kvd.errors import RequestError, Unavailable
-from kvd.node import driver
-from kvd.node.disk_room import PROPOSALS, DiskRoom, LeastFree
-from kvd.node.linearizable_reads import Reads
-from kvd.node.membership import Membership
-from kvd.node.node import Node
-from kvd.node.proposals import Proposals
-from kvd.peer.listener import PeerListener
 from kvd.raft import (
     election,
     invariants,
@@ -50,12 +39,23 @@ from kvd.raft.messages import (
 )
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
-from kvd.storage import segments, snapshots
+from kvd.replica.apply.applier import Applier
+from kvd.replica.node import driver
+from kvd.replica.node.disk_room import PROPOSALS, DiskRoom, LeastFree
+from kvd.replica.node.linearizable_reads import Reads
+from kvd.replica.node.membership import Membership
+from kvd.replica.node.node import Node
+from kvd.replica.node.proposals import Proposals
+from kvd.replica.storage import segments, snapshots
+from kvd.replica.transport.listener import PeerListener
+from kvd.server.bootstrap.founding import Founding
+from kvd.store.membership.folders import UNKNOWN, FolderIds
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.v2 import mutations
+from kvd.store.v2.commands import Op, decode_command
+from kvd.store.v2.machine import V2, Watched
+from kvd.store.v2.watchers import Watcher, WatcherHub
 from kvd.testing.worker import SimulatedWorker
-from kvd.v2 import mutations
-from kvd.v2.commands import Op, decode_command
-from kvd.v2.machine import V2, Watched
-from kvd.v2.watchers import Watcher, WatcherHub
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
 from tests.simulator.member import JudgedRun, Parts

@@ -1,10 +1,10 @@
 """Rules of keys and of watches, checked on whole members."""
 
 from kvd.errors import RequestError, Unavailable
-from kvd.v2.accounts import PutRole, PutUser, Refused
-from kvd.v2.auth_codec import RemoveUser, Switch
-from kvd.v2.commands import Op, Principal
-from kvd.v2.permissions import Permissions
+from kvd.store.v2.accounts import PutRole, PutUser, Refused
+from kvd.store.v2.auth_codec import RemoveUser, Switch
+from kvd.store.v2.commands import Op, Principal
+from kvd.store.v2.permissions import Permissions
 
 from .world import World
 

@@ -5,10 +5,10 @@ from functools import partial
 
 import attrs
 
-from kvd.cluster.codec import encode_record
-from kvd.cluster.members import MemberRecord
 from kvd.errors import ReconfigurationRefused
 from kvd.raft.messages import ChangeKind, ConfigChange, Propose
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
 from tests.simulator.member import Parts
 from tests.simulator.simulated_member import peer_url_of, record_of
 from tests.simulator.transport import DialingTransport

@@ -5,7 +5,7 @@ import pytest
 from kvd.errors import Unavailable
 from kvd.raft.core import Raft
 from kvd.raft.messages import AppendResponse, VoteResponse
-from kvd.v2.commands import Op
+from kvd.store.v2.commands import Op
 from tests.simulator.member import Parts
 
 from .world import World

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from kvd.errors import Unavailable
-from kvd.node.interfaces import Applied
 from kvd.raft.messages import Role
-from kvd.v2.commands import Op
+from kvd.replica.node.interfaces import Applied
+from kvd.store.v2.commands import Op
 
 from .world import World
 

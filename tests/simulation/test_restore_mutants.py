@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from kvd.bootstrap import force
-from kvd.v2.machine import V2
-from kvd.v3.machine import V3
+from kvd.server.bootstrap import force
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.machine import V2
 from tests.simulator.faults import FORCED
 from tests.simulator.member import Parts
 from tests.simulator.simulation import plan_of, simulate

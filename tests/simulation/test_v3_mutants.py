@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvd.api_v3 import watches
-from kvd.api_v3.simple_tokens import SimpleTokens
-from kvd.v3 import accounts, machine, ranges, transaction
-from kvd.v3.machine import V3
-from kvd.v3.messages import WatchResponse
-from kvd.v3.records import is_deletion
-from kvd.v3.store import Store, Unheard
-from kvd.v3.watchers import NEVER
+from kvd.frontend.v3 import watches
+from kvd.frontend.v3.simple_tokens import SimpleTokens
+from kvd.store.mvcc import accounts, machine, ranges, transaction
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.messages import WatchResponse
+from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.store import Store, Unheard
+from kvd.store.mvcc.watchers import NEVER
 from tests.simulator.member import Parts
 from tests.simulator.simulated_member import Sizes
 

@@ -4,8 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from kvd.api_v3.calls import Caller, joined
-from kvd.v3.refusals import Refused, Status
+from kvd.frontend.v3.calls import Caller, joined
+from kvd.store.mvcc.refusals import Refused, Status
 from tests.simulation.world import World
 from tests.simulator.v3_history import hashes
 

@@ -3,11 +3,11 @@
 from twisted.internet.defer import Deferred
 
 from kvd.errors import KvdError, RequestError
-from kvd.v2.auth_codec import AuthRequest, encode_auth_request
-from kvd.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from tests.simulator.cluster import JudgedCluster
 from tests.simulator.simulated_member import Sizes
-from tests.v2.states import state_of
+from tests.store.v2.states import state_of
 
 
 class World:

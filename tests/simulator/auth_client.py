@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
-from kvd.v2.accounts import GUEST, PutRole, PutUser
-from kvd.v2.auth_codec import (
+from kvd.store.v2.accounts import GUEST, PutRole, PutUser
+from kvd.store.v2.auth_codec import (
     AuthRequest,
     Change,
     RemoveRole,
@@ -19,8 +19,8 @@ from kvd.v2.auth_codec import (
     Switch,
     encode_auth_request,
 )
-from kvd.v2.commands import Command, Op, Principal, encode_command
-from kvd.v2.permissions import Permissions
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.permissions import Permissions
 from tests.simulator.random_client import RandomClient
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kvd.errors import RequestError
-from kvd.v2.events import Event
-from kvd.v2.machine import V2
+from kvd.store.v2.events import Event
+from kvd.store.v2.machine import V2
 from tests.simulator.invariants import Violated
 from tests.simulator.linearizability import NOT_FOUND
 

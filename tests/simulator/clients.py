@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import RequestError, Unavailable
-from kvd.node.interfaces import Applied
+from kvd.replica.node.interfaces import Applied
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.events import Event
 from kvd.testing.clock import Timer
-from kvd.v2.commands import Command, Op, encode_command
-from kvd.v2.events import Event
 from tests.simulator.chronicle import BUMPED_MIN, HOP_SECONDS, Glance, OpenWatch, glance
 from tests.simulator.linearizability import KeyState, Operation, Outcome
 from tests.simulator.wandering_client import WanderingClient

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random
 
-from kvd.apply.request import decode_request, untag_change
-from kvd.cluster.members import MemberRecord
 from kvd.config import Config
 from kvd.errors import ConfigError, Damaged, DataLost, StorageError, UpgradeRequired
 from kvd.raft.codec import decode_change
 from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
-from kvd.v2.commands import Op, decode_command
+from kvd.replica.apply.request import decode_request, untag_change
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.commands import Op, decode_command
 from tests.simulator.chronicle import Chronicle
 from tests.simulator.clients import Histories
 from tests.simulator.invariants import DurableLog, Invariants, Violated

@@ -10,14 +10,14 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvd.api_v3.leader_numbers import LeaderNumbers
-from kvd.api_v3.lease_clock import LeaseClock
-from kvd.cluster.codec import encode_record
 from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.frontend.v3.leader_numbers import LeaderNumbers
+from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
-from kvd.v2.commands import Command, Op, encode_command
-from kvd.v3 import messages as pb
-from kvd.v3.accounts import member_request
+from kvd.store.membership.codec import encode_record
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import member_request
+from kvd.store.v2.commands import Command, Op, encode_command
 from tests.service_context import service_context
 from tests.simulator.cluster import JudgedCluster
 from tests.simulator.disks import FaultyDisk

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.python.failure import Failure
 
-from kvd.cluster.feature_level import NEWEST
 from kvd.errors import RequestError, Unavailable
-from kvd.machine import InternalWrite, Restoring, Section
-from kvd.node.interfaces import Applied
+from kvd.replica.node.interfaces import Applied
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.state_machine import InternalWrite, Restoring, Section
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 

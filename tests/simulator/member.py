@@ -10,29 +10,29 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from kvd.api_v3.authorization import Tokens
-from kvd.api_v3.calls import Rpcs
-from kvd.api_v3.context import ServiceContext
-from kvd.api_v3.garbage import GarbageCollection
-from kvd.bootstrap.identity import Log
-from kvd.bootstrap.start import Bootstrap
-from kvd.cluster.facts import ClusterFacts
-from kvd.cluster.folders import UNKNOWN, FolderIds
-from kvd.cluster.members import MemberRecord
 from kvd.config import Config
-from kvd.machine import StateMachine
-from kvd.node.interfaces import Persistence
-from kvd.peer.accepted_connection import HelloFields
-from kvd.peer.commands import Purpose, Refusal
-from kvd.peer.listener import PeerListener
-from kvd.peer.settings import PeerIdentity, PeerSettings
-from kvd.peer.snapshot_receiver import SnapshotReceiver
+from kvd.frontend.v3.authorization import Tokens
+from kvd.frontend.v3.calls import Rpcs
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.garbage import GarbageCollection
 from kvd.raft.messages import Configuration
 from kvd.raft.state import State
+from kvd.replica.node.interfaces import Persistence
+from kvd.replica.storage.backup import back_up
+from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.open import Opened
+from kvd.replica.transport.accepted_connection import HelloFields
+from kvd.replica.transport.commands import Purpose, Refusal
+from kvd.replica.transport.listener import PeerListener
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
+from kvd.server.bootstrap.identity import Log
+from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.v3_api import V3Api
-from kvd.storage.backup import back_up
-from kvd.storage.data_dir import Identity, StorageSettings
-from kvd.storage.open import Opened
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.folders import UNKNOWN, FolderIds
+from kvd.store.membership.members import MemberRecord
+from kvd.store.state_machine import StateMachine
 from kvd.testing.clock import Timer
 from tests.simulator import simulated_member
 from tests.simulator.disks import FaultyDisk, take_over

@@ -9,11 +9,11 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
+from kvd.base.turn import AfterReading
 from kvd.errors import PeerError
-from kvd.node.interfaces import Persistence, TransportEvents
 from kvd.raft.messages import InstallSnapshot, Message
+from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.testing.clock import SimulatedProcess, Timeline
-from kvd.turn import AfterReading
 from tests.simulator.questions import SILENCE_SECONDS, SimulatedQuestion
 from tests.simulator.snapshot_streams import Stream
 
@@ -159,7 +159,7 @@ class Network:
 
 class SimulatedTransport:
     """
-    Provides :class:`kvd.node.interfaces.Transport` for one run of a member.
+    Provides :class:`kvd.replica.node.interfaces.Transport` for one run of a member.
 
     :ivar owner: the receiver of events; set before the process takes another turn.
     :ivar peers: the ids of the others, as this member was told.

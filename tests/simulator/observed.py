@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.apply.applier import Applier, Outcome
-from kvd.apply.request import RequestId
 from kvd.errors import WatchersFailed
-from kvd.machine import Applying, Restoring
-from kvd.node.interfaces import Persistence, SnapshotReader, SnapshotWriter
 from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
+from kvd.replica.apply.applier import Applier, Outcome
+from kvd.replica.apply.request import RequestId
+from kvd.replica.node.interfaces import Persistence, SnapshotReader, SnapshotWriter
+from kvd.store.state_machine import Applying, Restoring
 
 if TYPE_CHECKING:
     from tests.simulator.member import JudgedRun

@@ -11,11 +11,11 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.cluster.codec import encode_record
-from kvd.cluster.members import MemberRecord, RefusedChange
 from kvd.errors import ReconfigurationRefused, Unavailable
-from kvd.node.interfaces import Applied
 from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.replica.node.interfaces import Applied
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord, RefusedChange
 from tests.simulator.cluster import JudgedCluster
 from tests.simulator.member import WRONG, JudgedRun, OperatedMachine
 from tests.simulator.simulated_member import peer_url_of, record_of

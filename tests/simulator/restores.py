@@ -6,9 +6,9 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvd.api_v3.calls import Caller
 from kvd.errors import ErrorCode, RequestError
-from kvd.v3.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvd.frontend.v3.calls import Caller
+from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.simulator.invariants import Violated
 from tests.simulator.v3_auth_client import AS_ROOT
 from tests.simulator.v3_clients import PREFIX, PREFIX_END, SimulatedOutlet

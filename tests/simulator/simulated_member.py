@@ -13,29 +13,29 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.apply.applier import Applier
-from kvd.bootstrap.identity import Log, bootstrap_log, founders, identity_of
-from kvd.cluster.feature_level import NEWEST
-from kvd.cluster.machine import ClusterMachine
-from kvd.cluster.members import MemberRecord
+from kvd.base.turn import AfterReading
 from kvd.config import Config
-from kvd.machine import StateMachine
-from kvd.node.context import NodeContext
-from kvd.node.interfaces import Persistence, TransportEvents
-from kvd.node.node import Node
-from kvd.node.settings import NodeSettings
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
+from kvd.replica.apply.applier import Applier
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.interfaces import Persistence, TransportEvents
+from kvd.replica.node.node import Node
+from kvd.replica.node.settings import NodeSettings
+from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.open import Opened, open_storage
+from kvd.server.bootstrap.identity import Log, bootstrap_log, founders, identity_of
 from kvd.server.parts import departing
-from kvd.storage.data_dir import Identity, StorageSettings
-from kvd.storage.open import Opened, open_storage
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.watchers import MATCHES_MAX
+from kvd.store.state_machine import StateMachine
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
 from kvd.testing.clock import SimulatedProcess
 from kvd.testing.worker import SimulatedWorker
-from kvd.turn import AfterReading
-from kvd.v2.auth import Auth
-from kvd.v2.machine import V2
-from kvd.v3.machine import V3
-from kvd.v3.watchers import MATCHES_MAX
 from tests.simulator.clocks import DriftingClock
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.network import SimulatedTransport

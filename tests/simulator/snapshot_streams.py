@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import KvdError
-from kvd.node.interfaces import SnapshotReader, SnapshotWriter
 from kvd.raft.messages import InstallSnapshot
+from kvd.replica.node.interfaces import SnapshotReader, SnapshotWriter
 
 if TYPE_CHECKING:
     from tests.simulator.network import Network, SimulatedTransport

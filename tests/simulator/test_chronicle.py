@@ -3,8 +3,8 @@
 import pytest
 
 from kvd.errors import RequestError
-from kvd.v2.commands import Command, Op, encode_command
-from kvd.v2.machine import V2
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
 from tests.simulator.chronicle import Chronicle, Glance, OpenWatch, glance
 from tests.simulator.invariants import Violated
 

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
+from kvd.base.turn import AfterReading
 from kvd.errors import StorageError
 from kvd.raft.messages import (
     Configuration,
@@ -13,7 +14,6 @@ from kvd.raft.messages import (
     SnapshotMeta,
 )
 from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
-from kvd.turn import AfterReading
 from tests.simulator.network import Network
 from tests.simulator.transport import DialingTransport, encode_and_decode
 

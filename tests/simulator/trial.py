@@ -29,7 +29,7 @@ from tests.simulator.upgrades import Upgrades
 from tests.simulator.v3_auth_client import V3AuthClient
 from tests.simulator.v3_clients import V3Client, V3WatchingClient
 from tests.simulator.v3_history import hashes
-from tests.v2.states import state_of
+from tests.store.v2.states import state_of
 
 if TYPE_CHECKING:
     from tests.simulator.simulation import SeedPlan

@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable
-from kvd.v3 import messages as pb
-from kvd.v3.accounts import ROOT, Principal
-from kvd.v3.refusals import Refused
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import ROOT, Principal
+from kvd.store.mvcc.refusals import Refused
 from tests.simulator.invariants import Violated
 from tests.simulator.member import TOKEN_SECONDS
 from tests.simulator.random_client import RandomClient

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from twisted.python.failure import Failure
 
-from kvd.api_v3.calls import Caller, Encoded, Rpc, joined
-from kvd.v3 import refusals
-from kvd.v3.messages import (
+from kvd.frontend.v3.calls import Caller, Encoded, Rpc, joined
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.messages import (
     CompactionRequest,
     Compare,
     DeleteRangeRequest,
@@ -27,8 +27,8 @@ from kvd.v3.messages import (
     WatchRequest,
     WatchResponse,
 )
-from kvd.v3.records import deletion
-from kvd.v3.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.records import deletion
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
 from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from kvd.machine import Missed
-from kvd.v3.change_log import PastRevision
-from kvd.v3.intervals import EVERYTHING
-from kvd.v3.machine import V3, at_once
-from kvd.v3.messages import RangeRequest
-from kvd.v3.records import is_deletion, key_of, mod_revision_of
-from kvd.v3.watchers import FAILED
+from kvd.store.mvcc.change_log import PastRevision
+from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.mvcc.machine import V3, at_once
+from kvd.store.mvcc.messages import RangeRequest
+from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.mvcc.watchers import FAILED
+from kvd.store.state_machine import Missed
 from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvd.storage.tail import SECTOR_BYTES
+from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
 from tests.simulator.disks import FaultyDisk, take_over
 

@@ -4,14 +4,14 @@ from twisted.application.service import ServiceMaker
 
 kvd = ServiceMaker(
     "kvd",
-    "kvd.tap",
+    "kvd.cli.tap",
     "A distributed, etcd-compatible key-value store.",
     "kvd",
 )
 
 when_leader = ServiceMaker(
     "kvd-when-leader",
-    "kvd.whenleader.tap",
+    "kvd.cli.when_leader.tap",
     "Runs another service on the elected leader of several processes.",
     "kvd-when-leader",
 )

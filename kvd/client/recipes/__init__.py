@@ -4,6 +4,7 @@ Coordination primitives: locks, elections, queues, service discovery and more.
 .. versionadded:: 1.0
 """
 
+from kvd.base.deprecation import renamed_in_module
 from kvd.client.hold import Held
 from kvd.client.recipes.agent import NoInstance, ServiceAgent
 from kvd.client.recipes.balancing import (
@@ -36,7 +37,6 @@ from kvd.client.recipes.subscription import (
     Subscription,
 )
 from kvd.client.recipes.topic import Topic
-from kvd.deprecation import renamed_in_module
 
 __all__ = [
     "Absent",

@@ -25,12 +25,12 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, LimitExceeded
 from kvd.client.hold import Listeners
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
 from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
-from kvd.deprecation import renamed
-from kvd.http_client import cancellable, not_sent
+from kvd.net.http_client import cancellable, not_sent
 
 T = TypeVar("T")
 SCHEME: Final = b"service"

@@ -11,8 +11,8 @@ from typing import Protocol
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.deprecation import renamed
 from kvd.client.recipes.registry import Instance
-from kvd.deprecation import renamed
 
 
 @renamed(first_seconds="ejection_seconds", most_seconds="ejection_seconds_max")

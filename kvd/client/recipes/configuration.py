@@ -12,11 +12,11 @@ from typing import Generic, TypeVar, cast
 import attrs
 from twisted.logger import Logger
 
+from kvd.base.deprecation import renamed
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import Rooted
 from kvd.client.values import Event, LastEvent, Node
 from kvd.client.watch import Change
-from kvd.deprecation import renamed
 
 T = TypeVar("T")
 

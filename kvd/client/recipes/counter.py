@@ -7,11 +7,11 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError
 from kvd.client.recipes.keys import Tree, tree_of
 from kvd.client.recipes.register import AmbiguousWrite, Register
 from kvd.client.recipes.renewed_key import unique_text
-from kvd.deprecation import renamed
 
 
 class NotANumber(ClientError):

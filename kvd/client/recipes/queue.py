@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
+from kvd.base.deprecation import renamed
 from kvd.client.errors import (
     ClientError,
     CompareFailed,
@@ -30,7 +31,6 @@ from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
 from kvd.client.recipes.renewed_key import Gone, RenewedDirectory, RenewedKey
 from kvd.client.retries import is_unanswered
 from kvd.client.values import Node
-from kvd.deprecation import renamed
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
 

@@ -16,6 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from kvd.base.deprecation import renamed
 from kvd.client.errors import (
     ClientError,
     Closed,
@@ -28,7 +29,6 @@ from kvd.client.recipes.renewed_key import RenewedDirectory, RenewedKey
 from kvd.client.renewal import Times
 from kvd.client.values import Node
 from kvd.client.watch import Change
-from kvd.deprecation import renamed
 
 
 def _texts(found: Mapping[str, str]) -> dict[str, str]:

@@ -7,6 +7,7 @@ here are stable. The submodules may change between releases.
 .. versionadded:: 1.0
 """
 
+from kvd.base.deprecation import renamed_in_module
 from kvd.client.v3.client import Client
 from kvd.client.v3.errors import (
     AuthenticationFailed,
@@ -32,7 +33,6 @@ from kvd.client.v3.messages import (
     unchanged,
 )
 from kvd.client.v3.watch import Change, Changes, Event, Relisted, Watch
-from kvd.deprecation import renamed_in_module
 
 __all__ = [
     "AuthenticationFailed",

@@ -26,7 +26,7 @@ from kvd.client.failover import Failover
 from kvd.client.limits import Limits
 from kvd.client.quorum_probe import QuorumProbe
 from kvd.errors import KvdError
-from kvd.http_client import Lost
+from kvd.net.http_client import Lost
 
 _SILENT_MAX: Final = 25
 """

@@ -16,11 +16,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.web.client import Agent
 
+from kvd.base.deprecation import renamed
 from kvd.client import Client
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.v3 import Client as V3Client
-from kvd.deprecation import renamed
-from kvd.http_client import Body
+from kvd.net.http_client import Body
 from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member

@@ -6,7 +6,7 @@ from enum import Enum
 
 import attrs
 
-from kvd.deprecation import renamed
+from kvd.base.deprecation import renamed
 
 PLANNED_MAX = 10_000
 

@@ -11,10 +11,10 @@ import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from kvd.base.process.host import Embedded, StallWatchdog
+from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
-from kvd.operations.password_checks import LowPriorityThreads
-from kvd.process.host import Embedded, StallWatchdog
-from kvd.process.late_imports import LateImports
+from kvd.frontend.admin.password_checks import LowPriorityThreads
 from kvd.server.parts import Environment, Parts
 from kvd.server.service import KvdService
 from kvd.testing.clock import MachineClock

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from kvd.deprecation import renamed
+from kvd.base.deprecation import renamed
+from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
 from kvd.testing.memory.world import World
-from kvd.v2.history import EventHistory
 
 T = TypeVar("T")
 

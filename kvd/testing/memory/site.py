@@ -10,10 +10,10 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvd.api_v2.client_port import ClientPort
-from kvd.api_v2.key_responses import error_response
 from kvd.errors import ErrorCode, RequestError
-from kvd.http.exchange import (
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.v2.key_responses import error_response
+from kvd.net.http.exchange import (
     Answer,
     Client,
     Handler,
@@ -21,8 +21,8 @@ from kvd.http.exchange import (
     Request,
     chainable,
 )
-from kvd.http.headers import HeaderBlock
-from kvd.http.request_line import RequestLine
+from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.request_line import RequestLine
 from kvd.testing.memory.fault_plan import FaultKind, FaultPlan
 from kvd.testing.pipes import Pipe
 

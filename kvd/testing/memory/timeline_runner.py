@@ -10,9 +10,9 @@ from inspect import iscoroutine
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.base.twisted_compat import awaiting_coroutines
 from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
-from kvd.twisted_compat import awaiting_coroutines
 
 _SHOWN_MAX = 5
 _LOOKED_AT = 200  # of the last turns, when there are too many

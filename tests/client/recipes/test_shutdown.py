@@ -4,12 +4,12 @@ import pytest
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred
 
+from kvd.cli.when_leader.program import Program
+from kvd.cli.when_leader.service import Settings, WhenLeader
 from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
 from kvd.testing import InMemoryCluster
-from kvd.whenleader.program import Program
-from kvd.whenleader.service import Settings, WhenLeader
-from tests.whenleader.test_service import Silent
+from tests.cli.when_leader.test_service import Silent
 
 DEADLINE = Limits().release_seconds
 

@@ -1,0 +1,415 @@
+"""
+Prepares and ends the process of a member: clock, signals, descriptors, garbage
+collector, exit status.
+
+A program that has a ``KvdService`` among others of its own gives it a process that
+leaves these alone (:class:`Embedded`).
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from types import FrameType
+from typing import ClassVar, Final, Protocol
+
+import attrs
+from twisted.internet.error import ReactorNotRunning
+from twisted.logger import Logger
+
+from kvd.base.deprecation import renamed
+from kvd.base.histogram import Histogram, Peak, doubling
+from kvd.base.process import main_loop
+from kvd.base.process.allocator import HeapGaps, give_large_pieces_back
+from kvd.base.process.clock import use_monotonic_clock
+from kvd.base.process.descriptors import (
+    OWN_DESCRIPTORS,
+    ConnectionLimits,
+    Limits,
+    allow_descriptors,
+    divide_descriptors,
+)
+from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauses
+from kvd.base.process.logs import Logs
+from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.process.watchdog import Watchdog
+from kvd.base.reactor import Reactor
+from kvd.base.timers import Timers, align_timers
+from kvd.errors import ConfigError
+
+_SWITCH_SECONDS: Final = 0.0005
+# The collector's second threshold: every other collection also takes the middle generation.
+_GC_MIDDLE: Final = 1
+# Its third: a full collection after so many of those, of which a busy member has five a second.
+_GC_OLD: Final = 30_000
+_GC_LOOK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
+_LAG_SECONDS: Final = doubling(0.001, 12)
+
+
+class Process(Protocol):
+    """The process as a member's service sees it."""
+
+    def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+        """
+        Prepare the process once, at start, before anything is scheduled.
+
+        :param sockets_each: number of sockets that a client takes: two at a proxy, which
+            connects to a member for it.
+        :returns: how many connections there are descriptors for, if not for all that
+            are configured.
+        :raises ConfigError: it cannot be prepared as it should be.
+        """
+
+    def on_hangup(self, callback: Callable[[], None]) -> None:
+        """
+        Register a callback for SIGHUP, with which an operator asks to read files again.
+        """
+
+    def recovered(self) -> None:
+        """Note that the recovered data is in memory and will mostly stay there."""
+
+    def freed(self) -> None:
+        """Note that much memory was just freed."""
+
+    def waiting(self, what: str) -> None:
+        """Note what the member waits for until clients are answered, in words."""
+
+    def serving(self) -> None:
+        """Note that clients are answered from now on."""
+
+    def end(self, status: int) -> None:
+        """
+        End the process with this status, because the member has ended.
+
+        :param status: ``NOT_AGAIN`` if a supervisor must not start it again.
+        """
+
+    def set_log_level(self, level: str) -> bool:
+        """
+        Log nothing less severe than this word of ``log-level`` from now on.
+
+        :returns: False if the log is not the member's to change.
+        """
+
+    @property
+    def gc_pauses(self) -> Sequence[Histogram]:
+        """
+        Pauses of the garbage collector, by generation; empty if they are not measured.
+        """
+
+    @property
+    def turns(self) -> Histogram | None:
+        """Processor time of the event loop's turns; None if it is not measured."""
+
+
+@renamed(ended="on_exit", log_from="set_log_level")
+@attrs.define(eq=False, repr=False)
+class Embedded:
+    """
+    Tells a service that another application owns the process.
+
+    The service then leaves signals, resource limits, the garbage collector and the
+    reactor's clock unchanged.
+
+    :param on_exit: called with an exit status if the member has to stop. The status is
+        78 if the member was removed and must not be restarted, and 1 otherwise.
+    :param set_log_level: called with the new level when a client requests a change of
+        log level. If omitted, such requests are rejected.
+    """
+
+    gc_pauses: ClassVar[Sequence[Histogram]] = ()
+    turns: ClassVar[Histogram | None] = None
+
+    end: Callable[[int], None] = attrs.field(alias="on_exit")
+    _set_log_level: Callable[[str], None] | None = None
+
+    def set_log_level(self, level: str) -> bool:
+        """
+        Pass the level to the application. Return False if it is not supported.
+
+        :meta private:
+        """
+        if self._set_log_level is None:
+            return False
+        self._set_log_level(level)
+        return True
+
+    def prepare(self, *, sockets_each: int = 1) -> None:
+        """
+        Do nothing, because the application configures the process.
+
+        :meta private:
+        """
+
+    def on_hangup(self, callback: Callable[[], None]) -> None:
+        """
+        Do nothing. The application handles signals and can call ``reload``.
+
+        :meta private:
+        """
+
+    def recovered(self) -> None:
+        """
+        Do nothing, because the application owns the garbage collector.
+
+        :meta private:
+        """
+
+    def freed(self) -> None:
+        """
+        Do nothing, because the application owns the heap.
+
+        :meta private:
+        """
+
+    def waiting(self, what: str) -> None:
+        """
+        Do nothing, because the status is also logged.
+
+        :meta private:
+        """
+
+    def serving(self) -> None:
+        """
+        Do nothing. The application can wait for the service's ``serving``.
+
+        :meta private:
+        """
+
+
+@renamed(log_from="set_log_level")
+@attrs.define(eq=False, slots=False)
+class Standalone:
+    """
+    Tells a service that it owns the process, as it does under ``twistd kvd``.
+
+    :param logs: the log output of the process.
+    :param connections_max: the number of clients to reserve file descriptors for.
+    :param handshakes_max: the number of TLS handshakes to reserve file descriptors for.
+    :param notify: sends a message to the process supervisor, like systemd's
+        ``sd_notify``. None if there is no supervisor.
+    :param hang_seconds: terminate the process if one reactor iteration uses this much
+        CPU time. 0 disables the check.
+    """
+
+    _log = Logger()
+
+    _reactor: Reactor
+    _logs: Logs = attrs.field(factory=Logs)
+    _connections_max: int = 0
+    _handshakes_max: int = 0
+    _limits: Limits = attrs.field(factory=Limits)
+    _notify: Callable[[str], None] | None = None
+    _hang_seconds: float = 0
+
+    def __attrs_post_init__(self) -> None:
+        self._pauses = GcPauses()
+        self._gaps = HeapGaps()
+        self._status = 0
+        self._prepared = False
+        self._hangups: list[Callable[[], None]] = [self._logs.reopen]
+        self.turns: Histogram | None = None
+
+    def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+        if self._prepared:  # a member that became a proxy
+            return self._take_descriptors(sockets_each)
+        self._prepared = True
+        problems: tuple[str, ...] = ()
+        try:
+            self._logs.begin()
+        except ConfigError as error:
+            problems = error.problems
+        room = self._take_descriptors(sockets_each)
+        use_monotonic_clock(self._reactor)
+        align_timers(self._reactor)
+        self._take_signals()
+        # Twisted puts its own handlers in their place when the reactor begins to run.
+        self._reactor.callWhenRunning(self._take_signals)
+        if self._hang_seconds:
+            Watchdog(self._reactor, seconds=self._hang_seconds).start()
+        atexit.register(self._set_exit_status)
+        # A thread that comes back from fsync waits for the interpreter this long at
+        # most while the reactor is busy; the default is 5 ms, more than the fsync.
+        sys.setswitchinterval(_SWITCH_SECONDS)
+        # Reference counts free nearly everything of ours; the collector looks for the
+        # rest, rarely: a full collection with 300,000 keys takes a quarter of a second. What
+        # imports have made stays, and need not be looked at.
+        gc.freeze()
+        gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
+        give_large_pieces_back()
+        self._pauses.begin()
+        timers = Timers(
+            self._reactor,
+            partial(self._log.failure, "internal error during garbage collection"),
+        )
+        timers.every(_GC_LOOK_SECONDS, self._pauses.catch_up)
+        main_loop.dispatch_directly(self._reactor)
+        self.turns = main_loop.measure_turns(self._reactor)
+        if problems:
+            raise ConfigError(problems)
+        return room
+
+    def on_hangup(self, callback: Callable[[], None]) -> None:
+        self._hangups.append(callback)
+
+    def recovered(self) -> None:
+        """
+        Exclude the data in memory from garbage collection.
+
+        :meta private:
+        """
+        gc.freeze()
+
+    def freed(self) -> None:
+        """
+        Return free memory to the system.
+
+        :meta private:
+        """
+        self._gaps.give_back()
+
+    def waiting(self, what: str) -> None:
+        self._tell_supervisor(f"STATUS=waiting for {what}")
+
+    def serving(self) -> None:
+        self._tell_supervisor("READY=1\nSTATUS=serving client requests")
+
+    def _tell_supervisor(self, message: str) -> None:
+        if self._notify is None:
+            return
+        try:
+            self._notify(message)
+        except OSError as problem:
+            self._log.warn(
+                "cannot send a status notification to systemd (NOTIFY_SOCKET): {why}",
+                why=problem,
+            )
+
+    def set_log_level(self, level: str) -> bool:
+        self._logs.set_level(level)
+        return True
+
+    @property
+    def gc_pauses(self) -> Sequence[Histogram]:
+        return self._pauses.seconds
+
+    def end(self, status: int) -> None:
+        if status == NOT_AGAIN and self._notify is None:
+            status = 1
+        self._status = self._status or status
+        self._reactor.callWhenRunning(self._stop_reactor)
+
+    def _stop_reactor(self) -> None:
+        with suppress(ReactorNotRunning):  # it is stopping already
+            self._reactor.stop()
+
+    def _take_signals(self) -> None:
+        """
+        Handle signals in place of Twisted, whose handlers end the process *by* the
+        signal; an orderly stop is exit status 0.
+        """
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._signal_received)
+        signal.signal(signal.SIGHUP, self._sighup_received)
+
+    def _take_descriptors(self, sockets_each: int) -> ConnectionLimits | None:
+        clients, handshakes = self._connections_max, self._handshakes_max
+        wanted = clients * sockets_each + handshakes + OWN_DESCRIPTORS
+        had = allow_descriptors(wanted, self._limits)
+        if had >= wanted:
+            return None
+        room = divide_descriptors(
+            had, clients=clients, handshakes=handshakes, sockets_each=sockets_each
+        )
+        if room.clients < clients:
+            self._log.warn(
+                "connections-max: {clients} clients need {wanted} file descriptors, "
+                "but the process limit is {had}, which allows {fitting} clients; "
+                "raise the limit (ulimit -n, LimitNOFILE=) or set connections-max to "
+                "at most {fitting}",
+                clients=clients,
+                wanted=wanted,
+                had=had,
+                fitting=room.clients,
+            )
+        return room
+
+    def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- what signal gives
+        self._reactor.callFromThread(self._stop_reactor)
+
+    def _sighup_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- what signal gives
+        for callback in self._hangups:
+            self._reactor.callFromThread(callback)
+
+    def _set_exit_status(self) -> None:
+        """
+        Set the exit status of a process whose main program always ends with 0.
+
+        twistd has no way to say it; this is the last thing before the interpreter
+        ends anyway, and what was written is flushed.
+        """
+        if self._status:
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(self._status)
+
+
+@attrs.define(eq=False, kw_only=True, slots=False)
+class StallWatchdog:
+    """
+    Logs when the event loop stood still: a long computation, a swapped-out or suspended
+    process. A stall of an election timeout costs the leadership.
+
+    :param limit_seconds: a shorter stall is not logged.
+    :ivar lag_seconds: the delay of each measurement.
+    :ivar longest_lag: the longest of these delays since this was last read.
+    """
+
+    _log = Logger()
+
+    _clock: Reactor
+    _interval_seconds: float
+    _limit_seconds: float
+
+    def __attrs_post_init__(self) -> None:
+        self._last = 0.0
+        self._timers = Timers(
+            self._clock,
+            partial(
+                self._log.failure,
+                "internal error: event-loop stalls are no longer detected",
+            ),
+        )
+        self.stalls = 0
+        self.longest_seconds = 0.0
+        self.lag_seconds = Histogram(_LAG_SECONDS)
+        self.longest_lag = Peak()
+
+    def start(self) -> None:
+        """Begin to measure."""
+        self._last = self._clock.seconds()
+        self._timers.every(self._interval_seconds, self._measure)
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        self._timers.stop()
+
+    def _measure(self) -> None:
+        now = self._clock.seconds()
+        late = now - self._last - self._interval_seconds
+        self._last = now
+        self.lag_seconds.observe(max(0.0, late))
+        self.longest_lag.observe(max(0.0, late))
+        if late >= self._limit_seconds:
+            self.stalls += 1
+            self.longest_seconds = max(self.longest_seconds, late)
+            self._log.warn(
+                "the event loop was blocked for {milliseconds} ms",
+                milliseconds=round(late * 1000),
+            )

@@ -1,0 +1,80 @@
+"""Shortens the turns of a reactor's main loop, and measures their processor time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.epollreactor import EPollReactor
+from twisted.logger import Logger
+
+from kvd.base.histogram import Histogram, doubling
+from kvd.base.reactor import Reactor
+from kvd.base.twisted_compat import epoll_internals
+
+_log: Final = Logger(__name__)
+_READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
+TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
+
+
+def dispatch_directly(reactor: Reactor) -> None:
+    """
+    Dispatch read events without creating a logging context for each.
+
+    Only Twisted's legacy log functions use that context. See ``epoll_internals`` for
+    the measured gain. Other events go through Twisted's dispatch. If disconnecting a
+    descriptor raises, the main loop logs the error, and the next poll reports the
+    remaining events again. Only Twisted's epoll reactor is changed.
+
+    .. versionadded:: 1.0
+    """
+    internals = epoll_internals(reactor) if type(reactor) is EPollReactor else None
+    if internals is None:
+        return
+    poller, selectables, handle, disconnect = internals
+
+    def poll(seconds: float | None) -> None:
+        timeout = -1 if seconds is None else seconds
+        for descriptor, event in poller.poll(timeout, len(selectables)):
+            selectable = selectables.get(descriptor)
+            if selectable is None:
+                continue  # an event before this one has removed it
+            if event != _READABLE:
+                handle(selectable, descriptor, event)
+                continue
+            try:
+                ended, was_read = selectable.doRead(), True
+            except BaseException as error:  # noqa: BLE001 -- as Twisted's own dispatch
+                _log.failure("internal error while reading from a socket")
+                ended, was_read = error, False
+            if ended:
+                disconnect(selectable, ended, was_read)
+
+    reactor.doIteration = poll
+
+
+def measure_turns(
+    reactor: Reactor, seconds: Callable[[], float] = time.thread_time
+) -> Histogram:
+    """
+    Measure each turn from the next one on, to the end of the process.
+
+    :param reactor: a reactor of Twisted's own; without ``doIteration`` the histogram stays
+        empty.
+    :param seconds: the processor time of this thread: waiting does not count, be it for
+        clients or for a processor that others use.
+    """
+    turns = Histogram(TURN_SECONDS)
+    poll, ended = reactor.doIteration, 0.0
+
+    def measured(delay: float | None) -> None:
+        nonlocal ended
+        now = seconds()
+        if ended:
+            turns.observe(now - ended)
+        ended = now
+        poll(delay)
+
+    reactor.doIteration = measured
+    return turns

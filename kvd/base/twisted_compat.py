@@ -1,0 +1,245 @@
+"""
+The only module that uses private names of Twisted and pyOpenSSL.
+
+Each section gives the measured gain, or the reason why no public API will do, and says
+what happens if a release lacks the names. An optimization falls back to the public
+API. Anything else raises :class:`ConfigError` at startup. ``docs/design/twisted.rst``
+has an overview, and ``tests/base/test_twisted_compat.py`` checks the other modules.
+"""
+
+# ruff: noqa: SLF001, ANN401 -- private names, which have no types
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+from inspect import iscoroutine, isfunction
+from operator import attrgetter
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import ILogObserver, LogPublisher
+from twisted.protocols.tls import BufferingTLSTransport
+from twisted.python.failure import Failure
+
+import twisted
+from kvd.errors import ConfigError
+
+
+def _lookup(owner: object, *names: str) -> tuple[Any, ...] | None:
+    """Return the named attributes, or None if any is missing."""
+    if all(hasattr(owner, name) for name in names):
+        return tuple(getattr(owner, name) for name in names)
+    return None
+
+
+def _require(owner: type | None, purpose: str, *names: str) -> None:
+    """
+    Check that the methods of a Twisted class still use the given names.
+
+    This needs no instance, and it notices a hook that Twisted no longer calls.
+
+    :raises ConfigError: a name is missing.
+    """
+    used = {
+        name
+        for base in getattr(owner, "__mro__", ())
+        for method in filter(isfunction, vars(base).values())
+        for name in method.__code__.co_names
+    }
+    missing = ", ".join(name for name in names if name not in used)
+    if missing:
+        raise ConfigError(
+            f"Twisted {twisted.__version__} is not supported: {purpose} needs "
+            f"{missing}; run 'pip install txkvd' again to get a supported release"
+        )
+
+
+# -- optimizations with a fallback -----------------------------------------------------
+
+
+def epoll_internals(reactor: object) -> tuple[Any, ...] | None:
+    """
+    Return an epoll reactor's poller, selectables, and dispatch and disconnect methods.
+
+    Twisted creates a logging context for every event. With a single client, a GET then
+    takes 1.35 times the CPU time and 1.2 times the latency (paired, pure-Python build).
+
+    :return: None if a name is missing. Twisted then dispatches the events.
+    """
+    return _lookup(
+        reactor, "_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable"
+    )
+
+
+def has_unsent_data(transport: Any) -> bool:
+    """
+    Return whether a TCP transport has buffered data, which no public API reveals.
+
+    If it has none, a Raft message can go to the socket now instead of in the next
+    reactor iteration. That halves the CPU time of a send (7 instead of 14 microseconds,
+    paired), and lets entries reach the followers while the leader saves them.
+
+    :return: True if a name is missing. The transport then sends every message.
+    """
+    try:
+        return bool(transport.dataBuffer or transport._tempDataBuffer)
+    except AttributeError:
+        return True
+
+
+def openssl_bindings(module: object) -> tuple[Any, ...] | None:
+    """
+    Return the cffi library and FFI object behind ``OpenSSL.SSL``.
+
+    pyOpenSSL allocates a buffer on every call, which costs more than encrypting a small
+    record. Bypassing it and Twisted's transport reduced a GET over TLS from 129,000 to
+    80,000 instructions (native build, 50 connections).
+
+    :return: None if a name is missing. pyOpenSSL's methods are then used.
+    """
+    return _lookup(module, "_lib", "_ffi")
+
+
+def openssl_handles(connection: object) -> tuple[Any, ...] | None:
+    """
+    Return a connection's SSL object, input BIO, output BIO and error translator.
+
+    :return: None if a name is missing, as for :func:`openssl_bindings`.
+    """
+    return _lookup(connection, "_ssl", "_into_ssl", "_from_ssl", "_raise_ssl_error")
+
+
+def awaiting_coroutines(deferred: Deferred[object]) -> Iterator[object]:
+    """
+    Yield the coroutines that await a Deferred, which no public API lists.
+
+    Only the error messages of ``kvd.testing`` use this. If the name is missing, they
+    name the Deferred instead of the coroutine.
+    """
+    fields = vars(deferred)
+    for pair in fields.get("_callbacks", fields.get("callbacks", ())):
+        for _, arguments, *_ in pair:
+            yield from filter(iscoroutine, arguments)
+
+
+# -- features without a public API -----------------------------------------------------
+
+
+def log_observers(publisher: LogPublisher) -> list[ILogObserver]:
+    """
+    Return a publisher's observers, which no public API lists.
+
+    ``twistd`` installs its observer before the plugin runs, and kvd has to replace it
+    to apply ``log-level`` and ``log-outputs``.
+
+    :raises ConfigError: this release of Twisted is not supported.
+    """
+    _require(type(publisher), "logging", "_observers")
+    return list(publisher._observers)
+
+
+class TLSTransport(BufferingTLSTransport):
+    """
+    Twisted's TLS transport, with names for the internals that ``kvd.net.tls`` needs.
+
+    Twisted closes the connection on the peer's close_notify and processes any number of
+    key updates at once. It has no public hook to support half-closed connections or to
+    limit key updates. The fast path for single records needs the same state; see
+    :func:`openssl_bindings` for its gain.
+    """
+
+    # With attrgetter, reading a property runs no Python code.
+    is_handshake_done: Any = property(attrgetter("_handshakeDone"))
+    is_shut_down: Any = property(attrgetter("_lostTLSConnection"))
+    is_aborted: Any = property(attrgetter("_aborted"))
+    blocked_writes: Any = property(attrgetter("_appSendBuffer"))
+    write_aggregator: Any = property(attrgetter("_aggregator"))
+
+    def deliver_plaintext(self) -> None:
+        """Pass everything that OpenSSL can decrypt to the wrapped protocol."""
+        super()._flushReceiveBIO()
+
+    def _flushReceiveBIO(self) -> None:
+        self.deliver_plaintext()
+
+    def send_ciphertext(self) -> None:
+        """Write OpenSSL's pending output to the underlying transport."""
+        self._flushSendBIO()
+
+    def send_close_notify(self) -> None:
+        """Start the TLS shutdown."""
+        self._shutdownTLS()
+
+    def finish_shutdown(self, reason: Failure | None) -> None:
+        """Close the underlying transport, cleanly if there is no reason."""
+        self._tlsShutdownFinished(reason)
+
+
+_TLS_NAMES: Final = (
+    "_aborted",
+    "_aggregator",
+    "_appSendBuffer",
+    "_flushReceiveBIO",
+    "_flushSendBIO",
+    "_handshakeDone",
+    "_lostTLSConnection",
+    "_shutdownTLS",
+    "_tlsShutdownFinished",
+)
+
+
+def check_tls_transport() -> None:
+    """:raises ConfigError: :class:`TLSTransport` cannot work with this Twisted."""
+    _require(BufferingTLSTransport, "TLS", *_TLS_NAMES)
+
+
+def guard_responses(pool: Any, header_bytes_max: int) -> None:
+    """
+    Protect the connections of an ``HTTPConnectionPool`` from a misbehaving server.
+
+    Twisted accepts response headers without end, and reuses a connection even if more
+    bytes followed the response. No public API shows where headers or responses end.
+
+    :raises ConfigError: this release of Twisted is not supported.
+    """
+    _require(type(pool), "the HTTP client", "_factory")
+    pool._factory = _guarded_factory(header_bytes_max)
+
+
+@cache
+def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
+    from twisted.web import client  # noqa: PLC0415 -- slow, and members do without it
+
+    http: Any = client
+    base: Any = getattr(http, "HTTP11ClientProtocol", None)
+    factory: Any = getattr(http, "_HTTP11ClientFactory", None)
+    names = ("_currentRequest", "_finishResponse", "_giveUp", "_parser")
+    _require(base, "the HTTP client", *names)
+    _require(factory, "the HTTP client", "_quiescentCallback")
+
+    class Connection(base):  # type: ignore[misc]  # private
+        header_bytes = 0
+
+        def dataReceived(self, data: bytes) -> None:
+            super().dataReceived(data)
+            self.header_bytes += len(data)
+            if self._parser is None or self._parser.state in {"BODY", "DONE"}:
+                self.header_bytes = 0
+            elif self.header_bytes > header_bytes_max:
+                why = f"the response headers are larger than {header_bytes_max} bytes"
+                self._giveUp(Failure(ValueError(why)))
+
+        def _finishResponse(self, rest: bytes) -> None:
+            if rest and self._currentRequest is not None:
+                self._currentRequest.persistent = False
+            super()._finishResponse(rest)
+
+    class Factory(factory):  # type: ignore[misc]  # private
+        noisy = False  # a client that retries makes many
+
+        def buildProtocol(self, _: object) -> Connection:
+            return Connection(self._quiescentCallback)
+
+    return Factory

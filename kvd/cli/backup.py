@@ -1,0 +1,236 @@
+"""``kvd backup``: a copy of a member's data, taken while it is at work or at rest."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from types import FrameType
+from typing import Final, NoReturn
+
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.table import PROGRAM
+from kvd.errors import Damaged, StorageError
+from kvd.replica.storage.backup import UNFINISHED, BackedUp, ContentsReader, back_up
+from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.disk import Disk, RealDisk
+
+_FOLDERS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
+# The name of a backup that was made with --keep, and nothing else in its folder.
+_DATED: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+
+
+def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
+    """Run ``kvd backup``, which is a command of kvctl, too."""
+    command = next(each for each in PROGRAM.subcommands if each.name == "backup")
+    return run_alone(command, arguments, streams)
+
+
+def run(
+    context: Context, *, disk: Disk | None = None, now: Callable[[], float] = time.time
+) -> None:
+    """
+    Make a backup.
+
+    :raises Failed: with a line for each problem.
+    """
+    keep = context.number("keep")
+    folders = checked_directories(context, keep=keep)
+    series = context.text("backup-dir") if keep else ""
+    if series:
+        os.makedirs(series, mode=0o700, exist_ok=True)
+        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
+        folders["backup-dir"] += f"/{date}"
+    if context.on("with-v3"):
+        context.warn(
+            "kvd: with-v3 is not needed: a backup always includes both v2 and v3 data"
+        )
+    done = write_backup(context, folders, disk=disk)
+    for note in done.notes:
+        context.warn(f"kvd: {note}")
+    context.say(report(done, folders["backup-dir"]))
+    if series:
+        for old in _outdated(series, date, keep=keep):
+            shutil.rmtree(old)
+            context.warn(f"kvd: removed {old}")
+
+
+def checked_directories(context: Context, *, keep: int = 0) -> dict[str, str]:
+    """
+    Return the absolute directories, by the flags that name them.
+
+    :raises Failed: with a line for each problem.
+    """
+    context.arguments(0, "kvd: this command takes only flags, no positional arguments")
+    given = {name: context.text(name) for name in _FOLDERS}
+    folders = {name: os.path.abspath(path) for name, path in given.items() if path}
+    problems = _problems(folders, keep)
+    if problems:
+        raise _failed(*problems)
+    return folders
+
+
+def write_backup(
+    context: Context,
+    folders: Mapping[str, str],
+    *,
+    disk: Disk | None = None,
+    read: ContentsReader | None = None,
+) -> BackedUp:
+    """
+    Write a backup, showing progress; see :func:`kvd.replica.storage.backup.back_up`.
+
+    :raises Failed: no backup was made.
+    """
+    member, backup = (
+        StorageSettings(data_folder=folders[data], wal_folder=folders.get(wal, ""))
+        for data, wal in (("data-dir", "wal-dir"), ("backup-dir", "backup-wal-dir"))
+    )
+    steps = back_up(
+        disk or RealDisk(),
+        member=member,
+        backup=backup,
+        identity=Identity(_new_id(), _new_id()),
+        random_bytes=secrets.token_bytes,
+        pause=time.sleep,
+        read=read,
+    )
+    # SIGTERM ends it like Ctrl-C, so that the unfinished backup is removed.
+    before = signal.signal(signal.SIGTERM, _terminated)
+    try:
+        while True:
+            context.warn(f"kvd: {next(steps)}")
+    except StopIteration as end:
+        done: BackedUp = end.value
+    except StorageError as error:
+        raise _failed(explain(error, folders)) from None
+    except KeyboardInterrupt:
+        raise _failed("interrupted; the partial backup was removed") from None
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    return done
+
+
+def _outdated(series: str, newest: str, *, keep: int) -> list[str]:
+    """
+    All dated backups of a folder but the last ``keep``, and unfinished ones that are older.
+
+    :param newest: the one just made. The clock was ahead when those with later dates were made, so
+        they are the first to go.
+    """
+    names = os.listdir(series)
+    dated = sorted(
+        filter(_DATED.fullmatch, names), key=lambda name: (name <= newest, name)
+    )
+    killed = [
+        name
+        for name in names
+        if _DATED.fullmatch(name.removesuffix(UNFINISHED))
+        and name not in dated
+        and name < min(dated[-keep:])
+    ]
+    return [os.path.join(series, name) for name in sorted(killed) + dated[:-keep]]
+
+
+def _problems(folders: Mapping[str, str], keep: int) -> list[str]:
+    """Problems that show before anything is read."""
+    problems = [
+        f"{name}: this flag is required (--{name} DIR)"
+        for name in ("data-dir", "backup-dir")
+        if name not in folders
+    ]
+    if keep < 0:
+        problems.append(f"keep: expected a non-negative number of backups (got {keep})")
+    if keep and "backup-wal-dir" in folders:
+        problems.append("keep: cannot be combined with backup-wal-dir")
+    taken = [
+        (name, os.path.realpath(folders[name]))
+        for name in ("data-dir", "wal-dir")
+        if name in folders
+    ]
+    for name in ("backup-dir", "backup-wal-dir"):
+        if name not in folders:
+            continue
+        path = folders[name]
+        problems += [
+            (
+                f"{name}: {place} is a symbolic link; use a directory that does not exist "
+                "yet"
+            )
+            for place in (path, path + UNFINISHED)
+            if os.path.islink(place)
+        ]
+        path = os.path.realpath(path)
+        problems += [
+            f"{name}: {path} is inside {other}; choose a directory outside it"
+            for other, folder in taken
+            if os.path.commonpath([path, folder]) == folder
+        ]
+        taken.append((name, path))
+    return problems
+
+
+def explain(error: StorageError, folders: Mapping[str, str]) -> str:
+    """
+    Describe an error: the option that names the folder, the file, and the offset.
+
+    :param folders: absolute, by the options that name them.
+    """
+    around = [name for name, path in folders.items() if error.path.startswith(path)]
+    # Take the folder with the longest path, in case one folder lies inside another.
+    option = max(around, key=lambda name: len(folders[name]), default="")
+    line = f"{option}: {error}" if option else str(error)
+    data = folders["data-dir"]
+    if "wal-dir" not in folders and error.path == f"{data}/member/wal":
+        line += "; if the member uses a separate WAL directory, pass it with --wal-dir"
+    if error.path == data and error.offset < 0:
+        line += "; expected a member's data directory"
+    if error.offset >= 0:
+        line += "; back up another member instead, and replace this one"
+    if isinstance(error, Damaged):
+        line += "; if no healthy member is left, use kvd salvage"
+    if error.path in {folders["backup-dir"], folders.get("backup-wal-dir")}:
+        line += "; use a directory that is empty or does not exist yet"
+    return line
+
+
+def report(done: BackedUp, folder: str) -> str:
+    """Lines about a finished backup, one fact each."""
+    whose = f"{done.member.member_id:x} of cluster {done.member.cluster_id:x}"
+    snapshot = f"snapshot at index {done.snapshot_index}, {done.snapshot_bytes} bytes"
+    if not done.snapshot_index:
+        snapshot = "no snapshot"
+    log = (
+        f"{done.entries} log entries, {done.entries_bytes} bytes, up to index "
+        f"{done.last_index} of term {done.last_term}"
+    )
+    return (
+        f"backup of member {whose} in {folder}\n"
+        f"{snapshot}\n{log}\nsha256 {done.checksum}\n"
+        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
+    )
+
+
+def _new_id() -> int:
+    """A random member id, which is never 0."""
+    return secrets.randbelow((1 << 64) - 1) + 1
+
+
+def _failed(*problems: str) -> Failed:
+    return Failed("\n".join(f"kvd: {line}" for line in problems))
+
+
+def _terminated(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 -- what signal gives
+    raise KeyboardInterrupt
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(sys.argv[1:]))

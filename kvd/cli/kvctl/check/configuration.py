@@ -1,0 +1,105 @@
+"""
+Checks a member's configuration file, read as the member would read it.
+
+The one place where kvctl knows something of the server: what an option may be is said in
+:mod:`kvd.server.options` alone, and a second opinion would soon be a wrong one.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator, Iterator
+from typing import TYPE_CHECKING, Final
+
+from kvd.errors import ConfigError
+from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.names import check_addresses, host_of, is_address
+from kvd.frontend.checks.quorum import check_size
+
+if TYPE_CHECKING:
+    from kvd.config import Config
+
+ok, warning, problem = findings_about("config")
+FILE_BYTES_MAX: Final = 1 << 20
+_WARNING: Final = "warning: "
+
+
+def check_configuration(
+    path: str,
+    *,
+    read_file: Callable[[str], bytes],
+    exists: Callable[[str], bool],
+) -> Generator[Finding, None, Config | None]:
+    """
+    Check a configuration file: errors that the member reports, and mistakes that it
+    would not see; return the configuration, None if it is none.
+    """
+    from kvd.server.options.load import load  # noqa: PLC0415 -- for this alone
+
+    try:
+        loaded = load(
+            flags=[("config-file", path)],
+            environ={},
+            read_file=read_file,
+            is_new=lambda folder: not exists(os.path.join(folder, "member/identity")),
+            is_proxy=lambda folder: exists(os.path.join(folder, "proxy")),
+        )
+    except ConfigError as error:
+        for line in error.problems:
+            if line.startswith(_WARNING):
+                yield warning(line.removeprefix(_WARNING), _NOT_FATAL)
+            else:
+                yield problem(
+                    line, "fix the file; the member will not start with this error"
+                )
+        return None
+    for line in loaded.warnings:
+        yield warning(line, _NOT_FATAL)
+    mistakes = list(_mistakes(loaded.config))
+    yield from mistakes
+    if not mistakes:
+        yield ok(f"{path}: the configuration is valid")
+    return loaded.config
+
+
+_NOT_FATAL: Final = "the member will still start; check that this is intended"
+
+
+def _mistakes(config: Config) -> Iterator[Finding]:
+    """Find options that are allowed one by one, and are seldom meant together."""
+    peer_urls = dict(config.initial_cluster)
+    peer_urls[config.name] = config.initial_advertise_peer_urls
+    members = [
+        Member(name, name, urls, config.advertise_client_urls * (name == config.name))
+        for name, urls in peer_urls.items()
+    ]
+    yield from check_addresses(members, {})
+    if len(members) > 1:
+        yield from check_size(len(members))
+    yield from _open_to_all(config)
+
+
+def _open_to_all(config: Config) -> Iterator[Finding]:
+    for name, urls, secured in (
+        ("listen-client-urls", config.client_urls, config.client_cert_auth),
+        ("listen-peer-urls", config.listen_peer_urls, config.peer_client_cert_auth),
+    ):
+        outside = [url for url in urls if not _local(url) and host_of(url)]
+        bare = [url for url in outside if url.startswith("http://")]
+        if bare:
+            yield warning(
+                f"{name}: {bare[0]} is unencrypted and open to every host that can "
+                "reach it",
+                "use https with certificates, or a network that only members and "
+                "clients can reach",
+            )
+        elif outside and not secured and name == "listen-peer-urls":
+            yield warning(
+                "peer-client-cert-auth is off: peers can connect without a certificate",
+                "set peer-client-cert-auth and peer-trusted-ca-file",
+            )
+
+
+def _local(url: str) -> bool:
+    return is_address(host_of(url), "is_loopback")

@@ -1,0 +1,234 @@
+"""
+Parses flags as etcdctl does: by Go's ``flag`` package, after ``urfave/cli`` has
+reordered them.
+
+One dash or two; ``-name=text`` or the next word; a switch takes a word only with ``=``;
+parsing ends at the first word that is no flag, or after ``--``. A command's own flags may
+also follow its arguments: they are moved to the front, each with the word behind it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from kvd.base.gocompat.flags import FlagError, duration_seconds, take, undefined
+from kvd.base.gocompat.strings import quote
+from kvd.cli.kvctl.errors import Failed
+
+Value = bool | str | int | float | tuple[str, ...]
+
+
+_NUMBERS: Final = frozenset({"bytes", "days", "index", "number", "seconds"})
+_OLD_NAMES: Final = {"response-bytes-max": ("answer-bytes-max",)}
+"""Deprecated flag names, which are accepted but not shown in help or completion."""
+_DECLARED: Final = re.compile(
+    r"(-[^\s,]+(?:, -[^\s,]+)*)(?: ([^\s=]+)(?:=(\S+))?)?  +(\S.*)"
+)
+
+
+class Flag(NamedTuple):
+    """
+    A flag of a command.
+
+    :ivar names: names without dashes; the first is the one that a command asks for.
+    :ivar help: one line.
+    :ivar placeholder: word that stands for its value in help, and tells the type of that;
+        empty for a switch. Three dots behind it: the flag may be given several times.
+    :ivar default: its value when it is not given, as it would be typed; empty: nothing of
+        its type.
+    """
+
+    names: tuple[str, ...]
+    help: str
+    placeholder: str = ""
+    default: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.names[0]
+
+    @property
+    def accepted(self) -> tuple[str, ...]:
+        """The names, including deprecated ones."""
+        return (*self.names, *_OLD_NAMES.get(self.name, ()))
+
+    @property
+    def typed(self) -> tuple[str, ...]:
+        """The names with their dashes."""
+        return tuple(f"-{n}" if len(n) == 1 else f"--{n}" for n in self.names)
+
+    @property
+    def kind(self) -> type[Value]:
+        """The type of its value: a duration is a float, in seconds."""
+        if not self.placeholder:
+            return bool
+        if self.placeholder.endswith("..."):
+            return tuple
+        if self.placeholder == "duration":
+            return float
+        return int if self.placeholder in _NUMBERS else str
+
+    @property
+    def unset(self) -> Value:
+        """The value of a flag that is not given."""
+        return _READERS[self.kind](self.default) if self.default else self.kind()
+
+
+def flags_of(lines: Iterable[str]) -> tuple[Flag, ...]:
+    """
+    Parse flags that are declared as help shows them.
+
+    ::
+
+        --recursive, -r          list subdirectories, too
+        --timeout duration=2s    time limit for the answer of an endpoint
+    """
+    flags = []
+    for line in lines:
+        declared = _DECLARED.fullmatch(line)
+        if declared is None:
+            raise ValueError(
+                f"malformed flag declaration, expected a flag and its help text: {line}"
+            )
+        names, placeholder, default, explained = declared.groups("")
+        without_dashes = tuple(re.findall("-+([^ ,]+)", names))
+        flags.append(Flag(without_dashes, explained, placeholder, default))
+    return tuple(flags)
+
+
+def parse(
+    flags: Sequence[Flag],
+    words: Sequence[str],
+    before: Mapping[str, Value] | None = None,
+) -> tuple[dict[str, Value], list[str]]:
+    """
+    Parse flags up to the first word that is none; return the values of all flags by their first
+    names, and the words from that one on.
+
+    :param before: values of flags that were given before other words.
+    :raises Failed: they cannot be read.
+    """
+    known = {name: flag for flag in flags for name in flag.accepted}
+    values = {flag.name: flag.unset for flag in flags} | dict(before or {})
+    rest = list(words)
+
+    def needs_text(name: str) -> bool:
+        if name not in known:
+            raise undefined(name)
+        return bool(known[name].placeholder)
+
+    while rest and len(rest[0]) >= 2 and rest[0][0] == "-":
+        if rest[0] == "--":
+            del rest[0]
+            break
+        try:
+            name, text = take(rest, needs_text)
+        except FlagError as error:
+            raise Failed(str(error)) from None
+        flag = known[name]
+        value = True if text is None else _value(flag, name, text)
+        earlier = values[flag.name]
+        if isinstance(value, tuple) and isinstance(earlier, tuple):
+            value = earlier + value
+        values[flag.name] = value
+    return values, rest
+
+
+def reordered(
+    flags: Sequence[Flag], words: Sequence[str], *, strictly: bool = False
+) -> list[str]:
+    """
+    Move all flags of the command to the front, as urfave/cli 1.22 does.
+
+    The word behind a flag moves with it, even behind a switch; ``--`` moves to the front
+    of what stays.
+
+    :param strictly: True for the rules of etcdctl 3: a switch takes no word along, and what
+        looks like a flag is one, even if there is none of that name.
+    """
+    names = {name for flag in flags for name in flag.accepted}
+    switches = {
+        name for flag in flags if not flag.placeholder for name in flag.accepted
+    }
+    moved: list[str] = []
+    stay: list[str] = []
+    may_be_text = False
+    for number, word in enumerate(words):
+        name = _looks_like(word)
+        known = bool(name) if strictly else name in names
+        if may_be_text and (strictly or not known):
+            may_be_text = False
+            moved.append(word)
+        elif word == "--":
+            stay = ["--", *stay, *words[number + 1 :]]
+            break
+        elif known:
+            moved.append(word)
+            may_be_text = "=" not in word and not (strictly and name in switches)
+        else:
+            stay.append(word)
+    return moved + stay
+
+
+def _looks_like(word: str) -> str:
+    """The name that a word would give as a flag, empty if it is none."""
+    if not word.startswith("-"):
+        return ""
+    return word.removeprefix("--").removeprefix("-").partition("=")[0]
+
+
+def _value(flag: Flag, name: str, text: str) -> Value:
+    try:
+        return _READERS[flag.kind](text)
+    except ValueError:
+        shown = quote(text.encode("utf-8", "surrogateescape"))
+        expected = flag.placeholder or "true or false"
+        text = f"invalid value {shown} for flag -{name}: expected {expected}"
+        raise Failed(text) from None
+
+
+def _switch(text: str) -> bool:
+    if text.lower() not in {"1", "t", "true", "0", "f", "false"}:
+        raise ValueError(text)
+    return text.lower() in {"1", "t", "true"}
+
+
+def _number(text: str) -> int:
+    """Parse a whole number of 64 bits, decimal, ``0x``, ``0o`` or ``0b``."""
+    value = int(text, 0)
+    if not -(2**63) <= value < 2**63:
+        raise ValueError(text)
+    return value
+
+
+# Each raises ValueError for what is no value.
+_READERS: Final[dict[type[Value], Callable[[str], Value]]] = {
+    bool: _switch,
+    str: str,
+    tuple: lambda text: (text,),
+    int: _number,
+    float: duration_seconds,
+}
+
+
+GLOBAL_FLAGS: Final = flags_of(
+    """\
+--api version               API version: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
+--debug                     print each request to standard error, as a curl command line
+--no-sync                   use only the given endpoints; do not discover the members' client URLs
+--output, -o, --write-out, -w format=simple  output format: simple, extended (v2 only) or json
+--discovery-srv, -D domain  find the endpoints in this domain's DNS SRV records
+--insecure-discovery        also use SRV records of endpoints without TLS
+--peers, -C urls            deprecated alias of --endpoints
+--endpoint urls             deprecated alias of --endpoints
+--endpoints urls            comma-separated client URLs of the members (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
+--cert-file, --cert file            client certificate
+--key-file, --key file             private key of the client certificate
+--ca-file, --cacert file              CA certificates that verify the servers' certificates
+--username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
+--timeout duration=2s       timeout for each request to an endpoint
+--total-timeout, --command-timeout duration=5s  timeout for the whole command; does not apply to watches
+--response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()
+)

@@ -1,0 +1,45 @@
+"""Runs a command's jobs in threads, so that Ctrl-C does not wait for a silent member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from multiprocessing.pool import ThreadPool
+from typing import TYPE_CHECKING, Final, TypeVar
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.command import Context
+
+JOBS_MAX: Final = 16
+_WAKE_SECONDS: Final = 0.2
+In = TypeVar("In")
+Out = TypeVar("Out")
+
+
+class Jobs:
+    """
+    Threads for jobs that may be left in the middle when the command ends.
+
+    :param at_once: number of jobs that run at the same time; others wait for them.
+    """
+
+    def __init__(self, context: Context, at_once: int = JOBS_MAX) -> None:
+        self._threads = ThreadPool(at_once)
+        context.closing.callback(self._threads.terminate)
+
+    def begin(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
+        """Begin a job; return a function that waits for its result, or raises its error."""
+        pending = self._threads.apply_async(job, args)
+
+        def result() -> Out:
+            # Python handles a signal between two waits, or if it interrupts one. One that
+            # comes just as a wait begins does neither, so no wait is for ever.
+            while not pending.ready():
+                pending.wait(_WAKE_SECONDS)
+            return pending.get()
+
+        return result
+
+    def map(self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:
+        """Run a job for each item; return the results in the items' order."""
+        begun = [self.begin(job, item) for item in items]
+        return [result() for result in begun]

@@ -1,0 +1,155 @@
+"""Compares both sides of a move, and collects what has to be written."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from hashlib import blake2b
+from typing import Final
+
+from kvd.cli.kvctl.transfer.records import Record
+
+SUBTREES_MAX: Final = 50
+"""Maximum number of subtrees that a report tells apart."""
+NAMES_MAX: Final = 20
+"""Maximum number of keys that a report names."""
+_OPERATIONS_MAX: Final = 128  # of a transaction: etcd's option max-txn-ops
+_BATCH_BYTES: Final = 1 << 20  # a request has half a megabyte more: max-request-bytes
+
+
+class Batch:
+    """Changes that one request can take: the newest of each key."""
+
+    def __init__(self) -> None:
+        self._records: dict[bytes, Record] = {}
+        self._bytes = 0
+
+    def has_room(self, changes: tuple[Record, ...]) -> bool:
+        """True if these can be written with the others; what is alone always can."""
+        size_bytes = sum(record.size_bytes for record in changes)
+        return not self._records or (
+            len(self._records) + len(changes) <= _OPERATIONS_MAX
+            and self._bytes + size_bytes <= _BATCH_BYTES
+        )
+
+    def add(self, changes: tuple[Record, ...]) -> None:
+        for each in changes:
+            self._records[each.key] = each
+            self._bytes += each.size_bytes
+
+    def take(self) -> list[tuple[Record, ...]]:
+        """Remove all changes; return them in pieces, each for one transaction."""
+        records = tuple(self._records.values())
+        self._records, self._bytes = {}, 0
+        return [
+            records[first : first + _OPERATIONS_MAX]
+            for first in range(0, len(records), _OPERATIONS_MAX)
+        ]
+
+
+async def pairs(
+    source: AsyncIterator[Record], target: AsyncIterator[Record]
+) -> AsyncIterator[tuple[Record | None, Record | None]]:
+    """Join both sides by key, in the order of keys; None: that side does not have it."""
+    ours, theirs = await anext(source, None), await anext(target, None)
+    while ours is not None or theirs is not None:
+        if theirs is None or (ours is not None and ours.key < theirs.key):
+            yield ours, None
+            ours = await anext(source, None)
+        elif ours is None or theirs.key < ours.key:
+            yield None, theirs
+            theirs = await anext(target, None)
+        else:
+            yield ours, theirs
+            ours, theirs = await anext(source, None), await anext(target, None)
+
+
+class Digest:
+    """The number and a checksum of some keys with their values, in their order."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._sum = blake2b(digest_size=4)
+
+    def add(self, record: Record) -> None:
+        self.count += 1
+        self._sum.update(b"%d:%b" % (len(record.key), record.key))
+        self._sum.update(b"%d:%b" % (len(record.value or b""), record.value or b""))
+
+    def __str__(self) -> str:
+        return f"{self.count} keys, checksum {self._sum.hexdigest()}"
+
+
+class Names:
+    """Keys that an operator has to look at: their number, and the first of their names."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.lines: dict[str, None] = {}
+
+    def add(self, key: bytes, why: str) -> None:
+        self.count += 1
+        if len(self.lines) < NAMES_MAX:
+            self.lines[f"{key.decode(errors='backslashreplace')}: {why}"] = None
+
+
+class Comparison:
+    """
+    The result of reading both sides once.
+
+    :param exact: True if revisions and versions must be equal, too.
+    :ivar position: revision or index of the source when it began, or after the keys that have
+        expired since.
+    :ivar is_overtaken: True if the source has changed since, other than by keys that expired.
+    :ivar expiring: number of keys of the source that have a TTL of their own.
+    :ivar different: keys that were not the same.
+    :ivar refused: keys that the target does not take, and its reasons.
+    :ivar lossy: keys that the v2 API may not show as they are.
+    :ivar subtrees: digests of the keys that were the same, by the first part of the keys.
+    """
+
+    def __init__(self, position: int, *, exact: bool = False) -> None:
+        self.position = position
+        self._exact = exact
+        self.expiring = 0
+        self.is_overtaken = False
+        self.count = 0
+        self.different = Names()
+        self.refused = Names()
+        self.lossy = Names()
+        self.subtrees: dict[str, Digest] = {}
+
+    def add(self, source: Record | None, target: Record | None) -> Record | None:
+        """Take a key; return what has to be written to the target, None: nothing."""
+        key = (source or target or Record(b"", None)).key
+        self.count += 1
+        self.expiring += source is not None and source.ttl is not None
+        if source is not None and source.lossy:
+            self.lossy.add(key, "its name or value may not be valid UTF-8")
+        if source is None or target is None:
+            one = source or target
+            if one is None or one.is_ending:
+                return None
+            if (
+                source or not one.lease
+            ):  # else its lease has ended since the reading began
+                self.different.add(
+                    key, f"only in the {'target' if target else 'source'}"
+                )
+            return source or Record(key, None)
+        if not source.matches(target):
+            self.different.add(key, "value, lease or TTL differs")
+        elif self._exact and source.revisions != target.revisions:
+            self.different.add(key, "revisions or version differ")
+        else:
+            self._digest(key).add(source)
+            return None
+        return source
+
+    def _digest(self, key: bytes) -> Digest:
+        first, slash, _ = key[1:].partition(b"/")
+        name = (key[:1] + first + slash).decode(errors="backslashreplace")
+        if not slash:
+            name = "(top-level keys)"
+        if name not in self.subtrees and len(self.subtrees) >= SUBTREES_MAX:
+            name = "(other prefixes)"
+        return self.subtrees.setdefault(name, Digest())

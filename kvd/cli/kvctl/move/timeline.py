@@ -1,0 +1,97 @@
+"""
+Plans the writes that give a target the source's creation and modification order.
+
+This is for targets that cannot import revisions (``docs/design/import.rst``).
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from kvd.cli.kvctl.transfer.records import Record
+
+_MISSING: Final = 0
+
+
+class Step(NamedTuple):
+    """
+    The creation or the last modification of a key.
+
+    :ivar revision: when it happened on the source.
+    :ivar created: the key's create revision on the source.
+    :ivar target_revision: when it happened on the target; 0 if it did not.
+    """
+
+    revision: int
+    key: bytes
+    created: int
+    is_creation: bool
+    target_revision: int
+
+
+class Timeline:
+    """
+    The creations and last modifications of keys, on both sides. It holds no values.
+
+    :param position: the source's revision when the comparison started. Later changes
+        are left to the watch, which delivers them in order.
+    :param recreates: True if a key may be deleted in order to create it again later.
+    """
+
+    def __init__(self, position: int, *, recreates: bool) -> None:
+        self._position = position
+        self._recreates = recreates
+        self._steps: list[Step] = []
+        self._too_new: list[bytes] = []
+
+    def add(self, source: Record, target: Record | None, *, is_equal: bool) -> None:
+        """
+        Add a key of the source.
+
+        :param is_equal: True if the target has the same value, lease and TTL.
+        """
+        key, (created, modified, _) = source.key, source.revisions
+        if created > self._position:
+            if target is not None and self._recreates:
+                self._too_new.append(key)
+            return
+        if target is None:
+            self._steps.append(Step(created, key, created, True, _MISSING))
+        elif self._recreates:
+            there = target.revisions.created
+            self._steps.append(Step(created, key, created, True, there))
+        if modified <= self._position:
+            there = target.revisions.modified if target and is_equal else _MISSING
+            self._steps.append(Step(modified, key, created, False, there))
+
+    def first_rewritten(self, source: int, target: int) -> bytes | None:
+        """Return a key with a step up to revision ``source`` but after ``target``."""
+        for step in self._steps:
+            if step.revision <= source and step.target_revision > target:
+                return step.key
+        return None
+
+    def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[Step]]:
+        """
+        Return the keys to delete from the target, and then the steps to replay.
+
+        The steps start at the first source revision that the target lacks or has out of
+        order. Both lists are empty if the target has all keys in the right order.
+
+        :param is_ahead: True if the target's revision has reached the source's. Then a
+            step is also replayed if it has a lower revision there than on the source.
+        """
+        self._steps.sort()
+        in_order = latest = 0
+        for revision, group in groupby(self._steps, lambda step: step.revision):
+            revisions = [step.target_revision for step in group]
+            if min(revisions) <= latest or (is_ahead and min(revisions) < revision):
+                break
+            latest = max(revisions)
+            in_order += len(revisions)
+        steps = self._steps[in_order:]
+        stale = [
+            step.key for step in steps if step.is_creation and step.target_revision
+        ]
+        return self._too_new + stale, steps

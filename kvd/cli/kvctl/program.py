@@ -1,0 +1,270 @@
+"""Runs kvctl: finds the command, runs it and sets the exit status."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from kvd import __version__
+from kvd.cli.kvctl.command import Command, Context, help_of
+from kvd.cli.kvctl.documents import refused
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, ClusterError, Failed
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, Value, parse, reordered
+from kvd.cli.kvctl.streams import Streams, of_process
+from kvd.cli.kvctl.table import HELP, HELP_FLAG, PROGRAM
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.cluster import Cluster
+
+NO_SUCH_COMMAND = 3
+INTERRUPTED = 128 + signal.SIGINT
+PIPE_CLOSED = 128 + signal.SIGPIPE
+_ONLY_ETCDCTL: Final = (
+    "alarm auth compaction defrag elect endpoint lock make-mirror migrate move-leader role "
+    "snapshot txn user"
+)
+_NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
+
+
+def main() -> None:
+    """
+    Run kvctl as a process, which SIGINT ends without a message: the first lets the command clean
+    up, a second does not wait for that.
+    """
+    before = signal.getsignal(signal.SIGINT)
+    try:
+        if before is signal.SIG_DFL:
+            signal.signal(signal.SIGINT, _interrupt_once)
+        status = _run_as_process()
+        signal.signal(signal.SIGINT, before)
+    except KeyboardInterrupt:
+        status = INTERRUPTED
+    raise SystemExit(status)
+
+
+def _interrupt_once(number: int, _frame: object) -> NoReturn:
+    signal.signal(number, signal.SIG_DFL)
+    raise KeyboardInterrupt
+
+
+def _run_as_process() -> int:
+    streams = of_process()
+    try:
+        status = run(sys.argv[1:], os.environ, streams)
+        streams.out.flush()
+    except OSError as error:
+        status = _unwritten(streams, error)
+    if status == PIPE_CLOSED:
+        # Nobody reads any more. End as programs do that never thought of it, and
+        # before the interpreter tries to write the rest.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        os.kill(os.getpid(), signal.SIGPIPE)
+    return status
+
+
+def _unwritten(streams: Streams, error: OSError) -> int:
+    """The exit status when the result cannot be written."""
+    if isinstance(error, BrokenPipeError):
+        return PIPE_CLOSED
+    streams.err.write(f"Error:  {error.strerror}\n")
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(nowhere, streams.out.fileno())  # or it is tried again at the end
+    os.close(nowhere)
+    return BAD_ARGUMENTS
+
+
+def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> int:
+    """
+    Run the command that was typed.
+
+    :param argv: arguments without the program's name.
+    :return: the exit status: 0 well, 1 bad arguments, 2 no connection, 3 no such
+        command, 4 refused by the cluster, 5 not healthy, 130 interrupted, 141 a closed
+        pipe.
+    :raises OSError: the result cannot be written.
+    """
+    return _status_of(lambda: _run(argv, environ, streams), streams)
+
+
+def run_alone(
+    command: Command, words: Sequence[str], streams: Streams | None = None
+) -> int:
+    """
+    Run a command of the program ``kvd``, such as ``kvd backup``; see :func:`run`.
+
+    :param streams: None: the process's own.
+    """
+    own = streams or of_process()
+    path = [command._replace(name=f"kvd {command.name}")]
+    flags = (*command.flags, HELP_FLAG)
+
+    def parsed_and_run() -> int:
+        values, args = parse(flags, reordered(flags, words, strictly=True))
+        if values["help"] or command.run is None:
+            own.out.write(help_of(path))
+            return 0
+        return command.run(Context(path, args, values, own, {}, _connect)) or 0
+
+    return _status_of(parsed_and_run, own)
+
+
+def _connect(context: Context, sync: bool) -> Cluster:
+    from kvd.cli.kvctl.cluster_access import connect  # noqa: PLC0415 -- help needs none
+
+    return connect(context, sync=sync)
+
+
+def _status_of(run: Callable[[], int], streams: Streams) -> int:
+    """Carry something out; tell an error, and return the exit status."""
+    try:
+        return run()
+    except (Failed, ClusterError) as error:
+        failure = error if isinstance(error, Failed) else refused(error)
+        streams.warn(failure.text)
+        if failure.hint and streams.err.isatty():
+            streams.warn(f"hint: {failure.hint}")
+        return failure.status
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except BrokenPipeError:
+        return PIPE_CLOSED
+
+
+def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> int:
+    path = [PROGRAM]
+    values: dict[str, Value] = {}
+    words = list(argv)
+    while True:
+        command = path[-1]
+        values, words = _parsed(path, words, streams, values)
+        if len(path) == 1:
+            api = values["api"] = _api(values["api"], environ)
+            path = [program_of(api)]
+            command = path[0]
+        if values["help"]:
+            streams.out.write(help_of(path))
+            return 0
+        if values["version"]:
+            streams.out.write(
+                f"kvctl version: {__version__}\nAPI version: {values['api']}\n"
+            )
+            return 0
+        if not command.subcommands:
+            break
+        choice = (*command.subcommands, *(() if len(path) == 1 else (HELP,)))
+        found = [each for each in choice if words and each.named(words[0])]
+        if not found:
+            return _explain(path, words, streams)
+        path.append(found[0])
+        words = words[1:]
+    if command.run is None:
+        return _explain(path[:-1], words, streams)
+    context = Context(path, words, values, streams, environ, _connect)
+    with context.closing:
+        return command.run(context) or 0
+
+
+def _parsed(
+    path: Sequence[Command],
+    words: Sequence[str],
+    streams: Streams,
+    before: Mapping[str, Value],
+) -> tuple[dict[str, Value], list[str]]:
+    """
+    Parse the flags of the last command; with the v3 API also those of the program.
+
+    :param before: values of the flags that stood before the command.
+    :raises Failed: after it was told and help was given, on standard output.
+    """
+    command = path[-1]
+    flags = command.flags
+    if len(path) > 1:
+        is_v3 = before["api"] == "3"
+        flags = (*flags, HELP_FLAG, *(GLOBAL_FLAGS if is_v3 else ()))
+        if not command.subcommands:
+            words = reordered(flags, words, strictly=is_v3)
+    try:
+        return parse(flags, words, before)
+    except Failed as problem:
+        sign = "." if command.subcommands else ":"
+        streams.out.write(f"Incorrect Usage{sign} {problem}\n\n{help_of(path)}")
+        raise
+
+
+def _explain(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
+    """
+    Print the help of the given command, or of the last one.
+
+    :raises Failed: nothing is called so.
+    """
+    named = [each for each in path[-1].subcommands if words and each.named(words[0])]
+    if named or not words or not words[0]:
+        streams.out.write(help_of([*path, *named]))
+        return 0
+    if len(path) == 1 and (elsewhere := of_other_api(path[0], words)):
+        raise Failed(elsewhere, NO_SUCH_COMMAND)
+    known = [
+        name for each in path[-1].subcommands for name in (each.name, *each.aliases)
+    ]
+    raise Failed(
+        f"No help topic for '{words[0]}'", NO_SUCH_COMMAND, of_word(words[0], known)
+    )
+
+
+def _api(flag: Value, environ: Mapping[str, str]) -> str:
+    """
+    The API that the flag ``--api`` or the environment names.
+
+    :raises Failed: there is no such API.
+    """
+    version = flag or environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
+    if version not in {"2", "3"}:
+        raise Failed(f"unsupported API version {version}; use --api 2 or --api 3")
+    return str(version)
+
+
+def program_of(api: str) -> Command:
+    """The program with the commands of this API: ``2`` or ``3``."""
+    if api == "2":
+        return PROGRAM
+    from kvd.cli.kvctl.v3 import table  # noqa: PLC0415 -- v2 commands start faster
+
+    return table.PROGRAM
+
+
+def of_word(word: str, known: Iterable[str]) -> str:
+    """The command that is most like the typed word; empty if there is none."""
+    import difflib  # noqa: PLC0415 -- only needed after a typo
+
+    near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
+    return f"did you mean {near[0]}?" if near else ""
+
+
+def of_other_api(program: Command, words: Sequence[str]) -> str:
+    """
+    The command line for an unknown command that another API has; empty if none has it.
+
+    :param program: the program with the commands of the chosen API.
+    :param words: the words that were typed, from the command's name on.
+    """
+    word = words[0]
+    if word in _ONLY_ETCDCTL.split():
+        return (
+            f"kvctl does not implement the v3 command {word}; use: ETCDCTL_API=3 "
+            f"etcdctl {word}"
+        )
+    other = "3" if program is program_of("2") else "2"
+    if not any(each.named(word) for each in program_of(other).subcommands):
+        return ""
+    said = f"{word} is a v{other} command; "
+    if name := _NAMES_IN_V3.get(word):
+        said, words, other = (
+            f"{said}its v3 equivalent is {name}; ",
+            [name, *words[1:]],
+            "3",
+        )
+    return f"{said}use: kvctl --api {other} {shlex.join(words)}"

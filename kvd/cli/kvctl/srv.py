@@ -1,0 +1,52 @@
+"""
+Finds client URLs by the DNS SRV records ``_etcd-client._tcp`` and
+``_etcd-client-ssl._tcp``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dns.exception import DNSException
+from dns.resolver import Resolver
+
+from kvd.cli.kvctl.errors import Failed
+
+TARGETS_MAX: Final = 1000
+TOTAL_SECONDS: Final = 6.0
+"""Time in which all name servers are asked, some of them again, for one kind of records."""
+
+_KINDS: Final = (("https", "-ssl"), ("http", ""))
+
+
+def client_urls(
+    domain: str, service: str = "", resolver: Resolver | None = None
+) -> list[str]:
+    """
+    The client URLs of a domain, those with TLS first.
+
+    :param service: ends the records' names, where a domain has several clusters.
+    :param resolver: asks the name servers; None: those of the system.
+    :raises Failed: there are no records of either kind.
+    """
+    urls = []
+    problems = []
+    for scheme, kind in _KINDS:
+        ending = f"-{service}" if service else ""
+        name = f"_etcd-client{kind}{ending}._tcp.{domain.rstrip('.')}"
+        try:
+            answer = (resolver or Resolver()).resolve(
+                name, "SRV", lifetime=TOTAL_SECONDS
+            )
+        except (DNSException, ValueError) as problem:
+            problems.append(f"lookup {name}: {problem}")
+            continue
+        for each in [each for each in answer if str(each.target) != "."][:TARGETS_MAX]:
+            host = each.target.to_text(omit_final_dot=True)
+            urls.append(f"{scheme}://{host}.:{each.port}")
+    if not urls:
+        why = " and ".join(problems) or (
+            f"{domain} has no SRV records for client endpoints"
+        )
+        raise Failed(f"dns lookup errors: {why}")
+    return urls

@@ -1,0 +1,236 @@
+"""
+The table of all commands, in the order in which help lists them; parsing, help and completion
+are made from it.
+
+A module of commands exports ``RUN``: its functions, by the words of their commands.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+from kvd.cli.kvctl import (
+    accounts,
+    certificates,
+    keys,
+    members,
+    watch_commands,
+)
+from kvd.cli.kvctl.command import Command, Run, commands_of
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, flags_of
+
+if TYPE_CHECKING:
+    from kvd.cli.kvctl.command import Context
+
+HELP_FLAG, VERSION_FLAG = flags_of(
+    ("--help, -h  show this help", "--version, -v  show the version")
+)
+HELP: Final = Command(
+    "help",
+    "list the commands, or show help for one",
+    arguments="[command]",
+    aliases=("h",),
+)
+_ABOUT_VALUE: Final = """
+    If the value starts with a dash, put -- before the key so that it is not parsed as a flag:
+
+      kvctl {} -- <key> <value>
+
+    If the value is omitted, it is read from standard input, including any trailing newline."""
+_PERMISSION: Final = """\
+    --path path               a key, or a key prefix followed by *
+    --read                    permission to read
+    --write                   permission to write
+    --readwrite, --rw         permission to read and write"""
+_COMMANDS: Final = f"""
+backup                        back up the data of a kvd member
+    --data-dir directory      the member's data directory; the member may be running
+    --wal-dir directory       the member's WAL directory, if it is separate
+    --backup-dir directory    where to write the backup; must be empty or not exist
+    --backup-wal-dir directory  a separate directory for the backup's WAL
+    --keep number             write a timestamped backup in --backup-dir and keep only this many of the newest
+    --with-v3                 ignored, for compatibility with etcdctl; a backup always includes v2 and v3 keys
+cluster-health                check the health of the members and of the cluster
+    --forever, -f             check again every 10 seconds, until interrupted
+mk <key> <value>              create a key; fail if it exists
+    --in-order                create a key with an increasing, generated name in the directory <key>
+    --ttl seconds             TTL in seconds; 0 means no expiration
+{_ABOUT_VALUE.format("mk")}
+mkdir <key>                   create a directory; fail if it exists
+    --ttl seconds             TTL in seconds; 0 means no expiration
+rm <key>                      remove a key or a directory
+    --dir                     also remove a directory, if it is empty
+    --recursive, -r           remove a directory and its contents
+    --with-value value        only if the key has this value
+    --with-index index        only if the key has this modified index
+rmdir <key>                   remove a key or an empty directory
+get <key>                     show the value of a key
+    --sort                    sort the listed keys by name
+    --quorum, -q              use a linearizable read, which is never stale
+ls [key]                      list a directory
+    --sort                    sort the listed keys by name
+    --recursive, -r           list subdirectories, too
+    -p                        append a slash to directories
+    --quorum, -q              use a linearizable read, which is never stale
+    --tree                    show the directory recursively as a tree
+    --values                  like --tree, and show the start of each value
+set <key> <value>             set the value of a key
+    --ttl seconds             TTL in seconds; 0 means no expiration
+    --swap-with-value value   only if the key has this value
+    --swap-with-index index   only if the key has this modified index
+{_ABOUT_VALUE.format("set")}
+setdir <key>                  create a directory, or change the TTL of an existing one
+    --ttl seconds             TTL in seconds; 0 means no expiration
+update <key> <value>          change the value of an existing key
+    --ttl seconds             TTL in seconds; 0 means no expiration
+{_ABOUT_VALUE.format("update")}
+updatedir <key>               change the TTL of an existing directory
+    --ttl seconds             TTL in seconds; 0 means no expiration
+watch <key>                   wait for a key to change
+    --forever, -f             keep watching until interrupted
+    --after-index index       start with the first change after this index
+    --recursive, -r           also watch all keys under <key>
+exec-watch <key> <command> [args...]  run a command whenever a key changes
+    --after-index index       start with the first change after this index
+    --recursive, -r           also watch all keys under <key>
+
+    The command receives the change in the environment variables ETCD_WATCH_ACTION,
+    ETCD_WATCH_KEY, ETCD_WATCH_VALUE and ETCD_WATCH_MODIFIED_INDEX. Put -- before the command
+    so that kvctl does not parse its flags:
+
+      kvctl exec-watch --recursive /key -- sh -c 'echo "$ETCD_WATCH_KEY"'
+member                        list, add, remove and update members
+member list                   list all members and the leader
+member add <name> <peerURL>   add a member; run this before starting it
+member remove <memberID>      remove a member, which then shuts down
+member update <memberID> <peerURLs>  change the peer URLs of a member
+user                          manage users
+user add <user>[:password]    create a user, or set the password of an existing one
+user get <user>               show a user's roles
+user list                     list all users
+user remove <user>            remove a user
+user grant <user>             grant roles to a user
+    --roles role...           role name; may be repeated
+user revoke <user>            revoke roles from a user
+    --roles role...           role name; may be repeated
+user passwd <user>            change a user's password
+role                          manage roles and their permissions
+role add <role>               create a role, without permissions
+role get <role>               show a role's permissions
+role list                     list all roles
+role remove <role>            remove a role
+role grant <role>             grant a role permission to read or write a path
+{_PERMISSION}
+role revoke <role>            revoke a role's permission to read or write a path
+{_PERMISSION}
+auth                          enable or disable authentication
+auth enable                   enable authentication; the user root must exist
+auth disable                  disable authentication; all clients get full access
+top                           show the live status and load of all members
+    --once                    print one table and exit (the default if output is not a terminal)
+    --interval duration=2s    refresh interval
+check                         diagnose the cluster: members, disks, clocks, DNS, certificates
+    --data-dir directory      also measure fsync latency in this directory, using a small temporary file
+    --config file             validate a member's configuration file; the cluster is checked only if --endpoints is also given
+
+    The exit status is 1 if a problem is found. Warnings do not affect it.
+bench [put|get|quorum-get|mixed]  measure v2 throughput and latency
+    --clients number=64       number of concurrent clients
+    --total number=10000      number of requests
+    --seconds duration        run for this long, such as 30s, instead of --total requests
+    --size bytes=256          size of a value in bytes
+    --keys number=1000        number of distinct keys
+
+    The benchmark slows down other clients. The exit status is 4 if any request fails.
+export <file>|-               export a tree of keys to a file
+    --prefix key=/            key or directory to export
+    --piecewise               read one directory per request; the result is not a consistent snapshot
+    --wait duration=10m       timeout for each request
+
+    The export is a consistent snapshot unless --piecewise is given. Hidden keys and v3 keys
+    are not exported.
+import <file>|-               import keys from a file written by kvctl export
+    --prefix key              import under this prefix instead of the original one
+    --overwrite               overwrite existing keys whose content differs
+    --skip                    skip existing keys whose content differs
+    --lossy                   also import records that the export marked as lossy (invalid UTF-8)
+    --dry-run                 only print what would be done
+    --unordered               write keys concurrently instead of in their creation order
+    --jobs number=16          number of concurrent requests
+
+    Without --overwrite or --skip, the import stops at the first existing key whose content differs.
+move                          migrate all keys to another cluster while clients keep writing
+    --from urls               client URLs of all members to read from; nothing is written there
+    --to urls                 client URLs of all members to write to
+    --when-equal              switch as soon as the target has everything, not when Enter is pressed
+    --quiet duration=2s       time without a write after which the writers count as stopped
+    --delete-others           the target may lose the keys that it has before
+    --only api                only the keys of this API: 2 or 3
+    --hidden key...           also this hidden key of the v2 API, with all below it; may be repeated
+    --v2-to-v3 key            copy this directory to keys of the v3 API, in the cluster of --endpoints
+    --from-user name[:password]  user of the source; kvctl prompts for a missing password
+    --from-cacert file        CA certificates that verify the source's members
+    --from-cert file          client certificate for the source
+    --from-key file           private key of that certificate
+    --to-user name[:password]  user of the target; kvctl prompts for a missing password
+    --to-cacert file          CA certificates that verify the target's members
+    --to-cert file            client certificate for the target
+    --to-key file             private key of that certificate
+
+    It copies, follows the changes, and waits for the switch: then stop the writers. It ends when
+    both sides are equal, with 0, or with 1 if some keys are not. Interrupted, it may be begun again.
+completion <bash|zsh|fish>    print a completion script for a shell
+certificates [directory]      generate a CA and TLS certificates for members and clients
+    --host host...            host name or IP address of a member, in addition to localhost; may be repeated
+    --client name...          generate a client certificate with this common name; may be repeated
+    --revoke name...          permanently revoke the certificate client-NAME.pem; may be repeated
+    --days days=365           validity period of the certificates
+    --renew                   renew the member certificates and those named by --client
+
+    The default directory is ./certificates. Running the command again keeps existing files and
+    generates the missing ones. Revoked certificates stay revoked.
+"""  # noqa: S608 -- no SQL
+
+
+def later(module: str) -> Run:
+    """
+    The function ``run`` of a module that is loaded when its command runs.
+
+    :param module: its name below ``kvd.cli.kvctl``; with a leading dot, a sibling of
+        it.
+    """
+
+    def run(context: Context) -> int:
+        status: int = import_module(f".{module}", __package__).run(context)
+        return status
+
+    return run
+
+
+PROGRAM: Final = Command(
+    "kvctl",
+    "command-line client for kvd and etcd (v2 API; use --api 3 for v3)",
+    flags=(*GLOBAL_FLAGS, HELP_FLAG, VERSION_FLAG),
+    subcommands=(
+        *commands_of(
+            _COMMANDS,
+            {
+                "backup": later(".backup"),
+                "certificates": certificates.run,
+                **keys.RUN,
+                **watch_commands.RUN,
+                **members.RUN,
+                **accounts.RUN,
+                "top": later("top"),
+                "check": later("check.command"),
+                "bench": later("bench.command"),
+                "export": later("transfer.export_command"),
+                "import": later("transfer.import_command"),
+                "move": later("move.command"),
+                "completion": later("completion"),
+            },
+        ),
+        HELP,
+    ),
+)

@@ -1,0 +1,121 @@
+"""Writes one record into a cluster; a repetition changes nothing."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from enum import Enum
+from threading import local
+from typing import TypeAlias
+
+import attrs
+
+from kvd.cli.kvctl.transfer.cluster_side import result_of
+from kvd.cli.kvctl.transfer.records import Header, Record
+from kvd.cli.kvctl.transfer.v2_store import V2Store, as_shown
+from kvd.cli.kvctl.transfer.v3_store import V3Store
+from kvd.client import NotADirectory, NotAFile
+
+Store: TypeAlias = V2Store | V3Store
+
+
+class Outcome(Enum):
+    """The outcome of one record."""
+
+    CREATED = "created"
+    REPLACED = "replaced"
+    UNCHANGED = "unchanged"
+    SKIPPED = "skipped"
+    CONFLICT = "in conflict"
+    LEFT_OUT = "left out"
+
+
+@attrs.frozen
+class RecordWriter:
+    """
+    Writes the records of a file into a cluster, from any thread.
+
+    :param connect: makes the store for a thread.
+    :param prefix: the one that keys get for the exported one.
+    :param otherwise: outcome for a key that exists with other content: ``REPLACED``,
+        ``SKIPPED`` or ``CONFLICT``.
+    :param lossy: write also records whose bytes are not certain.
+    :param dry: only find out what would be done.
+    """
+
+    _connect: Callable[[], Store]
+    _header: Header
+    _prefix: str
+    _otherwise: Outcome
+    _lossy: bool = attrs.field(default=False, kw_only=True)
+    _dry: bool = attrs.field(default=False, kw_only=True)
+    _of_thread: local = attrs.field(factory=local, init=False)
+
+    def key_of(self, record: Record) -> bytes:
+        """The key that a record is written to."""
+        source, prefix = (
+            each.encode("utf-8", "surrogateescape")
+            for each in (self._header.prefix, self._prefix)
+        )
+        if self._header.api == "2":
+            source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
+        return prefix + record.key.removeprefix(source)
+
+    def put(self, record: Record) -> Outcome:
+        """
+        Write one record.
+
+        :raises ClientError: the cluster refuses it, for another reason than existing content.
+        :raises ClusterError: no endpoint answers.
+        """
+        if record.lossy and not self._lossy:
+            return Outcome.LEFT_OUT
+        if not hasattr(self._of_thread, "store"):
+            self._of_thread.store = self._connect()
+        moved = attrs.evolve(
+            record, key=self.key_of(record), lease=self._lease_of(record)
+        )
+        return result_of(self._put(self._of_thread.store, moved))
+
+    async def _put(self, store: Store, record: Record) -> Outcome:
+        try:
+            there = await (
+                store.find(record.key) if self._dry else store.create(record)
+            )
+            if there is None:
+                return Outcome.CREATED
+            if await self._is_same(store, record, there):
+                return Outcome.UNCHANGED
+            # A directory is never removed for a key.
+            may_replace = there.key != record.key + b"/"
+            if self._otherwise is Outcome.REPLACED and may_replace:
+                if not self._dry:
+                    await store.replace(record, there)
+                return Outcome.REPLACED
+        except (NotAFile, NotADirectory):  # another one has just come, or is above it
+            pass
+        is_skipped = self._otherwise is Outcome.SKIPPED
+        return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT
+
+    async def _is_same(self, store: Store, record: Record, there: Record) -> bool:
+        if (record.key, record.stays) != (there.key, there.stays):
+            return False
+        if not there.lossy or not isinstance(store, V2Store):
+            return record.value == there.value
+        value = record.value or b""
+        if as_shown(value.decode(errors="surrogateescape")) != there.value:
+            return False
+        # Only the server can compare what it cannot show.
+        return self._dry or not value or await store.holds(record)
+
+    def _lease_of(self, record: Record) -> int:
+        """
+        The id of the new lease for all keys that shared one; 0: the record has none.
+
+        It follows from the export and the prefix, so that an import that is begun again finds it.
+        """
+        if not record.lease:
+            return 0
+        about = f"{record.lease:016x} {self._header.index} {self._prefix}"
+        seed = about.encode("utf-8", "surrogateescape")
+        return int.from_bytes(hashlib.sha256(seed).digest()[:8], "big") >> 1

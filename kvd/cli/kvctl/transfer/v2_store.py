@@ -1,0 +1,318 @@
+"""The tree of the v2 API, read and written; or read as keys of the v3 API."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeAlias
+
+import attrs
+
+from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
+from kvd.cli.kvctl.transfer.side import MARKER, Only, Side, for_each, is_supported
+from kvd.client import (
+    BadResponse,
+    CompareFailed,
+    Event,
+    EventIndexCleared,
+    KeyExists,
+    KeyNotFound,
+    Node,
+    NotADirectory,
+    NotAFile,
+    Response,
+    Watch,
+)
+from kvd.client.keys import Text
+
+_MARKER = f"/_{MARKER}"  # no listing shows a hidden key
+_REPLACED: Final = REPLACEMENT.encode()
+_Write: TypeAlias = Callable[..., Awaitable[Response]]
+
+
+@attrs.define(eq=False)
+class V2Store:
+    """
+    A key of the v2 API, with everything below it that is not hidden.
+
+    :cvar history_length: number of events that a server keeps by default.
+    :param top: the root, or another key without a slash at its end.
+    :param in_pieces: True: no answer has more than one directory.
+    :param implied: True to read also directories that are there because of what is in them.
+    :param ages: True: a time to live is as of the moment at which its key is taken; False: as of
+        the answer that had it.
+    :ivar size: number of keys that the present reading has found so far.
+    """
+
+    reads_some = False
+    history_length = 1000
+
+    _side: Side
+    _top: str = "/"
+    _in_pieces: bool = False
+    _implied: bool = True
+    _ages: bool = True
+    size: int = attrs.field(default=0, init=False)
+
+    @property
+    def title(self) -> str:
+        return "v2" if self._top == "/" else f"v2 {self._top}"
+
+    @property
+    def is_part(self) -> bool:
+        """True if it is not the whole tree: its index counts changes of other keys, too."""
+        return self._top != "/"
+
+    async def cluster_id(self) -> str:
+        return (await self._side.ask(self._side.v2.get, "/")).cluster_id
+
+    async def marked(self) -> tuple[int, str]:
+        try:
+            found = await self._side.ask(self._side.v2.get, _MARKER, quorum=True)
+        except KeyNotFound as absent:
+            return absent.index, ""
+        return found.etcd_index, found.node.value or ""
+
+    async def mark(self, cluster_id: str) -> None:
+        if cluster_id:
+            await self._side.ask(self._side.v2.set, _MARKER, cluster_id)
+        else:
+            await self._remove(_MARKER)
+
+    async def import_mark(self, cluster_id: str, index: int) -> bool:
+        """Import the marker at an index; return False if the cluster cannot."""
+        revisions = Revisions(index, index)
+        marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
+        return await is_supported(self._import(marker))
+
+    async def compact(self) -> None:
+        """Do nothing: only newer events remove an event from the v2 history."""
+
+    def is_directory(self, record: Record) -> bool:
+        return record.key.endswith(b"/")
+
+    async def count(self) -> int:
+        return 0
+
+    async def records(
+        self, _: Only = None, top: Node | None = None
+    ) -> AsyncIterator[Record]:
+        """
+        Read the tree in as few answers as the client's limit allows.
+
+        Children are in the order of their keys with the slash at a directory's end: that
+        order is also the one of all keys' bytes, which both sides and the v3 API have. What is
+        overdue, and will be gone in a moment, is left out with all below it.
+
+        :param top: the store's key, if it was read with all that is below it.
+        """
+        self.size = 0
+        now = self._side.v3.clock.seconds if self._ages else float
+        # Nodes in reversed order, whether what is in each is known, and when it was read.
+        waiting = [(top or Node(self._top, dir=True), top is not None, now())]
+        while waiting:
+            node, is_whole, read = waiting.pop()
+            if node.dir and not is_whole:
+                found = await self._read(node.key, is_whole=not self._in_pieces)
+                read = now()
+                if found is not None:
+                    node, is_whole = found
+                    self.size += sum(1 for _ in node.walk())
+                elif REPLACEMENT not in node.key:  # such a name cannot be asked for
+                    continue
+            ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
+            if ttl is not None and ttl <= 0:
+                continue
+            is_implied = bool(node.nodes) and not node.expiration
+            if node.key != "/" and (self._implied or not is_implied):
+                yield attrs.evolve(_record(node), ttl=ttl)
+            children = sorted(node.nodes, key=_key, reverse=True)
+            waiting.extend((child, is_whole, read) for child in children)
+
+    async def _read(self, key: Text, *, is_whole: bool) -> tuple[Node, bool] | None:
+        """
+        Read a directory with all that is below it, or else with its children; None: it is
+        gone.
+        """
+        get = self._side.v2.get
+        try:
+            found = await self._side.ask(get, key, quorum=True, recursive=is_whole)
+        except KeyNotFound:
+            return None
+        except BadResponse:  # longer than the client takes
+            if not is_whole:
+                raise
+            return await self._read(key, is_whole=False)
+        return found.node, is_whole
+
+    async def find(self, key: bytes) -> Record | None:
+        """Read one key, or a directory without what is in it; None: it does not exist."""
+        found = await self._read(key, is_whole=False)
+        return None if found is None else _record(found[0])
+
+    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+        """Read those of some keys that exist and are not directories."""
+        found: list[Record] = []
+
+        async def find(key: bytes) -> None:
+            with suppress(NotADirectory):
+                record = await self.find(key)
+                if record is not None and record.key == key:
+                    found.append(record)
+
+        await for_each(keys, find)
+        return found
+
+    def watch(self, after: int) -> Watch:
+        return self._side.v2.watch(
+            self._top, recursive=True, after_index=after, relist=False
+        )
+
+    watch_expiries = watch
+
+    async def is_expiry(self, event: Event) -> bool:
+        return event.action == "expire"
+
+    def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
+        record = _record(event.node)
+        return event.index, (Record(record.key, None) if event.removed else record,)
+
+    async def write(self, records: tuple[Record, ...]) -> None:
+        # A directory with a time to live comes before its keys: they would make one without.
+        brief = [each for each in records if each.key.endswith(b"/") and each.ttl]
+        for each in brief:
+            await self._write(each)
+        await for_each([each for each in records if each not in brief], self._write)
+
+    async def import_all(self, records: tuple[Record, ...]) -> None:
+        """Like :meth:`write`, but keep the indexes of the keys."""
+        # Deletions come first: one may be that of a directory above an imported key.
+        await self.write(tuple(record for record in records if record.value is None))
+        kept = [record for record in records if record.value is not None]
+        await for_each(kept, self._import)
+
+    async def _import(self, record: Record) -> None:
+        await self._side.ask(
+            self._side.v2.import_node,
+            record.key,
+            None if self.is_directory(record) else record.value,
+            created_index=record.revisions.created,
+            modified_index=record.revisions.modified,
+            ttl=None if record.ttl is None else max(1, record.ttl),
+        )
+
+    async def _write(self, record: Record) -> None:
+        if record.value is None:
+            await self._remove(record.key)
+            return
+        created, modified, _ = record.revisions
+        if modified > created and not self.is_directory(record):
+            with suppress(KeyNotFound):  # unlike a set, an update keeps createdIndex
+                await self._send(record, self._side.v2.update, self._side.v2.set_dir)
+                return
+        try:
+            await self._send(record, self._side.v2.set, self._side.v2.set_dir)
+        except NotAFile:
+            if not record.key.endswith(b"/"):
+                raise
+            there = await self.find(record.key)
+            if there is not None and not there.matches(record):
+                # etcd cannot change its time: the next comparison makes it anew.
+                await self._remove(record.key)
+
+    async def _send(self, record: Record, to_key: _Write, to_directory: _Write) -> None:
+        """Write a key by one of these methods, by the second one if it is a directory."""
+        ttl = None if record.ttl is None else max(1, record.ttl)  # 0 would be for ever
+        if record.key.endswith(b"/"):
+            await self._side.ask(to_directory, record.key, ttl=ttl)
+        else:
+            await self._side.ask(to_key, record.key, record.value, ttl=ttl)
+
+    async def _remove(self, key: Text) -> None:
+        try:
+            await self._side.ask(self._side.v2.delete, key, recursive=True)
+        except KeyNotFound:
+            return
+
+    async def create(self, record: Record) -> Record | None:
+        """Write a key that does not exist; return the one that does, None: it is written."""
+        client = self._side.v2
+        try:
+            await self._send(record, client.create, client.mkdir)
+        except KeyExists:  # unless it has gone meanwhile
+            return await self.find(record.key) or await self.create(record)
+        return None
+
+    async def replace(self, record: Record, there: Record) -> None:
+        """
+        Write a key in place of another one; a directory keeps what is in it.
+
+        :raises NotAFile: a directory has come there.
+        """
+        client = self._side.v2
+        is_kept = there.key == record.key
+        to_directory = client.update_dir if is_kept else client.set_dir
+        await self._send(record, client.set, to_directory)
+
+    async def holds(self, record: Record) -> bool:
+        """True if the key has this value; only the server can tell if it cannot show it."""
+        swap = partial(self._side.v2.compare_and_swap, prev_value=record.value)
+        try:
+            await self._send(record, swap, swap)
+        except CompareFailed:
+            return False
+        return True
+
+
+class MigratedStore(V2Store):
+    """
+    A tree as the keys of the v3 API that ``etcdctl migrate`` makes of it: the same names and
+    values, no directories, no times to live. A key goes when the v2 API removes it.
+    """
+
+    async def records(
+        self, _: Only = None, top: Node | None = None
+    ) -> AsyncIterator[Record]:
+        async for record in super().records(top=top):
+            if not record.key.endswith(b"/"):
+                yield attrs.evolve(record, ttl=None)
+
+    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+        found = await super().find_all(keys)
+        return [attrs.evolve(record, ttl=None) for record in found]
+
+    def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
+        if event.removed and event.node.dir:
+            # Only a comparison tells which keys have gone with it.
+            raise EventIndexCleared(
+                EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
+            )
+        index, records = super().changed(event)
+        return index, tuple(
+            attrs.evolve(each, ttl=None)
+            for each in records
+            if not each.key.endswith(b"/")
+        )
+
+
+def as_shown(text: str) -> bytes:
+    """
+    Encode a text of the v2 API, or one made of bytes: a surrogate, which is no character,
+    becomes U+FFFD.
+    """
+    return re.sub("[\ud800-\udfff]", REPLACEMENT, text).encode()
+
+
+def _key(node: Node) -> bytes:
+    """The key in bytes, with a slash at the end of a directory's."""
+    return as_shown(node.key) + (b"/" if node.dir else b"")
+
+
+def _record(node: Node) -> Record:
+    key, value = _key(node), as_shown(node.value or "")
+    ttl = node.ttl if node.expiration else None
+    lossy = _REPLACED in key or _REPLACED in value
+    revisions = Revisions(node.created_index, node.modified_index)
+    return Record(key, value, ttl=ttl, lossy=lossy, revisions=revisions)

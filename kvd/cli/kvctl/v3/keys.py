@@ -1,0 +1,145 @@
+"""The commands ``put``, ``get`` and ``del`` of the v3 API, and what others share with them."""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64decode
+from collections.abc import Iterable
+from typing import Final
+
+from kvd.base.gocompat.strings import quote
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.gateway import BAD_ARGUMENTS, Message, as_bytes, end_of, gateway_of
+from kvd.cli.kvctl.keys import value_of
+
+_BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
+
+
+def put(context: Context) -> None:
+    """Write a key."""
+    missing = "put command needs 1 argument and input from stdin or 2 arguments"
+    if not context.args:
+        raise wrong(missing)
+    if revision := context.number("from-revision"):
+        _put_back(context, revision)
+        return
+    message = {
+        "key": as_bytes(context.args[0]),
+        "value": as_bytes(value_of(context, wrong(missing))),
+        "lease": number_of(context.text("lease"), _BAD_LEASE),
+    }
+    show(context, gateway_of(context).call("kv/put", message), ["OK"])
+
+
+def _put_back(context: Context, revision: int) -> None:
+    """Write the value that a key had at a revision, unless the key changes meanwhile."""
+    if len(context.args) > 1:
+        raise wrong("put command does not accept a value with `--from-revision`")
+    key = {"key": as_bytes(context.args[0])}
+    lease = number_of(context.text("lease"), _BAD_LEASE)
+    gateway = gateway_of(context)
+    past = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
+    if not past.get("kvs"):
+        raise Failed(f"Error: the key did not exist at revision {revision}")
+    newest = past["header"]["revision"]
+    same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
+    value = b64decode(past["kvs"][0].get("value", ""))
+    put = {"request_put": {**key, "value": value, "lease": lease}}
+    response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
+    if not response.get("succeeded"):
+        raise Failed(
+            "Error: the key was modified concurrently, so it was not overwritten"
+        )
+    show(context, response, ["OK"])
+
+
+def get(context: Context) -> None:
+    """Read a key, or a range of keys."""
+    message = {
+        **keys_of(context),
+        "limit": context.number("limit"),
+        "revision": context.number("rev"),
+        "keys_only": context.on("keys-only"),
+    }
+    gateway = gateway_of(context)
+    response = gateway.call("kv/range", message, reads=True)
+    kvs = response.get("kvs", ())
+    names = ("value",) if context.on("print-value-only") else ("key", "value")
+    show(context, response, (as_text(kv.get(name, "")) for kv in kvs for name in names))
+    if not kvs and not message["range_end"]:
+        from kvd.cli.kvctl.other_api import hint_of_key  # noqa: PLC0415 -- seldom
+
+        if hint := hint_of_key(context, gateway.cluster, context.args[0]):
+            context.warn(f"hint: {hint}")
+
+
+def delete(context: Context) -> None:
+    """Remove a key, or a range of keys."""
+    response = gateway_of(context).call("kv/deleterange", keys_of(context))
+    show(context, response, [str(response.get("deleted", 0))])
+
+
+def keys_of(context: Context) -> Message:
+    """
+    The fields of a request for the keys that arguments and flags name.
+
+    :raises Failed: they cannot be meant.
+    """
+    is_prefix, is_open = context.on("prefix"), context.on("from-key")
+    if is_prefix and is_open:
+        raise wrong(
+            "`--prefix` and `--from-key` cannot be set at the same time, choose one"
+        )
+    if not 1 <= len(context.args) <= 2:
+        raise wrong(
+            f"{context.path[-1].name} command needs one argument as key and an optional "
+            "argument as range_end"
+        )
+    key, end = (*map(as_bytes, context.args), b"")[:2]
+    if not is_prefix and not is_open:
+        return {"key": key, "range_end": end}
+    if len(context.args) > 1:
+        raise wrong(
+            "too many arguments, only accept one argument when `--prefix` or "
+            "`--from-key` is set"
+        )
+    return {"key": key or b"\0", "range_end": end_of(key) if is_prefix else b"\0"}
+
+
+def number_of(text: str, problem: str, base: int = 16) -> int:
+    """
+    Parse a number of 64 bits.
+
+    :param problem: the message for what is none, with braces for Go's reason.
+    :param base: 16, as leases are written, or 10.
+    :raises Failed:
+    """
+    digits = "[0-9]" if base == 10 else "[0-9a-fA-F]"
+    is_number = re.fullmatch(f"[+-]?{digits}{{1,99}}", text)
+    value = int(text, base) if is_number else 0
+    if is_number and -(2**63) <= value < 2**63:
+        return value
+    why = "value out of range" if is_number else "invalid syntax"
+    said = f"strconv.ParseInt: parsing {quote(as_bytes(text))}: {why}"
+    raise wrong(problem.format(said))
+
+
+def show(context: Context, response: Message, lines: Iterable[str]) -> None:
+    """Print a response at once: as JSON if ``--output`` says so, or else these lines."""
+    if context.output == "json":
+        lines = [json.dumps(response, separators=(",", ":"))]
+    for line in lines:
+        context.say(line)
+    context.streams.out.flush()
+
+
+def wrong(text: str) -> Failed:
+    """Make the error for arguments that cannot be meant."""
+    return Failed(f"Error: {text}", BAD_ARGUMENTS)
+
+
+def as_text(field: str) -> str:
+    """The text of a key or a value in a message, where it is in base64."""
+    return b64decode(field).decode("utf-8", "surrogateescape")

@@ -1,0 +1,373 @@
+"""
+Sends requests to one endpoint by ``http.client``, each with two time limits: for its
+headers, after which the next endpoint is tried, and for the whole command.
+"""
+
+from __future__ import annotations
+
+import base64
+import errno
+import select
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from http.client import BadStatusLine, HTTPConnection, HTTPException, HTTPResponse
+from math import inf
+from typing import Final, NamedTuple
+
+from kvd.base.gocompat.strings import quote
+from kvd.cli.kvctl.endpoint import Endpoint
+from kvd.cli.kvctl.errors import BadAnswer, DeadlineExceeded, EndpointFailed
+from kvd.cli.kvctl.tls import Files
+
+FORM: Final = "application/x-www-form-urlencoded"
+JSON: Final = "application/json"
+
+KEEPALIVE_SECONDS: Final = 30
+"""Time after which a silent connection is probed: a watch finds out that its member is gone."""
+PORT_MAX: Final = 65_535
+
+_READ_BYTES: Final = 1 << 20
+
+Tell = Callable[[str], object]
+
+
+class Request(NamedTuple):
+    """
+    An HTTP request, for whichever endpoint.
+
+    :ivar target: path and query, escaped.
+    :ivar body: None without one.
+    :ivar patient: its answer may come at any time; only its connection is waited for.
+    :ivar streamed: true for an answer that goes on and on, if its status is 200.
+    :ivar anonymous: true to send no credentials.
+    """
+
+    method: str
+    target: str
+    body: bytes | None = None
+    content_type: str = ""
+    patient: bool = False
+    anonymous: bool = False
+    streamed: bool = False
+
+
+class Answer(NamedTuple):
+    """
+    An endpoint's answer to a request.
+
+    :ivar endpoint: its URL.
+    :ivar headers: headers by their names in lower case.
+    :ivar lines: lines of a streamed body, which raise as :meth:`Wire.ask` does.
+    """
+
+    endpoint: str
+    status: int
+    headers: dict[str, str]
+    body: bytes
+    lines: Iterable[bytes] = ()
+
+
+class Settings(NamedTuple):
+    """
+    The settings of requests: time-outs, TLS, user and limits.
+
+    :ivar request_seconds: time limit for the headers of an answer; 0: no end.
+    :ivar dial_seconds: time limit for a connection.
+    :ivar body_bytes_max: maximum size of one answer.
+    :ivar auth: a user's name and password.
+    """
+
+    request_seconds: float
+    dial_seconds: float
+    body_bytes_max: int
+    files: Files = Files()
+    auth: tuple[str, str] | None = None
+
+
+class Connection(HTTPConnection):
+    """
+    An HTTP connection to one endpoint: by TCP or a Unix socket, with or without TLS.
+
+    :param tls: None without.
+    :param server_name: name that the server's certificate must carry.
+    """
+
+    def __init__(
+        self, endpoint: Endpoint, tls: ssl.SSLContext | None, server_name: str
+    ) -> None:
+        super().__init__(endpoint.host or "localhost", endpoint.port)
+        self.default_port = 443 if endpoint.secure else 80
+        self._endpoint = endpoint
+        self._tls = tls
+        self._server_name = server_name
+        # The socket: http.client forgets its own reference when the last response takes it over.
+        self._connected: socket.socket | None = None
+
+    def connect(self) -> None:
+        endpoint = self._endpoint
+        if endpoint.scheme not in {"http", "https", "unix", "unixs"}:
+            raise OSError(f'unsupported protocol scheme "{endpoint.scheme}"')
+        if endpoint.socket_path:
+            self.sock = socket.socket(socket.AF_UNIX)
+            self.sock.settimeout(self.timeout)
+            self.sock.connect(endpoint.socket_path)
+        elif not endpoint.host:
+            raise OSError("the endpoint URL has no host")
+        elif endpoint.port > PORT_MAX:  # the system would take the last 16 bits of it
+            raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
+        else:
+            super().connect()
+            self._keep_alive()
+        if self._tls is not None:
+            self.sock = self._tls.wrap_socket(
+                self.sock, server_hostname=self._server_name
+            )
+        self._connected = self.sock
+
+    def limit(self, seconds: float | None) -> None:
+        """Let each step from now on take so long at most; None: any time."""
+        self.timeout = seconds
+        if self._connected is not None:
+            self._connected.settimeout(seconds)
+
+    def _keep_alive(self) -> None:
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
+            if hasattr(socket, name):
+                self.sock.setsockopt(
+                    socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE_SECONDS
+                )
+
+
+def error_text(error: Exception) -> str:
+    """The error of a connection in the words of the system, OpenSSL or http.client."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"TLS: {error.verify_message.lower()}"
+    if isinstance(error, ssl.SSLError) and error.reason:
+        return f"TLS: {error.reason.replace('_', ' ').lower()}"
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror.lower()
+    if type(error) is BadStatusLine:
+        return f"not an HTTP response: {quote(str(error).encode('latin-1', 'replace'))}"
+    return str(error) or type(error).__name__
+
+
+class Wire:
+    """
+    Sends requests, from any thread, and keeps connections while they can be used again.
+
+    :param tell: called with each request as a command line of curl's, if given.
+    :ivar authorization: the header of that name, of all requests that are not anonymous;
+        empty without.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        tell: Tell | None = None,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._settings = settings
+        self._tell = tell
+        self._clock = clock
+        # Idle connections by URL; at most as many as there were requests at one time.
+        self._idle: dict[str, list[Connection]] = {}
+        self._tls: ssl.SSLContext | None = None
+        self.authorization = ""
+        if settings.auth is not None:
+            named = ":".join(settings.auth).encode("utf-8", "surrogateescape")
+            basic = base64.b64encode(named).decode("ascii")
+            self.authorization = f"Basic {basic}"
+
+    def ask(
+        self, endpoint: Endpoint, request: Request, deadline: float | None
+    ) -> Answer:
+        """
+        Send a request once. A redirect is a failure: no member sends one.
+
+        :param deadline: end of the command's time, by the clock; None: it may take any time.
+        :raises EndpointFailed: no answer, or not in time.
+        :raises BadAnswer: a longer one than is taken.
+        :raises DeadlineExceeded:
+        """
+        if self._tell is not None:
+            self._tell(curl(endpoint, request))
+        now = self._clock()
+        due = inf if deadline is None else deadline
+        if due <= now:
+            raise DeadlineExceeded
+        connection = self._connection(endpoint)
+        seconds = 0.0 if request.patient else self._settings.request_seconds
+        answered = min(due, now + (seconds or inf))
+        with self._failures(endpoint, connection, due) as progress:
+            if connection.sock is None:
+                dialled = min(answered, now + self._settings.dial_seconds)
+                self._limit(connection, dialled)
+                connection.connect()
+            self._limit(connection, answered)
+            progress["sent"] = True
+            response = self._response(connection, endpoint, request)
+            if request.streamed and response.status == 200:
+                lines = self._lines(endpoint, connection, response)
+                return Answer(endpoint.url, response.status, {}, b"", lines)
+            body = self._body(connection, response, due)
+        if not response.will_close and response.isclosed():
+            self._idle.setdefault(endpoint.url, []).append(connection)
+        else:
+            connection.close()
+        headers = {name.lower(): text for name, text in response.getheaders()}
+        if 300 <= response.status < 400:
+            where = quote(headers.get("location", "").encode("latin-1"))
+            raise EndpointFailed(
+                endpoint.url,
+                f"redirected to {where}; kvctl does not follow redirects, so use that "
+                "endpoint",
+            )
+        return Answer(endpoint.url, response.status, headers, body)
+
+    @contextmanager
+    def _failures(
+        self, endpoint: Endpoint, connection: Connection, due: float
+    ) -> Iterator[dict[str, bool]]:
+        """
+        Make errors of a connection those of its endpoint.
+
+        It yields a dict, for ``sent``: whether the request may have been carried out.
+        """
+        progress = {"sent": False}
+        try:
+            yield progress
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, TimeoutError):
+                if self._clock() >= due:
+                    raise DeadlineExceeded from None
+                late = f"client: endpoint {endpoint.url} exceeded header timeout"
+                raise EndpointFailed(endpoint.url, late, **progress) from None
+            if isinstance(error, OSError | HTTPException):
+                unreached = isinstance(error, OSError) and error.errno is not None
+                raise EndpointFailed(
+                    endpoint.url,
+                    error_text(error),
+                    connection=unreached and not isinstance(error, ssl.SSLError),
+                    **progress,
+                ) from None
+            raise
+
+    def _lines(
+        self, endpoint: Endpoint, connection: Connection, response: HTTPResponse
+    ) -> Iterator[bytes]:
+        """The lines of a body that may never end, each as soon as it is there."""
+        most = self._settings.body_bytes_max
+        connection.limit(None)
+        try:
+            while True:
+                with self._failures(endpoint, connection, inf):
+                    line = response.readline(most + 1)
+                    if len(line) > most:
+                        raise _too_long(most)
+                    if not line.endswith(b"\n"):
+                        raise HTTPException("the server closed the response stream")
+                yield line
+        finally:
+            connection.close()
+
+    def close(self) -> None:
+        """Close the connections that are kept, but for those that threads use."""
+        for connections in self._idle.values():
+            while connections:
+                connections.pop().close()
+
+    def _connection(self, endpoint: Endpoint) -> Connection:
+        with suppress(LookupError):  # there is none
+            kept = self._idle[endpoint.url].pop()
+            # Readable means that it was closed, or that unexpected bytes have come.
+            if not select.select([kept.sock], [], [], 0)[0]:
+                return kept
+            kept.close()
+        return self.new_connection(endpoint)
+
+    def new_connection(self, endpoint: Endpoint) -> Connection:
+        """Make a connection of the caller's own, which has to be connected yet."""
+        if endpoint.secure and self._tls is None:
+            self._tls = self._settings.files.context()
+        return Connection(
+            endpoint,
+            self._tls if endpoint.secure else None,
+            self._settings.files.server_name or endpoint.host,
+        )
+
+    def _limit(self, connection: Connection, due: float) -> None:
+        """
+        Let each step on a connection last until this time at most.
+
+        :raises TimeoutError: it is over.
+        """
+        seconds = due - self._clock()
+        if seconds <= 0:
+            raise TimeoutError
+        connection.limit(None if seconds == inf else seconds)
+
+    def _response(
+        self, connection: Connection, endpoint: Endpoint, request: Request
+    ) -> HTTPResponse:
+        headers = {"User-Agent": "kvctl"}
+        if self.authorization and not request.anonymous:
+            headers["Authorization"] = self.authorization
+        if request.content_type:
+            headers["Content-Type"] = request.content_type
+        try:
+            connection.request(
+                request.method,
+                endpoint.prefix + request.target,
+                body=request.body,
+                headers=headers,
+            )
+        except (BrokenPipeError, ConnectionResetError):
+            # The server may have refused it before it had read all of it.
+            with suppress(OSError, HTTPException):
+                return connection.getresponse()
+            raise
+        return connection.getresponse()
+
+    def _body(
+        self, connection: Connection, response: HTTPResponse, deadline: float
+    ) -> bytes:
+        """
+        Read the whole body.
+
+        :raises BadAnswer: it has more than ``body_bytes_max``.
+        :raises HTTPException: or OSError: it was cut off.
+        """
+        most = self._settings.body_bytes_max
+        body = bytearray()
+        while response.length != 0 and not response.isclosed():
+            self._limit(connection, deadline)
+            body += response.read1(_READ_BYTES)
+            if len(body) > most:
+                raise _too_long(most)
+        if response.length:
+            raise HTTPException(
+                "the connection closed before the response was complete"
+            )
+        response.read()  # it knows that it is complete: the connection is free again
+        return bytes(body)
+
+
+def _too_long(most: int) -> BadAnswer:
+    return BadAnswer(
+        f"client: the response is larger than {most} bytes; raise --response-bytes-max"
+    )
+
+
+def curl(endpoint: Endpoint, request: Request) -> str:
+    """The request as the curl command line that ``--debug`` prints."""
+    line = f"curl -X {request.method} {endpoint.url.rstrip('/')}{request.target}"
+    # The body of a login holds a password.
+    if request.body is not None and not request.target.endswith("/authenticate"):
+        line += f" -d {quote(request.body)}"
+    return f"cURL Command: {line}"

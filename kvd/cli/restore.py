@@ -1,0 +1,171 @@
+"""``kvd restore``: makes a data folder of a snapshot of etcd's, with the keys of the v3 API."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import mmap
+import os
+import secrets
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+from kvd.cli.kvctl.command import Context, commands_of
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.streams import Streams
+from kvd.errors import StorageError
+from kvd.raft.messages import Configuration, SnapshotMeta
+from kvd.replica.apply.applier import Applier
+from kvd.replica.storage.backup import make_folder
+from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.disk import RealDisk
+from kvd.server.bootstrap.identity import CLUSTER_VERSION
+from kvd.store.bbolt.bolt_reader import BoltReader
+from kvd.store.bbolt.restoring import REVISION_MAX, history_of
+from kvd.store.membership.codec import dump, level_as_json
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.snapshot import VERSION
+from kvd.store.state_machine import at_once
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
+
+_PIECE_BYTES: Final = 1 << 20
+_SECTOR_BYTES: Final = 512  # a database has whole sectors; a checksum may follow
+_COMMAND: Final = """
+restore <snapshot>            create a data directory from an etcd v3 snapshot
+    --data-dir directory      an empty or new directory that is not a mount point
+    --bump-revision number    add this to the revision and compact earlier revisions
+    --skip-hash-check         accept a snapshot whose checksum does not match
+    --mark-compacted          accepted for etcdutl compatibility; always in effect
+
+    The data directory gets the v3 keys with their history, leases, users and roles.
+    The snapshot is a file from etcdctl snapshot save, or member/snap/db of an etcd
+    that was shut down cleanly. (If etcd was killed, its last writes are only in its
+    WAL.) Start the restored member with --force-new-cluster, then add the other
+    members. That start raises the revision above any that clients may hold, and
+    compacts the history, unless you also pass --bump-revision 0 to it.
+"""
+
+
+def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
+    """Run ``kvd restore``."""
+    (command,) = commands_of(_COMMAND, {"restore": run})
+    return run_alone(command, arguments, streams)
+
+
+def run(context: Context) -> None:
+    """Make a data folder."""
+    (file,) = context.arguments(
+        1, "kvd: expected exactly one snapshot file (see kvd restore --help)"
+    )
+    folder, bump = context.text("data-dir"), context.number("bump-revision")
+    if not folder:
+        raise Failed("kvd: data-dir: this flag is required (--data-dir DIR)")
+    folder = os.path.abspath(folder)
+    if os.path.ismount(folder):
+        raise Failed(
+            f"kvd: data-dir: {folder} is a mount point, which restore cannot replace; "
+            "use a subdirectory of it",
+        )
+    if not 0 <= bump <= REVISION_MAX:
+        raise Failed(
+            "kvd: bump-revision: the number of revisions is negative or too large"
+        )
+    try:
+        v3 = _read_snapshot(file, bump, skips_sum=context.on("skip-hash-check"))
+        _make_folder(folder, v3)
+    except StorageError as error:
+        raise Failed(f"kvd: {error}") from None
+    except OSError as error:
+        raise Failed(f"kvd: {error.filename}: {error.strerror}") from None
+    except KeyboardInterrupt:
+        raise Failed(
+            "kvd: interrupted; the partial data directory was removed"
+        ) from None
+    context.say(
+        f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} leases, "
+        f"{len(v3.accounts.users)} users\n"
+        f"start it with: kvd --force-new-cluster --data-dir {folder}"
+    )
+
+
+def _make_folder(folder: str, v3: V3) -> None:
+    """:raises StorageError: the folder is not free."""
+    # Make sure that a member will be able to read the data.
+    section = v3.snapshot()
+    at_once(V3().restoring(version=section.version, chunks=section.chunks))()
+    cluster = _cluster_without_members()
+    auth = Auth()
+    applier = Applier([auth, V2(auth=auth), v3], cluster)
+    applier.applied_index = 1
+    # Random ids of no other cluster: --force-new-cluster makes this member the only one.
+    identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
+    make_folder(
+        RealDisk(),
+        StorageSettings(data_folder=folder),
+        meta=SnapshotMeta(1, 1, Configuration()),
+        pieces=applier.snapshot(),
+        identity=identity,
+        random_bytes=secrets.token_bytes,
+    )
+
+
+def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
+    """:raises StorageError: the file is no snapshot, or damaged."""
+    v3 = V3()
+    if not os.stat(path).st_size:
+        raise StorageError("the snapshot file is empty", path=path)
+    with (
+        open(path, "rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data,
+    ):
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            database = BoltReader(data)
+            if not skips_sum:
+                _check_sum(data)
+            history = history_of(database, bump=bump)
+            at_once(v3.restoring(version=VERSION, chunks=history))()
+        except StorageError as error:
+            raise StorageError(str(error), path=path) from error
+        except BlockingIOError as error:
+            raise StorageError(
+                "the database is in use by a running etcd; take a snapshot with "
+                "etcdctl snapshot save",
+                path=path,
+            ) from error
+    return v3
+
+
+def _check_sum(data: mmap.mmap) -> None:
+    """:raises StorageError: the file was cut, or does not agree with its checksum."""
+    checksum = hashlib.sha256()
+    rest = len(data) % _SECTOR_BYTES
+    if not rest:
+        return  # a database from etcd's own data folder has no checksum
+    if rest != checksum.digest_size:
+        raise StorageError("the file is truncated or is not an etcd snapshot")
+    size = len(data) - rest
+    for at in range(0, size, _PIECE_BYTES):
+        checksum.update(data[at : min(at + _PIECE_BYTES, size)])
+    if data[size:] != checksum.digest():
+        raise StorageError("the snapshot's checksum does not match its contents")
+
+
+def _cluster_without_members() -> ClusterMachine:
+    """Make a machine at the feature level that the v3 machine needs."""
+    cluster = ClusterMachine()
+    state = {"members": [], "removed": [], "version": CLUSTER_VERSION}
+    chunks = [dump(state | level_as_json(NEWEST))]
+    version = cluster.snapshot().version
+    at_once(cluster.restoring(version=version, chunks=chunks))()
+    return cluster
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(sys.argv[1:]))

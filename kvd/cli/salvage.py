@@ -1,0 +1,54 @@
+"""``kvd salvage``: builds a backup from what is intact in a corrupt data directory."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from kvd.cli import backup
+from kvd.cli.kvctl.command import Context, commands_of
+from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.streams import Streams
+from kvd.replica.storage.salvage import read_intact
+
+_COMMAND: Final = """
+salvage                       build a backup from a corrupt data directory
+    --data-dir directory      the data directory; it is not changed
+    --wal-dir directory       the WAL directory, if the member has a separate one
+    --backup-dir directory    a directory that does not exist yet or is empty
+    --backup-wal-dir directory  a separate directory for the backup's WAL
+    --skip-lost-entries       also include the log entries that follow lost ones
+
+    The backup holds the newest intact snapshot and the log up to the first lost
+    entry. The report lists what was left out. Use this command only if there is
+    no healthy member to recover from.
+
+    With --skip-lost-entries, later writes are applied without the lost ones. That
+    saves more data, but can produce a state that the cluster never had.
+"""
+
+
+def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
+    """Run ``kvd salvage``."""
+    (command,) = commands_of(_COMMAND, {"salvage": run})
+    return run_alone(command, arguments, streams)
+
+
+def run(context: Context) -> None:
+    """
+    Build the backup and report what it lacks.
+
+    :raises Failed: with a line for each problem.
+    """
+    directories = backup.checked_directories(context)
+    read = partial(read_intact, skip_lost=context.on("skip-lost-entries"))
+    done = backup.write_backup(context, directories, read=read)
+    for note in done.notes:
+        context.say(note)
+    context.say(backup.report(done, directories["backup-dir"]))
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(sys.argv[1:]))

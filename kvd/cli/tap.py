@@ -1,0 +1,294 @@
+"""
+``twistd kvd``: the command line, and a service made from it.
+
+Parsing reads the configuration file and nothing else; files, ports and timers begin in
+``startService``, because twistd forks in between.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import shlex
+import socket
+import stat
+import sys
+import textwrap
+from collections.abc import Sequence
+from functools import partial
+from pwd import getpwuid
+from typing import Final, NoReturn
+
+from twisted.application.service import IService
+from twisted.python import usage
+
+import twisted
+from kvd.base.gocompat.flags import FlagError, NotAFlag, take, undefined
+from kvd.base.process.logs import Logs
+from kvd.base.process.systemd import NOT_AGAIN, notify
+from kvd.errors import ConfigError, StorageError
+from kvd.replica.storage.disk import RealDisk
+from kvd.replica.storage.etcd_files import refuse_etcd_files
+from kvd.server.options.document import BYTES_MAX
+from kvd.server.options.load import FILE_FLAGS, Loaded, load, name_of_today, nearest
+from kvd.server.options.table import OPTIONS
+from kvd.server.options.unsupported_options import UNHONOURED
+
+_PROBLEMS_SHOWN_MAX: Final = 100
+IDENTITY_FILE: Final = "member/identity"
+PROXY_FOLDER: Final = "proxy"
+_ANYWHERE: Final = ("203.0.113.1", 9)  # reserved for documentation, on no network
+_EXIT_BAD_CONFIGURATION: Final = 1
+_EXIT_BAD_USAGE: Final = 2
+_SHORT: Final = {"h": "help", "c": "config"}
+# For each flag, true if its name alone means "true".
+_SWITCHES: Final = {
+    **dict.fromkeys(FILE_FLAGS, False),
+    **{option.name: option.boolean for option in OPTIONS},
+    **{option.name: option.boolean for option in UNHONOURED},
+}
+
+
+class Options(usage.Options):
+    """
+    Every option of a member: ``--name value``, ``--name=value``, ``-name value``.
+
+    :ivar loaded: the configuration, once :meth:`parseOptions` has returned.
+    """
+
+    longdesc = (
+        "kvd is a distributed key-value store that is compatible with etcd's v3 and "
+        "v2 APIs. Every option can also be set in the configuration file (name: "
+        "value) or in the environment (KVD_NAME, or ETCD_NAME for etcd's options). "
+        "Flags override the environment, which overrides the file. Defaults are shown "
+        "in brackets."
+    )
+    optParameters: Sequence[Sequence[object]] = [
+        ["config", "c", None, "read options from this YAML or JSON file"],
+        ["config-file", None, None, "same as --config"],
+        *(
+            [option.name, None, None, f"{option.meaning} [{option.default_text}]"]
+            for option in OPTIONS
+        ),
+    ]
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's
+        self.loaded: Loaded | None = None
+
+    def parseOptions(self, options: Sequence[str] | None = None) -> None:
+        """
+        Parse, read the file, and check everything.
+
+        Mistakes end the process with a line each on standard error: twistd would print
+        all its own options before them.
+        """
+        given = sys.argv[1:] if options is None else options
+        try:
+            flags = split_flags(given)
+            names = {name for name, _ in flags}
+            if "help" in names:
+                _say(str(self))
+            if "version" in names:
+                _say(version())
+            self.loaded = load(
+                flags=flags,
+                environ=os.environ,
+                read_file=_read_file,
+                is_new=_is_new,
+                is_proxy=_is_proxy,
+                default_host=_default_host,
+            )
+            # twistd changes to a user of its option --uid later.
+            if self.parent is None or not self.parent.get("uid"):
+                folder = self.loaded.config.data_dir
+                refuse_foreign_data(folder, given, user_id=os.geteuid())
+        except NotAFlag as error:
+            _end([str(error)], _EXIT_BAD_CONFIGURATION)
+        except FlagError as error:
+            _end([str(error)], _EXIT_BAD_USAGE)
+        except ConfigError as error:
+            status = _EXIT_BAD_USAGE if error.unread else _EXIT_BAD_CONFIGURATION
+            _end(error.problems, status, may_pass=error.may_pass)
+
+    def getSynopsis(self) -> str:
+        return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"
+
+    def getUsage(self, width: int | None = None) -> str:
+        columns = width or 80
+        described = {"--config FILE": "read options from this YAML or JSON file"}
+        for option in OPTIONS:
+            value = f"[={option.kind.metavar}]" if option.boolean else ""
+            flag = f"--{option.name}{value or f' {option.kind.metavar}'}"
+            described[flag] = f"{option.meaning} [{option.default_text}]"
+        described["--version"] = "print kvd's version and exit"
+        described["--help"] = "print this help and exit"
+        lines = [*textwrap.wrap(self.longdesc, columns - 2), "", "Options:"]
+        for flag, meaning in described.items():
+            wrapped = textwrap.wrap(meaning, columns - 10, break_on_hyphens=False)
+            lines += [f"  {flag}", *(" " * 8 + line for line in wrapped)]
+        lines += [
+            "",
+            "To back up a member's data, see kvd backup --help.",
+            "To restore from an etcd snapshot, see kvd restore --help.",
+            "To recover from a corrupt data directory, see kvd salvage --help.",
+        ]
+        return "\n".join(lines) + "\n"
+
+
+def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
+    """
+    Name and text of each flag, by etcd's rules; a boolean alone is true.
+
+    :raises FlagError: not a flag, not one that is known, or without a value.
+    """
+    flags = []
+    rest = list(arguments)
+    while rest:
+        name, text = take(rest, _needs_text)
+        name = _SHORT.get(name, name)
+        if text is None:
+            text = "true" if _SWITCHES.get(name_of_today(name)) else ""
+        flags.append((name, text))
+    return flags
+
+
+def _needs_text(name: str) -> bool:
+    name = _SHORT.get(name, name)
+    if name in {"help", "version"}:
+        return False
+    is_switch = _SWITCHES.get(name_of_today(name))
+    if is_switch is None:
+        near = nearest(name)
+        hint = f", did you mean --{near}?" if near else ""
+        raise undefined(name, f"{hint} (kvd --help lists all options)")
+    return not is_switch
+
+
+def version() -> str:
+    """Make four lines as etcd does; tools look for ``etcd Version``, which we answer as."""
+    from kvd.base.process.logs import release  # noqa: PLC0415 -- not at every start
+    from kvd.frontend.admin.versions import SERVER_VERSION  # noqa: PLC0415 -- not at every start
+
+    return (
+        f"etcd Version: {SERVER_VERSION}\n"
+        f"kvd Version: {release()}\n"
+        f"Twisted Version: {twisted.__version__}\n"
+        f"Python Version: {platform.python_version()} "
+        f"({sys.platform}/{platform.machine()})\n"
+    )
+
+
+def makeService(options: Options) -> IService:
+    """Make the service of a member or proxy, not started."""
+    from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
+
+    from kvd.base.process.host import Standalone  # noqa: PLC0415 -- the same
+    from kvd.net.listeners.tls import handshakes_max  # noqa: PLC0415 -- the same
+    from kvd.server.role import Daemon  # noqa: PLC0415 -- the same
+
+    if options.loaded is None:
+        raise usage.UsageError(
+            "makeService() was called before the options were parsed"
+        )
+    loaded = options.loaded
+    config = loaded.config
+    supervisor = os.environ.get("NOTIFY_SOCKET")
+    return Daemon(
+        reactor=reactor,
+        config=config,
+        process=Standalone(
+            reactor,
+            logs=Logs(
+                level="debug" if config.debug else config.log_level,
+                package_levels=config.log_package_levels,
+                form=config.logger,
+                outputs=config.log_outputs,
+            ),
+            connections_max=config.connections_max,
+            handshakes_max=handshakes_max(config),
+            notify=partial(notify, supervisor) if supervisor else None,
+            hang_seconds=config.hang_timeout / 1000,
+        ),
+        warnings=loaded.warnings,
+        source=loaded.file,
+    )
+
+
+def _say(text: str) -> NoReturn:
+    sys.stdout.write(text)
+    raise SystemExit(0)
+
+
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(BYTES_MAX + 1)
+
+
+def _default_host() -> str:
+    """The address of the default route; nothing is sent, a route is looked up."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as looking:
+        try:
+            looking.connect(_ANYWHERE)
+        except OSError:
+            return ""
+        return str(looking.getsockname()[0])
+
+
+def _is_new(data_dir: str) -> bool:
+    if os.path.exists(os.path.join(data_dir, IDENTITY_FILE)):
+        return False
+    try:
+        refuse_etcd_files(RealDisk(), os.path.abspath(data_dir))
+    except StorageError:
+        return False  # the operator learns it when the folder is opened
+    except OSError:
+        pass
+    return True
+
+
+def refuse_foreign_data(
+    data_dir: str, arguments: Sequence[str], *, user_id: int
+) -> None:
+    """
+    Refuse that root writes into the data of another user, whose member could not read it then,
+    or where the first start of that member will put them.
+
+    :param arguments: command line of this start, which the right command repeats.
+    :raises ConfigError: the data, or the private folder for them, belong to another user.
+    """
+    if user_id:
+        return
+    path = os.path.abspath(os.path.join(data_dir, IDENTITY_FILE))
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    found = os.stat(path)
+    owner = found.st_uid
+    # New data belong to the folder's owner only if the folder is private, as /var/lib/kvd is.
+    is_shared = stat.S_ISDIR(found.st_mode) and found.st_mode & 0o077
+    if not owner or is_shared:
+        return
+    try:
+        change = f"runuser -u {getpwuid(owner).pw_name} --"
+    except KeyError:  # runuser takes names only
+        change = f"setpriv --reuid={owner} --clear-groups"
+    raise ConfigError(
+        f"data-dir: {data_dir} belongs to another user, who could not read files that "
+        f"root creates there; run kvd as that user: {change} "
+        f"{shlex.join(['kvd', *arguments])}"
+    )
+
+
+def _is_proxy(data_dir: str) -> bool:
+    return os.path.exists(os.path.join(data_dir, PROXY_FOLDER))
+
+
+def _end(problems: Sequence[str], status: int, *, may_pass: bool = False) -> NoReturn:
+    for line in problems[:_PROBLEMS_SHOWN_MAX]:
+        sys.stderr.write(f"kvd: {line}\n")
+    if len(problems) > _PROBLEMS_SHOWN_MAX:
+        more = len(problems) - _PROBLEMS_SHOWN_MAX
+        sys.stderr.write(f"kvd: and {more} more\n")
+    if "NOTIFY_SOCKET" in os.environ and not may_pass:
+        status = NOT_AGAIN
+    raise SystemExit(status)

@@ -1,0 +1,309 @@
+"""Runs a service as long as this process leads an election, and not longer."""
+
+# Twisted leaves MultiService, LoopingCall and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import attrs
+from twisted.application.service import IService, MultiService
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.base.process.watchdog import exit_on
+from kvd.base.reactor import Reactor
+from kvd.base.timers import Timers
+from kvd.cli.when_leader.program import Program
+from kvd.client import TLS, Client, ClientError, Limits
+from kvd.client.recipes import Election, Held
+from kvd.client.v3 import Client as V3Client
+
+TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
+AGAIN_SECONDS: Final = 5.0
+"""Pause after a failed start, or a failure that will not end with the present leader."""
+
+# Number of checks that this process still leads, within the time that the guard gives it.
+_LOOKS: Final = 8
+
+
+@attrs.frozen(kw_only=True)
+class Settings:
+    """
+    The settings of a candidate in an election.
+
+    :ivar endpoints: endpoints of the cluster.
+    :ivar api: the API in whose keys the election is held, 2 or 3.
+    :ivar election: a directory of its own.
+    :ivar name: the candidate's name for the others; empty: host and process number.
+    :ivar ttl: seconds after which a leader that is gone is replaced.
+    :ivar margin_seconds: time before the end of ``ttl`` in which a leader that could not
+        keep its leadership alive has to stop.
+    :ivar auth: a user's name and password.
+    """
+
+    endpoints: tuple[str, ...]
+    election: str
+    name: str
+    ttl: int
+    margin_seconds: float
+    api: str = "2"
+    tls: TLS = attrs.field(factory=TLS)
+    auth: tuple[str, str] | None = attrs.field(default=None, repr=False)
+
+    @property
+    def limits(self) -> Limits:
+        """
+        The client's limits, so short that several members can be tried before the
+        leadership is lost.
+        """
+        usual = Limits()
+        return attrs.evolve(
+            usual,
+            connect_seconds=min(usual.connect_seconds, self.ttl / 10),
+            request_seconds=min(usual.request_seconds, self.ttl / 6),
+        )
+
+
+class Alarm:
+    """
+    Ends the process unless it is armed again in time, by the kernel's alarm clock.
+
+    Its signal has its default action, which ends the process also where no Python
+    code can run any more. It begins with no fork in between: one would not inherit it.
+    """
+
+    def __init__(self) -> None:
+        self._heard = False
+
+    def arm(self, seconds: float) -> None:
+        """
+        End the process after so many seconds; replaces the time that was set before.
+        """
+        if not self._heard:
+            # A process inherits what its parent ignores or blocks.
+            self._heard = True
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            if os.getpid() == 1:  # to which the kernel applies no default action
+                exit_on(signal.SIGALRM)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+
+    def disarm(self) -> None:
+        """Cancel the end of the process."""
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+@attrs.define(kw_only=True, slots=False, eq=False, repr=False)
+class WhenLeader(MultiService):
+    """
+    Campaigns in an election, and runs a service while it leads.
+
+    ::
+
+        stopped -> campaigning -> leading -> stopping the service -> campaigning
+                        |                          |
+                        +--------------------------+---> stopped
+
+    The guard is told at short intervals that this process leads. It ends the process
+    after three quarters of the margin without such a call: that is when the service
+    does not stop in time after the leadership was lost, and when the event loop stands
+    still.
+
+    :param reactor: time.
+    """
+
+    _log = Logger()
+
+    _reactor: Reactor
+    _client: Client | V3Client
+    _settings: Settings
+    _program: Program
+    _guard: Alarm
+    _problem: str = attrs.field(default="", init=False)
+    # The present wait, for the leadership or for its end; stopping cancels it.
+    _waiting: Deferred[Any] | None = attrs.field(default=None, init=False)
+    _running: Deferred[None] | None = attrs.field(default=None, init=False)
+    _stopping: bool = attrs.field(default=False, init=False)
+
+    def __attrs_pre_init__(self) -> None:
+        super().__init__()
+
+    def __attrs_post_init__(self) -> None:
+        self._election = Election(
+            self._client,
+            self._settings.election,
+            ttl=self._settings.ttl,
+            margin_seconds=self._settings.margin_seconds,
+        )
+
+    def startService(self) -> None:
+        super().startService()
+        # The process id is read only now: twistd may have forked into another process.
+        self._name = self._settings.name or f"{socket.gethostname()}:{os.getpid()}"
+        self._running = Deferred.fromCoroutine(self._run())
+        self._running.addErrback(lambda failure: self._log.failure("leading", failure))
+
+    def stopService(self) -> Deferred[None]:
+        """
+        Stop; fires when the service has stopped and the leadership, if any, is given
+        up.
+        """
+        self._stopping = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+        return Deferred.fromCoroutine(self._stop())
+
+    async def _stop(self) -> None:
+        if self._running is not None:
+            await self._running
+        await self._client.close()
+        await maybeDeferred(super().stopService)
+
+    # -- a life -------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        settings = self._settings
+        while not self._stopping:
+            self._log.info(
+                "campaigning in election {election} as {name}",
+                election=settings.election,
+                name=self._name,
+            )
+            try:
+                held = await self._campaign()
+                if held is not None:
+                    await self._lead(held)
+            except Exception:  # noqa: BLE001 -- our bug: campaign again all the same
+                self._log.failure("unexpected error in the election; campaigning again")
+                await self._later()
+
+    async def _campaign(self) -> Held | None:
+        """Campaign until this process leads; None: it was stopped meanwhile."""
+        while not self._stopping:
+            try:
+                # Ask for the leader first: unlike the campaign, that fails when no member answers.
+                leader = await self._wait(self._election.leader())
+                self._problem = ""
+                self._log.info(
+                    "current leader: {leader}",
+                    leader="none" if leader is None else leader.name,
+                )
+                held: Held = await self._wait(self._election.campaign(self._name))
+            except CancelledError:
+                # The process may end next, and others would wait until the key runs out.
+                await self._election.withdrawn()
+            except ClientError as problem:
+                self._say(str(problem))
+                await self._later()
+            else:
+                return held
+        return None
+
+    async def _lead(self, held: Held) -> None:
+        """
+        Run the service until the leadership is lost, or this service is to stop; then
+        release the leadership.
+        """
+        if self._stopping:
+            await held.release()
+            return
+        lost = held.when_lost()
+        looking = self._look(held)
+        # Nothing but a cancellation comes out of it, and there is no finally, which the
+        # garbage collector may run, too.
+        began = self._start(held.token)
+        if began:
+            with suppress(CancelledError):
+                why = await self._wait(lost)
+                self._log.warn("lost leadership: {why}", why=why)
+        for service in list(self.services):
+            await self._stopped(service)
+        looking.stop()
+        self._guard.disarm()
+        await held.release()
+        self._log.info("resigned leadership")
+        if not began:
+            await self._later()
+
+    def _look(self, held: Held) -> Timers:
+        """Arm the guard at short intervals, as long as this process leads."""
+        seconds = self._settings.margin_seconds * 3 / 4
+
+        def look() -> None:
+            if held.is_held:
+                self._guard.arm(seconds)
+
+        looking = Timers(self._reactor, partial(self._log.failure, "looking"))
+        looking.every(seconds / _LOOKS, look, now=True)
+        return looking
+
+    def _start(self, token: int) -> bool:
+        """
+        Start the service; true if that succeeded. What there is of it is to be stopped
+        in any case.
+        """
+        name = self._program.name
+        self._log.info(
+            "elected leader with fencing token {token}; starting {name}",
+            token=token,
+            name=name,
+        )
+        os.environ[TOKEN_VARIABLE] = str(token)
+        try:
+            self._program.make().setServiceParent(self)
+        except (CannotListenError, SystemExit) as problem:
+            text = str(problem)
+            if isinstance(problem, SystemExit):
+                text = f"SystemExit: {text}"
+            self._log.error("cannot start {name}: {problem}", name=name, problem=text)
+        except Exception:  # noqa: BLE001 -- any program: it may raise anything
+            self._log.failure("cannot start {name}", name=name)
+        else:
+            return True
+        return False
+
+    async def _stopped(self, service: IService) -> None:
+        name = self._program.name
+        self._log.info("stopping {name}", name=name)
+        try:
+            await maybeDeferred(service.disownServiceParent)
+        except (Exception, SystemExit):  # noqa: BLE001 -- the same
+            self._log.failure("error while stopping {name}", name=name)
+        self._log.info("{name} has stopped", name=name)
+
+    # -- waiting ------------------------------------------------------------------------
+
+    async def _wait(self, what: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
+        """
+        Wait for a Deferred, which stopping this service cancels.
+
+        :raises CancelledError: it is to stop.
+        """
+        if self._stopping:
+            what.cancel()
+        self._waiting = what
+        try:
+            return await what
+        finally:
+            self._waiting = None
+
+    async def _later(self) -> None:
+        with suppress(CancelledError):
+            await self._wait(deferLater(self._reactor, AGAIN_SECONDS))
+
+    def _say(self, problem: str) -> None:
+        """Log a problem, once as long as it is the same."""
+        if problem != self._problem:
+            self._problem = problem
+            self._log.error(
+                "cannot campaign for leadership: {problem}", problem=problem
+            )

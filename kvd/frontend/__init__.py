@@ -1,0 +1,1 @@
+"""The APIs that a member serves to clients and operators."""

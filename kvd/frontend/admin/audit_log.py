@@ -1,0 +1,451 @@
+"""
+The audit log: a line of JSON for each request that changes something, or is refused.
+
+::
+
+    line --> waiting lines --ten times a second--> thread --> file
+               |
+               v  there is no room: the disk is full, or hangs
+             lost, and counted
+
+Lines of unsuccessful requests have a buffer of their own and a rate limit per client,
+so they never displace the record of a change. Those above the limit are counted in
+summary lines.
+
+No request ever waits for the disk. :mod:`kvd.frontend.v2.audit` and :mod:`kvd.frontend.v3.audit` make
+the lines.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from json.encoder import encode_basestring
+from typing import Final, Literal, TypeAlias
+
+from twisted.internet.defer import CancelledError
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.errors import ConfigError
+from kvd.replica.storage.worker import Worker
+
+_log: Final = Logger(__name__)
+WAITING_BYTES_MAX: Final = 16 << 20
+"""Maximum size of the buffered lines of successful requests; further ones are lost."""
+
+BACKLOG_BYTES_MAX: Final = 256 << 20
+"""Memory for large changes that are still being written; one is always accepted."""
+
+ERROR_BYTES_MAX: Final = 1 << 20
+"""Buffer size for unsuccessful requests; while it is full, they are only counted."""
+
+ERROR_BYTES_PER_SECOND: Final = 8 << 10
+"""Rate limit for each combination of user, address and result other than ``ok``."""
+
+ERROR_CLIENTS_MAX: Final = 64
+"""Number of clients per second that have a rate limit and a summary of their own."""
+
+SUMMARY_SECONDS: Final = 1.0
+
+TEXT_MAX: Final = 1000
+"""Characters of a key or a name that are written; a longer one ends with ``...``."""
+
+NAMES_BYTES_MAX: Final = 8 << 10
+"""Size from which on a line names no more keys, but says that there are more."""
+
+CLIENTS_MIN: Final = 16_384
+"""Number of revisions whose clients are remembered, at least; at most twice as many are."""
+
+CLIENT_CHARACTERS_MAX: Final = 64
+"""Characters of a user's name, and of an address, that are remembered; all take 32 MiB at most."""
+
+LINE_BYTES_MAX: Final = 48 << 10
+"""Maximum size of a line, which follows from the other limits; the journal takes no longer one."""
+
+_LINE_BYTES: Final = 49  # memory of a line beside its characters
+_OTHER_FIELDS_BYTES: Final = 100  # of a line, besides its facts and its user
+_FLUSH_BYTES: Final = 1 << 20
+_DRAIN_SECONDS: Final = 0.005
+WRITE_SECONDS: Final = 0.1
+RETRY_SECONDS: Final = 1.0
+CLOSE_SECONDS: Final = 2.0
+"""Time that a member which stops gives to the last lines."""
+
+# Beyond ASCII, characters that end a line for some readers, command a terminal, or turn text.
+_UNSEEN: Final = {
+    code: f"\\u{code:04x}"
+    for code in (*range(0x80, 0xA0), *range(0x200B, 0x2010), *range(0x2028, 0x2070))
+}
+_STREAMS: Final = {"stdout": 1, "stderr": 2}
+_MODE: Final = 0o640
+
+Result: TypeAlias = Literal["ok", "refused", "failed", "unknown"]
+"""
+The outcome of a request: it was carried out; its client may not do this; nothing was changed for
+another reason; or no answer came in time, so that it may have been carried out or not.
+"""
+
+
+def quoted(text: str | bytes) -> str:
+    """Make a JSON string of a key or a name, at most ``TEXT_MAX`` characters of it."""
+    if isinstance(text, bytes):
+        text = text[: 4 * TEXT_MAX + 1].decode("utf-8", "backslashreplace")
+    if len(text) > TEXT_MAX:
+        text = f"{text[:TEXT_MAX]}..."
+    shown = encode_basestring(text)
+    return shown if shown.isascii() else shown.translate(_UNSEEN)
+
+
+def names(field: str, keys: Iterable[str | bytes]) -> str:
+    """Make a field with a list of keys, as many as there is room for; empty if there is none."""
+    shown: list[str] = []
+    size = 0
+    more = ""
+    for key in keys:
+        if size >= NAMES_BYTES_MAX:
+            more = ',"more":true'
+            break
+        shown.append(quoted(key))
+        size += len(shown[-1].encode("utf-8", "backslashreplace"))
+    return f',"{field}":[{",".join(shown)}]{more}' if shown else ""
+
+
+def _shortened(user: str, address: str) -> tuple[str, str]:
+    return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
+
+
+_ErrorKey: TypeAlias = tuple[str, str, Result]  # user, address and result
+
+
+class _Errors:
+    """The unsuccessful requests of one client since the last summary."""
+
+    def __init__(self) -> None:
+        self.size = 0  # of the lines that were written
+        self.suppressed = 0
+
+
+class AuditLog:
+    """
+    Writes lines to a file, or to a stream of the process, and remembers whose the last ones were.
+
+    :param output: ``stdout``, ``stderr`` or the path of a file.
+    :param worker: runs what waits for the disk, and nothing else.
+    :ivar lost: number of lines that were not written.
+    """
+
+    def __init__(
+        self,
+        output: str,
+        *,
+        worker: Worker,
+        clock: IReactorTime,
+        wall_time_ns: Callable[[], int],
+        waiting_bytes_max: int = WAITING_BYTES_MAX,
+    ) -> None:
+        self._output = output
+        self._worker = worker
+        self._clock = clock
+        self._wall_time_ns = wall_time_ns
+        self._waiting_bytes_max = waiting_bytes_max
+        self._descriptor = _STREAMS.get(output, -1)
+        self._lines: list[bytes] = []
+        self._new_bytes = 0  # of these lines
+        self._batch = b""  # what is being written
+        # Bytes of successful and of unsuccessful requests: in the batch, and in total.
+        self._batch_bytes = self._batch_error_bytes = 0
+        self._waiting_bytes = self._error_bytes = 0
+        self._errors: dict[_ErrorKey, _Errors] = {}
+        self._summary_call: IDelayedCall | None = None
+        # The arguments of write_remaining, oldest first.
+        self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
+        self._backlog_bytes = 0
+        self._drain_call: IDelayedCall | None = None
+        self._call: IDelayedCall | None = None
+        self._is_writing = False
+        self._is_in_trouble = self._is_closed = False
+        # Many lines in a row have the same time, and the same end.
+        self._second = self._now_ms = -1
+        self._second_text = self._now = ""
+        self._user = self._address = self._result = self._end = ""
+        self._client = ("", "")
+        self.lost = 0
+        # Bytes of the batch that were written before an error; a stream gets the rest later.
+        self._taken_bytes = 0
+        # User and address by revision; the older ones are forgotten together.
+        self._clients: dict[int, tuple[str, str]] = {}
+        self._older_clients: dict[int, tuple[str, str]] = {}
+
+    def open(self) -> None:
+        """:raises ConfigError: the file cannot be written."""
+        if self._output in _STREAMS:
+            return
+        try:
+            self._descriptor = self._open()
+        except OSError as error:
+            problem = (
+                f"audit-log: cannot write to {self._output}: {error.strerror}; expected "
+                "stdout, stderr or a file"
+            )
+            raise ConfigError([problem]) from error
+
+    def reopen(self) -> None:
+        """Open the file anew after logrotate has renamed it, behind the lines before."""
+        if self._output not in _STREAMS:
+            self._worker.call(self._open_again).addErrback(self._not_reopened)
+
+    def write(
+        self, facts: str, user: str, address: str, result: Result, revision: int = 0
+    ) -> None:
+        """
+        Write a line, soon.
+
+        :param facts: fields of a JSON object, the first ones of the line.
+        :param user: name of the user who was proved to ask; empty: it may be anybody.
+        :param revision: the revision of v3 that the request has made, whose client is
+            remembered; 0: none.
+        """
+        if result == "ok" or self._admits_error(
+            (user, address, result), len(facts) + len(user) + _OTHER_FIELDS_BYTES
+        ):
+            self._add(facts, user, address, result, revision)
+
+    def _add(
+        self, facts: str, user: str, address: str, result: Result, revision: int
+    ) -> None:
+        now_ms = self._wall_time_ns() // 1_000_000
+        if now_ms != self._now_ms:
+            self._now_ms = now_ms
+            second = now_ms // 1000
+            if second != self._second:
+                self._second = second
+                moment = time.gmtime(second)
+                self._second_text = time.strftime("%Y-%m-%dT%H:%M:%S", moment)
+            thousandths = str(1000 + now_ms % 1000)[1:]
+            self._now = f'{{"time":"{self._second_text}.{thousandths}Z",'
+        if user != self._user or address != self._address or result != self._result:
+            self._user, self._address, self._result = user, address, result
+            client = f',"user":{quoted(user)},"address":{quoted(address)}'
+            self._end = f'{client},"result":"{result}"}}\n'
+            self._client = _shortened(user, address)
+        if revision:
+            self._remember(revision, self._client)
+        line = f"{self._now}{facts}{self._end}".encode("utf-8", "backslashreplace")
+        size = _LINE_BYTES + len(line)
+        if result != "ok":
+            self._error_bytes += size
+        elif self._waiting_bytes + size > self._waiting_bytes_max:
+            self.lost += 1
+            self._complain("writes to it are too slow")
+            return
+        else:
+            self._waiting_bytes += size
+        self._lines.append(line)
+        self._new_bytes += size
+        if not self._is_writing:
+            self._is_writing = True
+            self._write_in(WRITE_SECONDS)
+        if self._new_bytes - size < _FLUSH_BYTES <= self._new_bytes:
+            self._write_early()
+
+    def _write_early(self) -> None:
+        """Write a burst without the usual delay, before it fills the buffer."""
+        if self._call is not None and not (self._is_in_trouble or self._is_closed):
+            self._call.reset(0)
+
+    def _admits_error(self, client: _ErrorKey, size: int) -> bool:
+        """True if an unsuccessful request gets a line; otherwise it is only counted."""
+        if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
+            client = ("", "", client[2])  # all further clients share one allowance
+        if self._summary_call is None and not self._is_closed:
+            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
+        errors = self._errors.setdefault(client, _Errors())
+        if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_errors():
+            errors.size += size
+            return True
+        errors.suppressed += 1
+        return False
+
+    def _has_space_for_errors(self) -> bool:
+        return self._error_bytes < ERROR_BYTES_MAX
+
+    def _summarize(self) -> None:
+        """Write the counts of suppressed lines, and renew the clients' allowances."""
+        self._summary_call = None
+        if not (self._has_space_for_errors() or self._is_closed):
+            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
+            return
+        counted, self._errors = self._errors, {}
+        for (user, address, result), errors in counted.items():
+            if errors.suppressed:
+                facts = f'"what":"suppressed","count":{errors.suppressed}'
+                self._add(facts, user, address, result, 0)
+
+    def write_remaining(
+        self, lines: Iterator[str], size: int, user: str, address: str
+    ) -> None:
+        """
+        Write the further lines of a large change, as fast as the disk takes them.
+
+        :param lines: yields the ``facts`` of each line; see :meth:`write`.
+        :param size: bytes of memory that ``lines`` holds.
+        """
+        facts = next(lines, None)
+        if facts is None:
+            return
+        if self._backlog and self._backlog_bytes + size > BACKLOG_BYTES_MAX:
+            self.lost += 1
+            self._complain("writes to it are too slow")
+            return
+        self._backlog.append((chain((facts,), lines), size, user, address))
+        self._backlog_bytes += size
+        self._drain_backlog()
+
+    def _drain_backlog(self) -> None:
+        """Move lines from the backlog to the buffer, leaving half of it free."""
+        deadline = self._clock.seconds() + _DRAIN_SECONDS
+        delay = WRITE_SECONDS
+        while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:
+            lines, size, user, address = self._backlog[0]
+            facts = next(lines, None)
+            if facts is None:
+                self._backlog.popleft()
+                self._backlog_bytes -= size
+            else:
+                self._add(facts, user, address, "ok", 0)
+            if self._clock.seconds() >= deadline and not self._is_closed:
+                delay = 0.0
+                break
+        if self._backlog and self._drain_call is None and not self._is_closed:
+            self._drain_call = self._clock.callLater(delay, self._continue_draining)
+
+    def _continue_draining(self) -> None:
+        self._drain_call = None
+        self._drain_backlog()
+
+    def remember(self, revision: int, user: str, address: str) -> None:
+        """Remember who has made a revision of v3 that no request has made."""
+        self._remember(revision, _shortened(user, address))
+
+    def _remember(self, revision: int, client: tuple[str, str]) -> None:
+        if len(self._clients) >= CLIENTS_MIN:
+            self._older_clients, self._clients = self._clients, {}
+        self._clients[revision] = client
+
+    def client_of(self, revision: int) -> str:
+        """Name the user and the address behind a revision of v3; empty if they are not known."""
+        client = self._clients.get(revision) or self._older_clients.get(revision)
+        return " from ".join(filter(None, client or ()))
+
+    async def close(self) -> None:
+        """Write what waits, unless the disk hangs."""
+        self._is_closed = True
+        for timer in (self._summary_call, self._drain_call):
+            if timer is not None:
+                timer.cancel()
+        self._summarize()
+        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX  # this is the last chance
+        self._drain_backlog()
+        last = b"".join(self._lines)
+        if self._call is not None:  # else a thread has the batch
+            self._call.cancel()
+            last = self._batch + last
+        if last:
+            written = self._worker.call(partial(self._append, last))
+            written.addErrback(self._not_written)
+        stopped = self._worker.stop().addTimeout(CLOSE_SECONDS, self._clock)
+        with suppress(CancelledError, DeferredTimeoutError):
+            await stopped
+
+    # -- what is written --------------------------------------------------------------------
+
+    def _write_in(self, seconds: float) -> None:
+        if not self._is_closed:
+            self._call = self._clock.callLater(seconds, self._write_some)
+
+    def _write_some(self) -> None:
+        self._call = None
+        self._batch += b"".join(self._lines)
+        self._batch_bytes = self._waiting_bytes
+        self._batch_error_bytes = self._error_bytes
+        self._new_bytes = 0
+        self._lines.clear()
+        written = self._worker.call(partial(self._append, self._batch))
+        written.addCallbacks(self._written, self._not_written)
+
+    def _written(self, _: None) -> None:
+        self._waiting_bytes -= self._batch_bytes
+        self._error_bytes -= self._batch_error_bytes
+        self._batch = b""
+        if self._is_in_trouble:
+            self._is_in_trouble = False
+            _log.warn(
+                "audit-log: writing to {output} again; {lost} lines have been lost "
+                "since startup",
+                output=self._output,
+                lost=self.lost,
+            )
+        self._is_writing = bool(self._lines)
+        if self._is_writing:
+            self._write_in(WRITE_SECONDS if self._new_bytes < _FLUSH_BYTES else 0.0)
+
+    def _not_written(self, failure: Failure) -> None:
+        """Keep the lines, and try again: a disk may have room in a while."""
+        self._complain(failure.getErrorMessage())
+        self._write_in(RETRY_SECONDS)
+
+    def _complain(self, why: str) -> None:
+        if not self._is_in_trouble:
+            self._is_in_trouble = True
+            _log.error(
+                "audit-log: cannot write to {output}: {why}; requests are still "
+                "served, but lines are dropped once the buffer is full "
+                "(kvd_audit_lines_lost_total)",
+                output=self._output,
+                why=why,
+            )
+
+    def _not_reopened(self, failure: Failure) -> None:
+        _log.error(
+            "audit-log: cannot reopen {output}, still writing to the old file: {why}",
+            output=self._output,
+            why=failure.getErrorMessage(),
+        )
+
+    # -- in the worker's thread -------------------------------------------------------------
+
+    def _open(self) -> int:
+        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
+        return os.open(self._output, flags, _MODE)
+
+    def _open_again(self) -> None:
+        new = self._open()
+        os.dup2(new, self._descriptor, inheritable=False)
+        os.close(new)
+
+    def _append(self, lines: bytes) -> None:
+        """Append all or nothing: half a line would make the next one unreadable, too."""
+        before = os.fstat(self._descriptor).st_size
+        left = memoryview(lines)
+        try:
+            left = left[self._taken_bytes :]
+            while left:
+                written_bytes = os.write(self._descriptor, left)
+                self._taken_bytes += written_bytes
+                left = left[written_bytes:]
+            self._taken_bytes = 0
+        except OSError:
+            # Cut a partial batch off a file, but not off a stream, which has others' lines too.
+            if self._output not in _STREAMS:
+                self._taken_bytes = 0
+                with suppress(OSError):  # it may be no file but a pipe
+                    os.ftruncate(self._descriptor, before)
+            raise

@@ -1,0 +1,33 @@
+"""``/config/local/log``: changes the log level of a running member."""
+
+from __future__ import annotations
+
+from kvd.base.gocompat import json_struct
+from kvd.base.process.logs import ETCD_LEVELS
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Request, Response
+
+_BODY: json_struct.Struct = {"Level": str}
+_INVALID_BODY = common_responses.message(400, "Invalid json body")
+_DONE = Response(204, b"", b"", framed=False)
+_NOT_OURS = common_responses.message(
+    501, "The log level is controlled by the application that embeds this member"
+)
+
+
+def put_log_level(member: ServedMember, request: Request) -> Response:
+    """Handle a request with a body like ``{"Level":"DEBUG"}``."""
+    if request.form_problem:
+        return _INVALID_BODY
+    try:
+        document = json_struct.read_first(
+            request.body, depth_max=member.config.json_depth_max
+        )
+        shown = json_struct.fields_of(document, _BODY).get("Level", "")
+    except json_struct.BadDocumentError:
+        return _INVALID_BODY
+    level = ETCD_LEVELS.get(shown.upper())
+    if level is None:
+        return common_responses.message(400, f"Invalid log level {shown}")
+    return _DONE if member.diagnosis.set_log_level(level) else _NOT_OURS

@@ -1,0 +1,49 @@
+"""The parts of a member that its HTTP APIs work with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.process.late_imports import LateImports
+from kvd.config import Config
+from kvd.frontend.admin.process_diagnosis import ProcessDiagnosis
+from kvd.replica.node.node import Node
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
+
+
+@attrs.frozen(kw_only=True)
+class ServedMember:
+    """
+    The member that a client port serves: its node, its state machines, its clocks.
+
+    :ivar diagnosis: figures of the process.
+    :ivar late_imports: the imports that every Klein route waits for.
+    :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
+    """
+
+    config: Config
+    node: Node
+    v2: V2
+    v3: V3
+    auth: Auth
+    cluster: ClusterMachine
+    diagnosis: ProcessDiagnosis
+    late_imports: LateImports
+    clock: IReactorTime
+    wall_time_ns: Callable[[], int]
+
+    @property
+    def now_ms(self) -> int:
+        """The time of day in milliseconds since 1970."""
+        return self.wall_time_ns() // 1_000_000
+
+    @property
+    def cluster_header(self) -> bytes:
+        """The header field that names the cluster."""
+        return f"X-Etcd-Cluster-Id: {self.node.cluster_id:x}\r\n".encode()

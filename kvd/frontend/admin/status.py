@@ -1,0 +1,175 @@
+"""
+``/version``, and the health of a member: ``/health`` as etcd tells it, and ``/livez`` and
+``/readyz`` check by check, for Kubernetes.
+
+A check is a name and why it failed, empty if it did not. Names with an underscore are etcd's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from kvd.errors import Unavailable
+from kvd.frontend.admin.request_counts import RequestCounts
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.versions import cluster_version
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Request, Response
+from kvd.net.http.json_text import encode, quoted
+from kvd.net.http.query import all_values
+
+# Deprecated names of checks, still accepted in the path and in ?exclude=.
+_DEPRECATED_CHECKS: Final = {"room": "disk_space"}
+_NO_LEADER: Final = "there is no leader"
+_READ: Final = "linearizable_read"
+ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
+"""Kinds of alarms, by their numbers in the v3 API."""
+
+
+@attrs.frozen
+class Status:
+    """Handles ``/version`` and ``/health``."""
+
+    _member: ServedMember
+    _counts: RequestCounts
+
+    def version(self) -> Response:
+        """Handle ``/version``: versions of the server and of the cluster."""
+        config = self._member.config
+        server = config.reported_etcd_version
+        cluster = cluster_version(self._member.cluster, config) or "not_decided"
+        shown = f'{{"etcdserver":"{server}","etcdcluster":{quoted(cluster)}}}'
+        return Response(200, common_responses.JSON, encode(shown))
+
+    def health(self, request: Request) -> Response | Deferred[Response]:
+        """
+        Handle ``/health``: there is a leader, room on the disk, no alarm, and a
+        linearizable read within the request timeout.
+
+        ``?serializable=true`` asks this member only.
+        """
+        status = self._member.node.status()
+        options = all_values(request.query)
+        alarms = {ALARMS.get(kind, "UNKNOWN") for _, kind in self._member.v3.alarms}
+        if status.out_of_space:
+            alarms.add(ALARMS[1])
+        raised = sorted(alarms.difference(options.get("exclude", ())))
+        if raised:
+            return self._unhealthy(f"ALARM {raised[0]}")
+        if options.get("serializable", [""])[0] == "true":
+            return self._healthy(0)
+        if not status.leader:
+            return self._unhealthy("RAFT NO LEADER")
+        read_index = self._member.node.read_index()
+        return read_index.addCallbacks(self._healthy, self._not_read)
+
+    def _healthy(self, _index: int) -> Response:
+        self._member.v2.stats.count_get(ok=True)  # as etcd, which gets a key
+        self._counts.healthy += 1
+        return common_responses.sniffed_text(b'{"health":"true"}')
+
+    def _unhealthy(self, reason: str) -> Response:
+        """:param reason: the words of etcd 3.5; 3.4 gives no reason."""
+        self._counts.unhealthy += 1
+        document = f'{{"health":"false","reason":{quoted(reason)}}}'
+        return common_responses.plain_error(503, document)
+
+    def _not_read(self, failure: Failure) -> Response:
+        if isinstance(failure.value, Unavailable):
+            return self._unhealthy(f"RANGE ERROR:etcdserver: {failure.value}")
+        # Cancelled: the client is gone.
+        failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
+        return self._unhealthy("RANGE ERROR:context canceled")
+
+
+def alive(member: ServedMember, request: Request, single: str) -> Response:
+    """
+    Handle ``/livez``: whether the process lives. If it fails, only a restart helps.
+
+    That the event loop turns is shown by answering at all.
+    """
+    checks = {
+        "loop": "",
+        "disk": member.diagnosis.disk_problem(),
+        "serializable_read": "",
+    }
+    return _answer("livez", checks, request, single)
+
+
+def ready(
+    member: ServedMember, request: Request, single: str
+) -> Response | Deferred[Response]:
+    """Handle ``/readyz``: the member serves reads and writes."""
+    status = member.node.status()
+    differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
+    learns = member.node.member_id in status.raft.configuration.learners
+    checks = {
+        "leader": (not status.leader, _NO_LEADER),
+        "published": (
+            not status.ready_to_serve,
+            "this member has not yet published its name and client URLs",
+        ),
+        "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
+        "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
+        "non_learner": (learns, "this member is a learner"),
+        "serializable_read": (False, ""),
+    }
+    problems = {
+        name: words if failed else "" for name, (failed, words) in checks.items()
+    }
+
+    def read(problem: str) -> Response:
+        return _answer("readyz", {**problems, _READ: problem}, request, single)
+
+    if not status.leader:
+        return read(_NO_LEADER)
+    # Wait as long as any request may, as etcd does. With a shorter timeout, one slow
+    # disk would take every member out of a load balancer at once.
+    read_index = member.node.read_index()
+    return read_index.addCallbacks(lambda _: "", _why_not_read).addCallback(read)
+
+
+def _why_not_read(failure: Failure) -> str:
+    if isinstance(failure.value, Unavailable):
+        return str(failure.value)
+    failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
+    return "the client disconnected"
+
+
+def _answer(
+    name: str, checks: Mapping[str, str], request: Request, single: str
+) -> Response:
+    """
+    Make the response: ``ok``, or a line for each check where one failed or ``?verbose``
+    is given.
+
+    Checks that ``?exclude=`` names do not count. ``single`` selects one check.
+    """
+    options = all_values(request.query)
+    if single:
+        single = _DEPRECATED_CHECKS.get(single, single)
+        if single not in checks:
+            return common_responses.NOT_FOUND
+        name, checks = single, {single: checks[single]}
+    excluded = {
+        _DEPRECATED_CHECKS.get(check, check) for check in options.get("exclude", ())
+    }
+    lines = []
+    passed = True
+    for check, problem in checks.items():
+        if check in excluded:
+            lines.append(f"[+]{check} excluded: ok")
+        elif problem:
+            passed = False
+            lines.append(f"[-]{check} failed: {problem}")
+        else:
+            lines.append(f"[+]{check} ok")
+    if passed and "verbose" not in options:
+        return common_responses.plain_text(200, "ok\n")
+    lines.append(f"{name} check {'passed' if passed else 'failed'}\n")
+    return common_responses.plain_text(200 if passed else 503, "\n".join(lines))

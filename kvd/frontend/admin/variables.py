@@ -1,0 +1,50 @@
+"""``/debug/vars``: variables as Go's ``expvar`` shows them."""
+
+from __future__ import annotations
+
+import json
+
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.net.http.exchange import Response
+from kvd.net.http.json_text import encode, quoted
+from kvd.raft.messages import Role
+from kvd.raft.status import RaftStatus
+
+_JSON = b"Content-Type: application/json; charset=utf-8\r\n"
+
+
+def variables(member: ServedMember) -> Response:
+    """Handle ``/debug/vars``: one JSON object of all variables, one a line."""
+    diagnosis = member.diagnosis
+    words = ",".join(quoted(word) for word in diagnosis.command_line)
+    memory = json.dumps(dict(diagnosis.memory()), separators=(",", ":"))
+    lines = (
+        f'"cmdline": [{words}]',
+        f'"file_descriptor_limit": {diagnosis.descriptors_max()}',
+        f'"memstats": {memory}',
+        f'"raft.status": {_raft(member.node.status().raft)}',
+    )
+    return Response(200, _JSON, encode("{\n" + ",\n".join(lines) + "\n}\n"))
+
+
+def _raft(status: RaftStatus) -> str:
+    progress = {
+        f"{other.member_id:x}": (other.match, other.next, other.state)
+        for other in status.progress
+    }
+    if status.role is Role.LEADER:
+        last = status.last_index
+        progress[f"{status.member_id:x}"] = (last, last + 1, "replicate")
+    shown = ",".join(
+        f'"{member_id}":{{"match":{match},"next":{after},"state":"State'
+        f'{state.capitalize()}"}}'
+        for member_id, (match, after, state) in sorted(progress.items())
+    )
+    role = status.role.name.title().replace("_", "")  # as in Go: PreCandidate
+    return (
+        f'{{"id":"{status.member_id:x}","term":{status.term},'
+        f'"vote":"{status.vote:x}","commit":{status.commit},'
+        f'"lead":"{status.leader:x}","raftState":"State{role}",'
+        f'"applied":{status.applied},"progress":{{{shown}}},'
+        f'"leadtransferee":"{status.transferring_to:x}"}}'
+    )

@@ -1,0 +1,119 @@
+"""Compares the members' clocks, as far as the ``Date`` of their answers shows them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from email.utils import parsedate_to_datetime
+from itertools import combinations
+from typing import Final
+
+import attrs
+
+from kvd.frontend.checks.findings import Finding, findings_about
+
+ok, warning, problem = findings_about("clock")
+NOTABLE_SECONDS: Final = 0.5
+BAD_SECONDS: Final = 5.0
+
+
+@attrs.frozen
+class DateSample:
+    """
+    The ``Date`` of one answer: whole seconds, so its clock stood there or up to one
+    later.
+
+    :ivar asked: our clock when the request left.
+    :ivar answered: our clock when the answer was here.
+    """
+
+    asked: float
+    answered: float
+    date: float
+
+
+@attrs.frozen
+class OffsetRange:
+    """The range of a clock's offset from ours, in seconds; ahead is positive."""
+
+    least: float
+    most: float
+
+    def minus(self, other: OffsetRange) -> OffsetRange:
+        """The offset of this clock from the other one."""
+        return OffsetRange(self.least - other.most, self.most - other.least)
+
+    @property
+    def certainly(self) -> float:
+        """The least offset that is certain, ahead or behind."""
+        return max(0.0, self.least, -self.most)
+
+
+def date_of(headers: Mapping[str, str]) -> float | None:
+    """
+    The time of an answer's ``Date``; None if it has none that can be read.
+
+    :param headers: all of the answer, with names in lower case.
+    """
+    found = headers.get("date")
+    try:
+        return None if found is None else parsedate_to_datetime(found).timestamp()
+    except (ValueError, TypeError):
+        return None
+
+
+def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
+    """
+    The offset that several answers of one member show together; the more, the closer.
+
+    None if there is none, or if they contradict each other, because a clock was set.
+    """
+    if not samples:
+        return None
+    least = max(each.date - each.answered for each in samples)
+    most = min(each.date + 1 - each.asked for each in samples)
+    return OffsetRange(least, most) if least <= most else None
+
+
+def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Finding]:
+    """
+    Compare the members' clocks with ours and with each other.
+
+    :param members: dates that each member has sent, by its name.
+    """
+    known: dict[str, OffsetRange] = {}
+    for name, samples in members.items():
+        found = clock_offset(samples)
+        if found is not None:
+            known[name] = found
+        elif samples:
+            yield warning(
+                f"{name}: the member's clock or this machine's jumped during the check",
+                "synchronize the clocks with NTP, which adjusts them gradually",
+            )
+    apart = [(b, a, known[b].minus(known[a])) for a, b in combinations(known, 2)]
+    worst = max(apart, key=lambda each: each[2].certainly, default=None)
+    if worst is not None:
+        yield _judged(
+            "between members", f"{worst[0]} and {worst[1]} are", worst[2], known
+        )
+    if known:
+        name, ours = max(known.items(), key=lambda each: each[1].certainly)
+        yield _judged(
+            "between this machine and the members",
+            f"{name} and this machine are",
+            ours,
+            known,
+        )
+
+
+def _judged(
+    whose: str, who: str, between: OffsetRange, known: Mapping[str, OffsetRange]
+) -> Finding:
+    exact = max(each.most - each.least for each in known.values()) / 2
+    bound = f"measured to within {exact:.1f} s"
+    if between.certainly >= NOTABLE_SECONDS:
+        seen = f"the clocks of {who} at least {between.certainly:.1f} s apart ({bound})"
+        advice = "synchronize the clocks with NTP; v2 TTLs depend on the leader's clock"
+        judge = problem if between.certainly >= BAD_SECONDS else warning
+        return judge(seen, advice)
+    return ok(f"no clock skew {whose} ({bound})")

@@ -1,0 +1,32 @@
+"""Checks how long certificates remain valid."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.member_figures import Observation
+
+ok, warning, problem = findings_about("certificates")
+WARN_DAYS: Final = 30.0  # as a member's log does
+
+
+def check_reported(seen: Sequence[Observation]) -> Iterator[Finding]:
+    """
+    Check the certificate files that members report, those of their peer ports, too.
+    """
+    for each in seen:
+        days = each.labelled("kvd_certificate_days_left", "file")
+        for file, left in sorted(days.items()):
+            if left <= WARN_DAYS:
+                yield check_days_left(f"{each.member.shown}: {file}", left)
+
+
+def check_days_left(what: str, days: float) -> Finding:
+    """Rate a certificate that expires in ``days``, which is negative if it has."""
+    if days < 0:
+        return problem(f"{what} expired {-days:.0f} days ago", "renew it")
+    if days <= WARN_DAYS:
+        return warning(f"{what} expires in {days:.0f} days", "renew it before then")
+    return ok(f"{what} is valid for {days:.0f} days")

@@ -1,0 +1,145 @@
+"""The members' state and metrics, for ``top`` and ``check``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+import attrs
+from prometheus_client.parser import text_string_to_metric_families
+
+from kvd.frontend.checks.member import Member
+
+Labels = tuple[tuple[str, str], ...]
+Metrics = Mapping[tuple[str, Labels], float]
+_NONE: Final[Metrics] = {}
+NOTHING: Final = "-"
+"""Stands for a figure that a member does not tell."""
+
+_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
+
+
+@attrs.frozen(kw_only=True)
+class Observation:
+    """
+    The state and metrics of one member at one time; None is what it did not report.
+
+    :ivar endpoint: URL at which it was asked; empty if it could not be.
+    :ivar trouble: reason why not, or what of it went wrong.
+    :ivar at_seconds: time of the observation, on our clock.
+    :ivar healthy: apart from a v3 store without room, which costs no votes.
+    :ivar store_is_full: true while the alarm NOSPACE keeps puts of the v3 API out.
+    :ivar leader: the id of the member that it takes for the leader, empty for none.
+    :ivar lags: entries that others lack, by their ids, as the leader tells.
+    """
+
+    member: Member
+    at_seconds: float
+    endpoint: str = ""
+    trouble: str = ""
+    healthy: bool | None = None
+    store_is_full: bool = False
+    state: str | None = None
+    leader: str | None = None
+    term: int | None = None
+    commit: int | None = None
+    applied: int | None = None
+    lags: Mapping[str, int] = attrs.field(factory=dict)
+    version: str = ""
+    own_version: str = ""
+    cluster_id: str = ""
+    metrics: Metrics = attrs.field(default=_NONE, repr=False)
+
+    @property
+    def answers(self) -> bool:
+        return bool(self.endpoint)
+
+    def metric(self, name: str, **labels: str) -> float | None:
+        """The value of a metric, if the member reported it."""
+        return self.metrics.get((name, tuple(sorted(labels.items()))))
+
+    def whole(self, name: str) -> int | None:
+        """The value of a metric without labels, as a whole number."""
+        found = self.metric(name)
+        return None if found is None else int(found)
+
+    def total(self, name: str, **labels: Sequence[str]) -> float | None:
+        """The sum of the samples whose labels have one of these values."""
+        found = [
+            value
+            for (other, given), value in self.metrics.items()
+            if other == name
+            and all(dict(given).get(label) in each for label, each in labels.items())
+        ]
+        return sum(found) if found or self.metrics else None
+
+    def labelled(self, name: str, label: str) -> dict[str, float]:
+        """All samples of a metric, by one of its labels."""
+        return {
+            dict(given)[label]: value
+            for (other, given), value in self.metrics.items()
+            if other == name and label in dict(given)
+        }
+
+
+def metrics_of(text: str) -> Metrics:
+    """
+    Parse metrics: each sample by name and sorted labels; empty if it is not Prometheus'
+    text.
+    """
+    try:
+        return {
+            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+            for family in text_string_to_metric_families(text)
+            for sample in family.samples
+        }
+    except ValueError:
+        return _NONE
+
+
+def unreachable(
+    member: Member, troubles: Iterable[str], *, at_seconds: float
+) -> Observation:
+    """The observation of a member that cannot be reached."""
+    if not member.started:
+        trouble = "the member has not been started yet"
+    elif not member.client_urls:
+        trouble = "the member has not published any client URLs"
+    else:
+        trouble = "; ".join(troubles) or "no response"
+    return Observation(member=member, at_seconds=at_seconds, trouble=trouble)
+
+
+def lag_of(observed: Observation, all_of_them: Sequence[Observation]) -> int | None:
+    """
+    The number of log entries that a member is behind the leader.
+
+    By the leader's figures if there are any; else the number of entries that another
+    member knows to be committed and this one has not applied.
+    """
+    member_id = observed.member.member_id
+    if observed.state == "leader":
+        return 0
+    for each in all_of_them:
+        if each.state != "leader":
+            continue
+        own = each.labelled("kvd_follower_lag_entries", "To").get(member_id)
+        if own is not None:
+            return int(own)
+        if member_id in each.lags:
+            return each.lags[member_id]
+    commits = [each.commit for each in all_of_them if each.commit is not None]
+    if observed.applied is None or not commits:
+        return None
+    return max(0, max(commits) - observed.applied)
+
+
+def in_bytes(value: float | None) -> str:
+    """Format a size with the unit that leaves three digits or four."""
+    if value is None:
+        return NOTHING
+    for unit in _UNITS:
+        if value < 1024 or unit == _UNITS[-1]:
+            return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"
+        value /= 1024
+    return NOTHING

@@ -1,0 +1,100 @@
+"""Checks that the host names in members' advertised URLs lead to them."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from urllib.parse import urlsplit
+
+from kvd.base.gocompat.urls import address_of
+from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.member import Member
+
+ok, warning, problem = findings_about("names")
+
+Resolve = Callable[[str], Sequence[str]]
+"""A host name to its addresses; raises OSError."""
+
+
+def hosts_of(members: Sequence[Member]) -> list[str]:
+    """Every host of the advertised URLs, once."""
+    urls = [url for each in members for url in (*each.peer_urls, *each.client_urls)]
+    return sorted({host for host in map(host_of, urls) if host})
+
+
+def host_of(url: str) -> str:
+    """The host of a URL; empty for a socket in the file system, or what is no URL."""
+    try:
+        parts = urlsplit(url)
+        return (parts.hostname or "") if parts.scheme in {"http", "https"} else ""
+    except ValueError:
+        return ""
+
+
+def check_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding]:
+    """
+    Look up every advertised host, as seen from this machine.
+
+    :param members: all of one cluster.
+    """
+    known: dict[str, Sequence[str]] = {}
+    for host in hosts_of(members):
+        try:
+            known[host] = resolve(host)
+        except OSError as error:
+            yield problem(
+                f"cannot resolve {host}: {error.strerror or error}",
+                "add it to DNS or /etc/hosts, or advertise a different name",
+            )
+    yield from check_addresses(members, known)
+    if good := len(known):
+        yield ok(f"resolved {good} advertised host{'s' * (good > 1)} from this machine")
+
+
+def check_addresses(
+    members: Sequence[Member], known: Mapping[str, Sequence[str]]
+) -> Iterator[Finding]:
+    """
+    Check that no advertised URL leads nowhere, or to the machine of whoever uses it: a loopback
+    address is right for one member, or for all on one machine only.
+
+    :param known: addresses by host; one that is not there is taken as it is written.
+    """
+
+    def are(url: str, what: str) -> bool:
+        host = host_of(url)
+        return all(is_address(address, what) for address in known.get(host, (host,)))
+
+    for each in members:
+        for url in (*each.peer_urls, *each.client_urls):
+            if are(url, "is_unspecified"):
+                yield problem(
+                    f"{each.shown} advertises {url}, a wildcard address that others "
+                    "cannot connect to",
+                    "advertise an address that other machines can reach",
+                )
+    if len(members) < 2:
+        return
+    inside = [
+        each.shown
+        for each in members
+        if any(are(url, "is_loopback") for url in each.peer_urls)
+    ]
+    if len(inside) == len(members):
+        yield warning(
+            "all members use loopback addresses, so they run on one machine and fail "
+            "together",
+            "in production, run each member on a separate machine",
+        )
+    elif inside:
+        yield problem(
+            f"{', '.join(inside)}: the advertised peer URL is a loopback address, "
+            "which members on other machines cannot reach",
+            "set a reachable peer URL with kvctl member update",
+        )
+
+
+def is_address(host: str, what: str) -> bool:
+    """True if a host is an address with this property of ``ipaddress``; no name is one."""
+    address = address_of(host)
+    return bool(address) and bool(getattr(ipaddress.ip_address(address), what))

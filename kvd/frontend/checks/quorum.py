@@ -1,0 +1,272 @@
+"""Checks the members: quorum, leader, lag, disk space, versions and states."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvd.frontend.checks.findings import Finding, ok, problem, warning
+from kvd.frontend.checks.member_figures import Observation, in_bytes, lag_of
+
+LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
+NOT_REACHED: Final = (
+    "check that the member is running and that its client URLs are reachable from here"
+)
+"""The advice for a member that does not answer."""
+
+
+def check_quorum(seen: Sequence[Observation]) -> Iterator[Finding]:
+    """
+    Check the members of one cluster.
+
+    :param seen: a look at each that the cluster's list has, the unreachable ones too.
+    """
+    voters = [each for each in seen if not _is_learner(each)]
+    # A member that answers without saying whether it is a learner is an etcd without learners.
+    sure = all(each.answers or _is_learner(each) is False for each in voters)
+    yield from _majority(voters, sure=sure)
+    yield from _each_member(seen)
+    yield from _store(seen)
+    yield from _leader([each for each in seen if each.answers])
+    if sure:
+        yield from check_size(len(voters))
+    yield from _one_cluster(seen)
+    yield from _states(seen, len(voters))
+    yield from _users(seen)
+
+
+def _users(seen: Sequence[Observation]) -> Iterator[Finding]:
+    """Report that only one API has users, whose root alone writes in the other."""
+    for each in seen:
+        on = each.labelled("kvd_authentication", "api")
+        if set(on.values()) == {0, 1}:
+            alone, other = sorted(on, key=lambda api: -on[api])
+            yield warning(
+                "users",
+                f"only the {alone} API has authentication enabled, so only its root "
+                f"user can write through the {other} API",
+                _ADVICE[other],
+            )
+            return
+
+
+_ADVICE: Final = {
+    "v2": "create v2 users too (kvctl --username root user add root), or disable the "
+    "v2 API (enable-v2: false)",
+    "v3": "create v3 users too (ETCDCTL_API=3 etcdctl --user root user add root)",
+}
+
+
+def _is_learner(each: Observation) -> bool | None:
+    """True for a learner, by its own metric or another member's list; None if none tells."""
+    own = each.metric("etcd_server_is_learner")
+    return each.member.learner if own is None else bool(own)
+
+
+def _majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]:
+    """:param sure: False if some that are silent may be learners."""
+    quorum = len(voters) // 2 + 1
+    well = [each for each in voters if each.answers and each.healthy is not False]
+    members = "voting members" if sure else "members"
+    if_all = "" if sure else ", assuming none is a learner"
+    told = f"{len(well)} of {len(voters)} {members} are healthy"
+    if len(well) < quorum:
+        yield problem(
+            "quorum",
+            f"{told}; a quorum needs {quorum}{if_all}",
+            "start the missing members; writes fail until a quorum is back. Only if "
+            "their data is permanently lost, restart the most up-to-date member on "
+            "its own data directory with --force-new-cluster, which keeps newer "
+            "writes than a backup would (docs/recovery.rst, Majority failure)",
+        )
+    elif len(well) < len(voters):
+        left = len(well) - quorum
+        more = (
+            f"{left} more can fail" if left else "another failure would lose the quorum"
+        )
+        yield warning(
+            "quorum",
+            f"{told}; {more}{if_all}",
+            "restart the missing members; replace one only if its data is lost "
+            "(docs/clusters.rst, Replacing a dead member)",
+        )
+    else:
+        yield ok("quorum", told)
+
+
+def _each_member(seen: Sequence[Observation]) -> Iterator[Finding]:
+    for each in seen:
+        name = each.member.shown
+        if not each.member.started:
+            votes = _is_learner(each) is False
+            counts = ", but it already counts toward the quorum" if votes else ""
+            yield warning(
+                "members",
+                f"{name} was added and has never been started{counts} "
+                f"({', '.join(each.member.peer_urls)})",
+                "start it with --initial-cluster-state existing, or remove it",
+            )
+        elif not each.answers:
+            yield warning(
+                "members",
+                f"{name} is unreachable: {each.trouble}",
+                NOT_REACHED,
+            )
+        elif each.healthy is False:
+            yield problem(
+                "members",
+                f"{name} reports that it is unhealthy"
+                + ("" if each.leader else " and has no leader"),
+                "check its server log, and that it can reach its peers",
+            )
+        elif each.trouble:
+            yield warning(
+                "members",
+                f"{name} returned an incomplete status: {each.trouble}",
+                _NO_DETAIL,
+            )
+        if each.answers:
+            yield from _condition(each, seen)
+
+
+def _store(seen: Sequence[Observation]) -> Iterator[Finding]:
+    """Check for the alarm that all members share; a full disk raises it, too."""
+    if any(each.store_is_full and not each.metric("kvd_out_of_space") for each in seen):
+        yield problem(
+            "space",
+            "the v3 API rejects puts: the store has reached quota-backend-bytes",
+            "delete keys if necessary, run etcdctl compact, then run etcdctl alarm "
+            "disarm",
+        )
+
+
+_NO_DETAIL: Final = "some checks were skipped for this member"
+
+
+def _condition(each: Observation, seen: Sequence[Observation]) -> Iterator[Finding]:
+    name = each.member.shown
+    lag = lag_of(each, seen)
+    if lag is not None and lag > LAG_ENTRIES_MAX:
+        yield warning(
+            "members",
+            f"{name} is {lag} log entries behind",
+            "it needs a snapshot to catch up; check its disk and network",
+        )
+    if each.metric("kvd_out_of_space"):
+        yield problem(
+            "space",
+            f"{name} rejects writes because its disk is full",
+            "free up disk space; the member resumes automatically",
+        )
+        return
+    if each.metric("kvd_snapshot_lacks_room"):
+        yield problem(
+            "space",
+            f"{name} lacks the disk space for a snapshot, which it may need to catch "
+            "up with the leader",
+            "free up disk space; the member retries within minutes",
+        )
+    free = each.metric("kvd_disk_free_bytes")
+    floor = each.metric("kvd_disk_floor_bytes")
+    if free is not None and floor is not None and free < 4 * floor:
+        yield warning(
+            "space",
+            f"{name} has {in_bytes(free)} of free disk space and will reject writes "
+            f"below {in_bytes(floor)}",
+            "free up disk space",
+        )
+
+
+def _leader(answering: Sequence[Observation]) -> Iterator[Finding]:
+    told = {each.leader for each in answering if each.leader is not None}
+    names = {each.member.member_id: each.member.shown for each in answering}
+    if not told:
+        return
+    if told == {""}:
+        yield problem(
+            "leader",
+            "the cluster has no leader",
+            "wait for an election; if no leader is elected, check the network "
+            "between the members",
+        )
+    elif len(told) > 1:
+        views = ", ".join(
+            f"{each.member.shown}: {names.get(each.leader, each.leader) or 'none'}"
+            for each in answering
+            if each.leader is not None
+        )
+        yield warning(
+            "leader",
+            f"members disagree about the leader ({views})",
+            "this is normal during an election, so check again; if it persists, "
+            "check for a network partition",
+        )
+    else:
+        (leader,) = told
+        terms = sorted({each.term for each in answering if each.term is not None})
+        of_term = f" in term {terms[-1]}" if terms else ""
+        yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
+
+
+def check_size(voters: int) -> Iterator[Finding]:
+    """Check the number of voting members."""
+    if voters == 1:
+        yield warning(
+            "size",
+            "the cluster has 1 voting member and cannot tolerate a failure",
+            "run 3 members to tolerate 1 failure",
+        )
+    elif voters and voters % 2 == 0:
+        yield warning(
+            "size",
+            f"{voters} voting members tolerate no more failures than {voters - 1}",
+            "add or remove a member to get an odd number",
+        )
+
+
+def _one_cluster(seen: Sequence[Observation]) -> Iterator[Finding]:
+    clusters = sorted({each.cluster_id for each in seen if each.cluster_id})
+    if len(clusters) > 1:
+        yield problem(
+            "cluster",
+            f"the endpoints belong to different clusters: {', '.join(clusters)}",
+            "pass the endpoints of a single cluster",
+        )
+    versions = sorted({each.version for each in seen if each.version})
+    own = sorted({each.own_version for each in seen if each.own_version})
+    if len(versions) == 1:
+        of_kvd = f" (kvd {', '.join(own)})" if own else ""
+        yield ok("version", f"members report etcd version {versions[0]}{of_kvd}")
+    for what, different in (("", versions), ("kvd ", own)):
+        if len(different) > 1:
+            told = f"members run different versions: {what}{' and '.join(different)}"
+            yield warning("version", told, "upgrade all members to the same version")
+
+
+def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
+    """Report the members' own comparison of their states."""
+    names = {each.member.member_id: each.member.shown for each in seen}
+    odd: Counter[str] = Counter()
+    for each in seen:
+        for member_id, differs in each.labelled("kvd_state_differs", "To").items():
+            if differs:
+                odd[member_id] += 1
+    wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]
+    if wrong:
+        yield problem(
+            "state",
+            f"the data of {' and '.join(sorted(wrong))} has diverged from the majority",
+            "the other members have all the data: move the diverged member's data "
+            "directory aside and replace the member (docs/recovery.rst, "
+            "Inconsistent data)",
+        )
+    elif odd:
+        both = sorted(names.get(id_, id_) for id_ in odd)
+        yield problem(
+            "state",
+            f"the members' data has diverged ({', '.join(both)}), and no majority "
+            "agrees on which copy is correct",
+            "export the keys from each member, compare them, and replace the "
+            "incorrect member (docs/recovery.rst, Inconsistent data)",
+        )

@@ -1,0 +1,257 @@
+"""
+The client port of a member: screens requests and passes them to the Klein application.
+
+The routes are in :mod:`kvd.server.http_api`. This module has what must be decided
+before a body is read, and the fast path that bypasses Klein.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
+
+from twisted.internet.defer import Deferred
+
+from kvd.base.turn import AfterReading
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.admin.request_counts import RequestCounts
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.grpc.services import Services
+from kvd.frontend.v2.audit import Audit
+from kvd.frontend.v2.authentication import Authentication
+from kvd.frontend.v2.authorization import Authorization
+from kvd.frontend.v2.keys import PREFIX, Keys
+from kvd.frontend.v2.sole_roots import SoleRoots, password_hash_in_v3
+from kvd.frontend.v2.watches import Watches
+from kvd.frontend.v3.calls import Rpcs
+from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
+from kvd.frontend.v3.gateway import Gateway
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.common_responses import NOT_FOUND
+from kvd.net.http.exchange import Answer, Client, Handler, Request
+from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.port import HttpPort, empty, foreign_write, not_found
+from kvd.net.http.port_connection import PortConnection
+from kvd.net.http.request_line import RequestLine
+from kvd.net.http2.answer_memory import AnswerMemory
+from kvd.net.http2.connection import Http2Connection, Http2Shares
+from kvd.net.http2.places import ALL_COUNT
+
+if TYPE_CHECKING:
+    from twisted.web import server
+    from twisted.web.resource import IResource
+
+    from kvd.net.http.bridge import Bridge
+
+_BELOW_PREFIX: Final = f"{PREFIX}/"
+_BELOW_IMPORT: Final = "/v2/import/"
+_TOKENS: Final = "/new"
+_LOG_LEVEL: Final = "/config/local/log"
+_PATHS_OF_V2: Final = ("/v2/", _TOKENS)
+
+# The longest paths without a key contain the name of a user or a role.
+_PATH_LENGTH_MAX: Final = 64 << 10
+# Maximum body sizes by method and path prefix. They are enforced while a body arrives,
+# which is before Klein sees the request. The bodies of other requests are discarded.
+_BODY_BYTES_MAX: Final = (
+    (("POST", "PUT"), "/v2/members/", 64 << 10),
+    (("PUT",), "/v2/auth/", 1 << 20),
+    (("POST", "PUT"), f"{_TOKENS}/", 1024),
+    (("PUT",), f"{_LOG_LEVEL}/", 4096),
+)
+
+
+def _unaudited(handler: Handler, *, is_for_keys: bool = False) -> Handler:
+    """Leave a handler as it is, in the place of ``Audit.wrap``."""
+    del is_for_keys
+    return handler
+
+
+class ClientPort(HttpPort):
+    """
+    The client port of a member.
+
+    :ivar member: the member that it serves.
+    :ivar authorization: authorization of its clients.
+    :ivar roots: the only users who may write by an API without users of its own.
+    :ivar users_of_v3: checks passwords of the users of v3, for the web page.
+    :ivar keys: the operation behind ``/v2/keys``, including its audit records.
+    :ivar gateway: the JSON gateway, or None if it is disabled.
+
+    :param make_root: builds the root resource, once Klein has been imported.
+    :param checks: queue for checks of passwords.
+    :param secret: random bytes of this process, with which it hashes remembered passwords.
+    :param rpcs: the methods of the v3 API; calls of others are refused.
+    :param names_of: the names in a verified certificate of a connection's other side.
+    :param audit: writes the requests for v2 that change something; None: nothing does.
+    :param after_reading: orders the work within a turn, for all who share it.
+    """
+
+    def __init__(
+        self,
+        member: ServedMember,
+        *,
+        make_root: Callable[[ClientPort], IResource],
+        checks: PasswordChecks,
+        secret: bytes,
+        rpcs: Rpcs,
+        names_of: Callable[[object], tuple[str, ...]],
+        audit: Audit | None,
+        after_reading: AfterReading,
+    ) -> None:
+        config, clock, wall_time_ns = member.config, member.clock, member.wall_time_ns
+        super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
+        self.member: Final = member
+        self._names_of = names_of
+        self._has_v2 = config.enable_v2
+        self._request_bytes_max = config.request_bytes_max
+        self._make_root = make_root
+        self.started_ns: Final = wall_time_ns()
+        self.services = Services(rpcs, self)
+        self._http2_shares = Http2Shares(
+            ClientShares(ALL_COUNT), AnswerMemory(), after_reading
+        )
+        self.gateway: Gateway | None = None
+        if rpcs and config.enable_grpc_gateway:
+            self.gateway = Gateway(rpcs, self)
+        authenticate = partial(Authentication, config, checks, secret)
+        self.authentication = authenticate(
+            member.auth.password_hash, lambda: member.auth.index
+        )
+        self.users_of_v3 = authenticate(partial(password_hash_in_v3, member.v3))
+        self.roots = SoleRoots(member, authenticate)
+        self.authorization = Authorization(
+            member, self.roots, self.authentication, member.v2.stats
+        )
+        self.counts = RequestCounts()
+        self.watches = Watches(member, self.slices)
+        self._keys = Keys(
+            member,
+            authorization=self.authorization,
+            watches=self.watches,
+            counts=self.counts,
+            slices=self.slices,
+        )
+        # The audit log, if there is one, wraps all handlers that may change something.
+        self._audited = _unaudited if audit is None else audit.wrap
+        self.keys = self._audited(self._keys.answer, is_for_keys=True)
+        self._render_audited = self._audited(self.render)
+        self._foreign_write = self._audited(foreign_write)
+
+    def identify(self, client: Client, transport: object) -> Client:
+        """Add the names in the certificate that the client has shown."""
+        return Client(client.address, self._names_of(transport))
+
+    def http2_connection(self, client: Client) -> PortConnection:
+        """See ``HttpPort.http2_connection``."""
+        return Http2Connection(
+            self, client, self.services.receiver_for, self._http2_shares
+        )
+
+    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
+        """
+        Clean path, handler, and bytes of a body that it takes (0: none).
+
+        In etcd's order: Host, OPTIONS, ``*``, clean path, routes. Origins come before routes.
+
+        Keys and the JSON gateway take the fast path, which calls the operations behind
+        their Klein routes directly. ``docs/design/http.rst`` has the measurements.
+        """
+        path = line.path
+        # The flag is tested here: most requests need no more, and a call would cost as much as the
+        # rest of the routing.
+        refused = None if self.any_host else self.foreign_host_handler(line, fields)
+        if refused is not None:
+            return path, refused, 0
+        if line.method == "OPTIONS" and path != "*":
+            return path, empty, 0
+        elsewhere = None if line.clean else self.unclean_path_handler(line)
+        if elsewhere is not None:
+            return path, elsewhere, 0
+        if not self._has_v2 and path.startswith(_PATHS_OF_V2):
+            return path, not_found, 0
+        if fields.origin and self._is_foreign_write(line, fields):
+            return path, self._foreign_write, 0
+        if path.startswith(_BELOW_PREFIX) or path == PREFIX:
+            wants_form = fields.form and line.method in {"PUT", "POST"}
+            limit = self._request_bytes_max if wants_form else 0
+            return path, self.keys, limit
+        if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
+            limit = self.gateway.body_bytes_max(line.method, path)
+            return path, self.gateway.answer, limit
+        if path.startswith(_BELOW_IMPORT):
+            limit = self._request_bytes_max if fields.form else 0
+            return path, self._render_audited, limit
+        # The web UI is audited too, because it can be used to guess passwords.
+        return path, self._render_audited, _body_bytes_max(line.method, path)
+
+    def route_mounted(
+        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
+    ) -> tuple[str, Handler, int]:
+        """Like :meth:`route`, but without the fast path and without the bridge."""
+        path, handler, limit = self.route(line, fields)
+        render = partial(self.render, web_request=web_request)
+        if handler is self._render_audited:
+            handler = self._audited(render)
+        elif handler is self.keys or (self.gateway and handler == self.gateway.answer):
+            handler = render  # These operations write their own audit records.
+        return path, handler, limit
+
+    def render(
+        self, request: Request, web_request: server.Request | None = None
+    ) -> Deferred[Answer]:
+        """
+        Pass a request to the root resource.
+
+        :param web_request: the original request, if a ``twisted.web`` site received it.
+        """
+        return Deferred.fromCoroutine(self._render(request, web_request))
+
+    async def _render(
+        self, request: Request, web_request: server.Request | None
+    ) -> Answer:
+        has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
+        if len(request.path) > _PATH_LENGTH_MAX and not has_key:
+            return NOT_FOUND
+        if request.path.startswith("//"):
+            # werkzeug would strip the slashes, and match a path that route() never saw.
+            return NOT_FOUND
+        await self.member.late_imports.wait()
+        size = len(request.path) + len(request.body)
+        if not self.slices.has_time(size):
+            await self.slices.turn_for(size)
+        return await self._bridge.render(request, web_request)
+
+    @cached_property
+    def _bridge(self) -> Bridge:
+        from kvd.net.http.bridge import Bridge  # noqa: PLC0415 -- a late import
+
+        return Bridge(self._make_root(self), self.clock)
+
+    def _is_foreign_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
+        """
+        True for a write by a page of another site that no password vouches for.
+
+        While authentication is on, ``Authorization`` is either right or refused later. Its
+        absence leaves a guest, or a browser whose certificate says nothing of the page. The
+        log level asks for no user.
+        """
+        path = line.path
+        if line.method in {"GET", "HEAD"} and path != _TOKENS:
+            return False
+        if path.startswith(GATEWAY_PREFIXES) and (
+            self.gateway is None or not self.gateway.may_write(path)
+        ):
+            return False
+        is_checked = self.authorization.protects_writes and path != _LOG_LEVEL
+        return not (is_checked and fields.authorization) and self.is_foreign(
+            line, fields
+        )
+
+
+def _body_bytes_max(method: str, path: str) -> int:
+    for methods, prefix, bytes_max in _BODY_BYTES_MAX:
+        if method in methods and f"{path}/".startswith(prefix):
+            return bytes_max
+    return 0

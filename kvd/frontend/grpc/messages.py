@@ -1,0 +1,96 @@
+"""
+Messages in the body of a gRPC call.
+
+::
+
+    | 0 | length  | protobuf ...
+      1   4 bytes
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+PREFIX_BYTES: Final = 5
+
+
+def prefix(size: int) -> bytes:
+    """Encode what stands before a message of this size."""
+    return size.to_bytes(PREFIX_BYTES, "big")
+
+
+class MessageReader:
+    """
+    Takes a body apart into messages, whatever the frames that it comes in.
+
+    :param bytes_max: maximum size of a message.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._data = bytearray()
+        self._at = 0  # read so far
+
+    def feed(self, data: bytes) -> None:
+        """Add a part of the body."""
+        self.release()
+        self._data += data
+
+    def release(self) -> None:
+        """Free the memory of the messages that were taken."""
+        if self._at:
+            del self._data[: self._at]
+            self._at = 0
+
+    @property
+    def unread(self) -> int:
+        """Number of bytes that belong to no message yet."""
+        return len(self._data) - self._at
+
+    @property
+    def missing(self) -> int:
+        """Number of bytes that the next message lacks, as far as is known."""
+        if self.unread < PREFIX_BYTES:
+            return PREFIX_BYTES - self.unread
+        return max(self._size() + PREFIX_BYTES - self.unread, 0)
+
+    def next(self) -> bytes | None:
+        """
+        Take the next message; None if it is not complete.
+
+        :raises Refused: it can never be.
+        """
+        if self.unread < PREFIX_BYTES:
+            return None
+        size = self._size()
+        if size > self._bytes_max:
+            more = f"larger than max ({size} vs. {self._bytes_max})"
+            text = f"grpc: received message {more}"
+            raise Refused(Refusal(Status.RESOURCE_EXHAUSTED, text))
+        if self._data[self._at]:
+            raise Refused(COMPRESSED)
+        begin = self._at + PREFIX_BYTES
+        if len(self._data) < begin + size:
+            return None
+        self._at = begin + size
+        return bytes(self._data[begin : self._at])
+
+    def put_back(self, message: bytes) -> None:
+        """Leave the message that was taken last for the next time."""
+        self._at -= PREFIX_BYTES + len(message)
+
+    def _size(self) -> int:
+        at = self._at
+        return int.from_bytes(self._data[at + 1 : at + PREFIX_BYTES])
+
+
+COMPRESSED: Final = Refusal(
+    Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding"
+)
+CUT_OFF: Final = Refusal(
+    Status.INTERNAL, "grpc: the request ended in the middle of a message"
+)
+MISSING: Final = Refusal(Status.INTERNAL, "grpc: the call has no request")
+SEVERAL: Final = Refusal(Status.INTERNAL, "grpc: the call has more than one request")

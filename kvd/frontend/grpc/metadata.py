@@ -1,0 +1,65 @@
+"""Header fields of gRPC calls: metadata and statuses."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from typing import Final
+
+from kvd.net.http2.frames import HeaderFrame
+from kvd.net.http2.header_decoder import Field
+from kvd.net.http2.header_encoder import block, field
+from kvd.store.mvcc.refusals import Refusal
+
+CONTENT_TYPE: Final = b"application/grpc"
+STATUS: Final = b"grpc-status"
+
+_TYPE_FIELD: Final = (b"content-type", CONTENT_TYPE)
+_OF_GRPC: Final = frozenset((b"te", b"content-type", b"content-length", b"host"))
+_ESCAPED: Final = re.compile(rb"[^ -$&-~]")
+
+HEAD: Final = HeaderFrame(block(200, [_TYPE_FIELD]), ends_stream=False)
+"""The head of an answer that begins."""
+
+OK: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
+"""The trailers of a call without a refusal."""
+
+
+def refusal_fields(refusal: Refusal) -> list[Field]:
+    """Make the trailers of a refusal."""
+    text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], refusal.text.encode())
+    return [(STATUS, b"%d" % refusal.status), (b"grpc-message", text)]
+
+
+def refusal_trailers(refusal: Refusal) -> HeaderFrame:
+    """Encode the end of a call that has sent something."""
+    fields = [field(name, value) for name, value in refusal_fields(refusal)]
+    return HeaderFrame(b"".join(fields), ends_stream=True)
+
+
+def refusal_head(refusal: Refusal) -> HeaderFrame:
+    """Encode an answer that consists of a refusal."""
+    fields = [_TYPE_FIELD, *refusal_fields(refusal)]
+    return HeaderFrame(block(200, fields), ends_stream=True)
+
+
+def read_metadata(fields: list[Field]) -> dict[str, bytes]:
+    """
+    Read what belongs to neither HTTP/2 nor gRPC. The first field of a name counts.
+
+    :raises ValueError: a value is no base64.
+    """
+    metadata: dict[str, bytes] = {}
+    for name, value in fields:
+        if name not in _OF_GRPC and not name.startswith(b"grpc-"):
+            key = name.decode("ascii")
+            if key not in metadata:
+                binary = name.endswith(b"-bin")
+                metadata[key] = _from_base64(value) if binary else value
+    return metadata
+
+
+def _from_base64(value: bytes) -> bytes:
+    """Decode the first value of a field, which may have no padding."""
+    first = value.partition(b",")[0].rstrip(b"=")
+    return b64decode(first + b"=" * (-len(first) % 4), validate=True)

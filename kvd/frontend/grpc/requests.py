@@ -1,0 +1,141 @@
+"""Parser of the requests of a method; refuses those that would take long."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvd.store.mvcc.messages import DecodeError, Method
+from kvd.store.mvcc.refusals import TOO_MANY_OPS, Refusal, Refused, Status
+
+FIELDS_MAX: Final = 20_000
+"""
+Maximum number of fields of a request, with those of all messages in it. A transaction of 128
+operations and as many comparisons has 2,000; a million of them take 0.2 s to parse.
+"""
+
+# A request up to this size cannot have enough fields to matter, so they are not counted.
+_SMALL_BYTES: Final = 16 << 10
+_VARINT_BYTES_MAX: Final = 10
+_TRANSACTION: Final = "TxnRequest"
+_PADDING_BYTES_MAX: Final = 512  # that a long-lived call may retain with its request
+
+
+class Shape:
+    """
+    The fields of a message class that hold many values, by number.
+
+    :ivar messages: fields that hold messages.
+    :ivar packed: fields that hold numbers, one behind the other.
+    """
+
+    def __init__(self) -> None:
+        self.messages: dict[int, Shape] = {}
+        self.packed: set[int] = set()
+
+
+def shape_of(descriptor: Any, known: dict[str, Shape] | None = None) -> Shape:  # noqa: ANN401 -- protobuf has no type for one
+    """Make the shape of a message class; one may contain itself."""
+    shapes = {} if known is None else known
+    shape = shapes.get(descriptor.full_name)
+    if shape is None:
+        shape = shapes[descriptor.full_name] = Shape()
+        for field in descriptor.fields:
+            if field.message_type is not None:
+                shape.messages[field.number] = shape_of(field.message_type, shapes)
+            elif field.is_packed:
+                shape.packed.add(field.number)
+    return shape
+
+
+def has_many_fields(shape: Shape, body: bytes, fields_max: int) -> bool:
+    """
+    Tell whether a message has more fields than that; looks at no more of them.
+
+    False for bytes that are no message: the parser finds that out as soon.
+    """
+    outer: list[tuple[Shape, int]] = []
+    at, end, left = 0, len(body), fields_max
+    try:
+        while True:
+            while at >= end:
+                if not outer:
+                    return left < 0
+                shape, end = outer.pop()
+            left -= 1
+            if left < 0:
+                return True
+            tag = body[at]
+            at += 1
+            if tag >= 0x80:
+                tag, at = _varint(body, at - 1)
+            kind = tag & 7
+            if kind == 2:
+                size = body[at]
+                at += 1
+                if size >= 0x80:
+                    size, at = _varint(body, at - 1)
+                inner = shape.messages.get(tag >> 3)
+                if inner is not None:
+                    outer.append((shape, end))
+                    shape, end = inner, at + size
+                    continue
+                if tag >> 3 in shape.packed:
+                    left -= size
+                at += size
+            elif kind == 0:
+                _, at = _varint(body, at)
+            elif kind == 1:
+                at += 8
+            elif kind == 5:
+                at += 4
+    except (IndexError, ValueError):
+        return False
+
+
+def _varint(body: bytes, at: int) -> tuple[int, int]:
+    """Read a number, and where it ends."""
+    value = shift = 0
+    for position in range(at, at + _VARINT_BYTES_MAX):
+        byte = body[position]
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value, position + 1
+        shift += 7
+    raise ValueError("the protobuf varint is not terminated")
+
+
+class RequestParser:
+    """Parses the requests of one method."""
+
+    def __init__(self, method: Method) -> None:
+        self._read = method.request.FromString
+        self._shape = shape_of(method.request.DESCRIPTOR)
+        self._is_long_lived = method.server_streams or "patient" in method.traits
+        self._too_many = (
+            TOO_MANY_OPS
+            if method.request.DESCRIPTOR.name == _TRANSACTION
+            else Refusal(
+                Status.RESOURCE_EXHAUSTED,
+                f"grpc: received message with more than {FIELDS_MAX} fields",
+            )
+        )
+
+    def parse(self, body: bytes) -> Any:  # noqa: ANN401 -- a message of the method's class
+        """
+        Parse a request.
+
+        :raises Refused: it is no such message, or has too many fields.
+        """
+        if len(body) > _SMALL_BYTES and has_many_fields(self._shape, body, FIELDS_MAX):
+            raise Refused(self._too_many)
+        try:
+            request = self._read(body)
+            if self._is_long_lived and len(body) > _PADDING_BYTES_MAX:
+                # A message keeps the memory of unknown and overwritten fields, even
+                # after they are discarded. Only a new message is free of them.
+                request.DiscardUnknownFields()
+                return self._read(request.SerializeToString())
+            return request
+        except DecodeError as error:
+            text = f"grpc: error unmarshalling request: {error}"
+            raise Refused(Refusal(Status.INTERNAL, text)) from error

@@ -1,0 +1,118 @@
+"""The services of a port: finds the method of each gRPC call."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvd.frontend.grpc.call_counts import CallCounts
+from kvd.frontend.grpc.deadlines import Deadlines
+from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, refusal_head
+from kvd.frontend.grpc.streaming import StreamingMethod
+from kvd.frontend.grpc.unary import UnaryMethod
+from kvd.frontend.v3.calls import (
+    HARMLESS,
+    MESSAGE_OVERHEAD_BYTES,
+    Caller,
+    Rpc,
+    Rpcs,
+    read_timeout,
+)
+from kvd.net.http.exchange import Client
+from kvd.net.http.origins import REFUSAL
+from kvd.net.http2.request_head import TIMEOUT, RequestHead
+from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.store.mvcc.messages import METHODS
+from kvd.store.mvcc.refusals import Refusal, Status
+
+if TYPE_CHECKING:
+    from kvd.net.http.port import HttpPort
+
+_SHOWN_BYTES: Final = 256  # of what a client has sent, in a refusal
+_FOREIGN: Final = Refusal(Status.PERMISSION_DENIED, REFUSAL)
+
+
+class Services:
+    """
+    Gives gRPC calls to the functions that answer them.
+
+    :ivar slices: queue for the work of calls with many requests.
+    :ivar counts: counts of the calls of each method.
+    :ivar bytes_max: maximum size of a message; ``deadlines``: deadlines of all calls.
+    """
+
+    def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
+        self.bytes_max = port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self._origins = port.origins
+        self.deadlines = Deadlines(port.clock)
+        self.slices = port.slices
+        self.counts = [CallCounts(rpc.method) for rpc in rpcs.values()]
+        self._names = {path.split("/")[1] for path in rpcs}
+        self._methods = {
+            path.encode("ascii"): self._method(rpc, counts)
+            for (path, rpc), counts in zip(rpcs.items(), self.counts, strict=True)
+        }
+
+    def _method(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
+        if rpc.answer is not None:
+            return UnaryMethod(rpc.answer, self, counts)
+        if rpc.open is None:
+            raise ValueError(f"no handler is registered for {rpc.method.path}")
+        return StreamingMethod(rpc.open, self, counts)
+
+    def receiver_for(self, head: RequestHead, client: Client) -> StreamReceiver | None:
+        """Find the receiver of a request; None: it is no call of gRPC."""
+        fields = dict(head.fields)
+        kind = fields.get(b"content-type", b"")
+        is_call = kind.startswith(CONTENT_TYPE)
+        if not is_call or kind[len(CONTENT_TYPE) :][:1] not in {b"", b"+", b";"}:
+            return None
+        if head.method != b"POST":
+            return None
+        method = self._methods.get(head.path)
+        if method is None:
+            return _Refusal(self._unknown(head.path))
+        if (
+            (origin := fields.get(b"origin"))
+            and self._origins.is_foreign(origin, head.authority, head.fields)
+            and not METHODS[head.path.decode("ascii")].traits & HARMLESS
+        ):
+            return _Refusal(_FOREIGN)
+        encoding = fields.get(b"grpc-encoding")
+        if encoding and encoding != b"identity":
+            shown = encoding[:_SHOWN_BYTES].decode("latin-1")
+            text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
+            return _Refusal(Refusal(Status.UNIMPLEMENTED, text))
+        timeout = fields.get(TIMEOUT)
+        if timeout and read_timeout(timeout) is None:
+            return _Refusal(Refusal(Status.INTERNAL, "malformed grpc-timeout"))
+        try:
+            metadata = read_metadata(head.fields)
+        except ValueError as error:
+            text = f"malformed binary metadata: {error}"
+            return _Refusal(Refusal(Status.INTERNAL, text))
+        head.context = Caller(client, metadata)
+        head.is_frequent = True
+        return method
+
+    def _unknown(self, path: bytes) -> Refusal:
+        """Refuse a call of a method that is not here, in the words of Go's gRPC."""
+        text = path[:_SHOWN_BYTES].decode("utf-8", "replace")
+        service, slash, method = text.removeprefix("/").rpartition("/")
+        if not slash:
+            why = f'malformed method name: "{text}"'
+        elif service in self._names:
+            why = f"unknown method {method} for service {service}"
+        else:
+            why = f"unknown service {service}"
+        return Refusal(Status.UNIMPLEMENTED, why)
+
+
+class _Refusal(StreamReceiver):
+    """Receives calls that are refused for their head."""
+
+    def __init__(self, refusal: Refusal) -> None:
+        self._head = refusal_head(refusal)
+
+    def opened(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        stream.layer.send_head(stream, self._head)

@@ -1,0 +1,264 @@
+"""Streaming calls: requests or responses, or both, come one after the other."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, cast
+
+from twisted.python.failure import Failure
+
+from kvd.frontend.grpc.call_counts import CallCounts
+from kvd.frontend.grpc.messages import CUT_OFF, MISSING, SEVERAL, MessageReader, prefix
+from kvd.frontend.grpc.metadata import HEAD, OK, refusal_head, refusal_trailers
+from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.v3.calls import Caller, Encoded, OpenCall, RequestStream, read_timeout
+from kvd.frontend.v3.failures import refusal_for
+from kvd.net.http2.frames import WINDOW_BYTES
+from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+if TYPE_CHECKING:
+    from kvd.frontend.grpc.services import Services
+
+_REQUESTS_MAX: Final = 64  # of a call in one turn
+
+
+class StreamingMethod(StreamReceiver):
+    """
+    Receives all calls of one streaming method.
+
+    :ivar bytes_max: maximum size of a request.
+    :ivar takes_several: true if a call has several requests; else it has one, as a unary call.
+    """
+
+    def __init__(self, open_: OpenCall, services: Services, counts: CallCounts) -> None:
+        self.open = open_
+        self.parse = RequestParser(counts.method).parse
+        self.bytes_max = services.bytes_max
+        self.deadlines = services.deadlines
+        self.counts = counts
+        self.slices = services.slices
+        self.takes_several = counts.method.client_streams
+
+    def opened(self, stream: Stream) -> None:
+        """See ``StreamReceiver``; each call has a receiver of its own."""
+        call = StreamingCall(self, stream)
+        stream.receiver = call
+        call.begin()
+
+
+class StreamingCall(StreamReceiver):
+    """
+    One streaming call: gives its requests to a service one by one, and is the outlet of
+    the responses.
+
+    Both sides go on by themselves until the call ends::
+
+        requests    reading --> half closed       the client sends no more
+                     |    ^
+                     v    |
+                    waiting                       the service, or others, come first
+
+        responses   none --> begun --> ended      for both sides; the service is stopped,
+                      `-----------------^         or has ended the call itself
+    """
+
+    def __init__(self, method: StreamingMethod, stream: Stream) -> None:
+        self._method = method
+        self._stream = stream
+        self._reader = MessageReader(method.bytes_max)
+        self._requests: RequestStream | None = None
+        self._has_begun = False  # the head of the answer was sent
+        self._has_ended = False
+        self._is_waiting = False  # the service takes no request yet
+        self._is_reading = False
+        self._has_request = False  # at least one request has come
+        self._input_ended = False
+        # The service was told that the client sends no more requests.
+        self._is_half_closed = False
+
+    @property
+    def is_idle(self) -> bool:
+        """See ``StreamReceiver``."""
+        return not (self._stream.unsent_bytes or self._is_waiting)
+
+    def begin(self) -> None:
+        """Open the call at its service."""
+        self._method.counts.started += 1
+        head = self._stream.head
+        seconds = read_timeout(self._stream.timeout)
+        if seconds is not None:
+            self._method.deadlines.add(self, seconds)
+        try:
+            requests = self._method.open(cast(Caller, head.context), self)
+        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+            self._fail(Failure())
+        else:
+            if self._has_ended:
+                requests.stop()
+            else:
+                self._requests = requests
+
+    # -- the client's side ----------------------------------------------------------------
+
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        self._reader.feed(data)
+        self._input_ended = ended
+        self._read()
+        if self._reader.unread and not self._has_ended:
+            missing = 0 if self._is_waiting else self._reader.missing
+            self._stream.layer.arrivals.came(self._stream, len(data), missing)
+
+    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``; a service may take its time, a client may not."""
+        if not self._is_waiting:
+            self.expire()
+
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``; clients go on at another member."""
+        self._refuse(refusals.STOPPED)
+
+    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if self._requests is not None:
+            self._requests.resume()
+
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._method.counts.count_failed(Status.CANCELLED)
+            self._method.deadlines.remove(self)
+            self._stop()
+
+    def expire(self) -> None:
+        """See ``Expiring``."""
+        self._refuse(refusals.DEADLINE_EXCEEDED)
+
+    def _read(self) -> None:
+        """Give the service the requests that it takes now."""
+        if self._is_reading or self._is_waiting:
+            return
+        self._is_reading = True
+        try:
+            self._read_all()
+        except Exception:  # noqa: BLE001 -- as in begin()
+            self._fail(Failure())
+        finally:
+            self._is_reading = False
+            self._reader.release()  # an idle stream must not keep its last request
+
+    def _read_all(self) -> None:
+        reader = self._reader
+        left = _REQUESTS_MAX
+        while self._requests is not None and not self._is_waiting:
+            body = reader.next()
+            if body is None:
+                break
+            if not left:
+                # Let other calls have their turn; this request is read again later.
+                reader.put_back(body)
+                self._is_waiting = True
+                self._method.slices.later(self._go_on)
+                break
+            left -= 1
+            if self._has_request and not self._method.takes_several:
+                raise Refused(SEVERAL)
+            self._has_request = True
+            request = self._method.parse(body)
+            self._method.counts.received += 1
+            self._method.counts.received_bytes += len(body)
+            taken = self._requests.received(request)
+            if taken is not None:
+                self._is_waiting = True
+                taken.addCallbacks(self._go_on, self._failed)
+        if self._requests is None:
+            return
+        stream = self._stream
+        if not (reader.unread or stream.layer.arrivals.is_empty):
+            stream.layer.arrivals.leave(stream)
+        if not self._input_ended:
+            window = stream.receive_window + stream.credit + reader.unread
+            if window < WINDOW_BYTES:
+                stream.layer.allow(stream, WINDOW_BYTES - window)
+        elif self._is_waiting:
+            return
+        elif reader.unread:
+            raise Refused(CUT_OFF)
+        elif not (self._has_request or self._method.takes_several):
+            raise Refused(MISSING)
+        elif not self._is_half_closed:
+            self._is_half_closed = True
+            self._requests.half_closed()
+
+    def _go_on(self, _: None = None) -> None:
+        self._is_waiting = False
+        if not self._has_ended:
+            self._read()
+
+    def _failed(self, failure: Failure) -> None:
+        if not self._has_ended:
+            self._fail(failure)
+
+    def _fail(self, failure: Failure) -> None:
+        path = self._method.counts.method.path
+        self._refuse(refusal_for(failure, f"handling {path}"))
+
+    def _refuse(self, refusal: Refusal) -> None:
+        self._stop()
+        self.end(refusal)
+
+    def _stop(self) -> None:
+        requests, self._requests = self._requests, None
+        if requests is not None:
+            requests.stop()
+
+    # -- the outlet of the responses ------------------------------------------------------
+
+    @property
+    def blocked(self) -> bool:
+        """See ``ResponseOutlet``."""
+        return self._stream.blocked
+
+    def send(self, response: Encoded) -> None:
+        """See ``ResponseOutlet``."""
+        if self._has_ended:
+            return
+        stream = self._stream
+        layer = stream.layer
+        self._method.counts.sent += 1
+        if not self._has_begun:
+            self._has_begun = True
+            layer.send_head(stream, HEAD, more=True)
+        if isinstance(response, bytes):
+            size = len(response)
+            layer.send(stream, prefix(size) + response)
+        else:
+            size = response.size
+            layer.send(stream, prefix(size), more=True)
+            layer.send_pieces(stream, response.pieces, size)
+        self._method.counts.sent_bytes += size
+
+    def end(self, refusal: Refusal | None = None) -> None:
+        """See ``ResponseOutlet``."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        if refusal is None:
+            self._method.counts.succeeded += 1
+        else:
+            self._method.counts.count_failed(refusal.status)
+        self._requests = None
+        self._method.deadlines.remove(self)
+        stream = self._stream
+        if not self._has_begun and refusal is not None:
+            stream.layer.send_head(stream, refusal_head(refusal))
+            return
+        if not self._has_begun:
+            stream.layer.send_head(stream, HEAD, more=True)
+        trailers = OK if refusal is None else refusal_trailers(refusal)
+        stream.layer.end(stream, trailers.to(stream.id))

@@ -1,0 +1,249 @@
+"""Unary calls: one request, one response. The usual one is two frames in, three out."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, cast
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.frontend.grpc.call_counts import CallCounts
+from kvd.frontend.grpc.messages import (
+    CUT_OFF,
+    MISSING,
+    PREFIX_BYTES,
+    MessageReader,
+    prefix,
+)
+from kvd.frontend.grpc.metadata import HEAD, OK, refusal_head
+from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.v3.calls import (
+    AnswerCall,
+    Caller,
+    Encoded,
+    LongMessage,
+    PendingResponse,
+    read_timeout,
+)
+from kvd.frontend.v3.failures import refusal_for
+from kvd.net.http2 import frames
+from kvd.net.http2.stream import Stream, StreamReceiver
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+if TYPE_CHECKING:
+    from kvd.frontend.grpc.services import Services
+
+_log: Final = Logger(__name__)
+
+
+class UnaryMethod(StreamReceiver):
+    """
+    Receives all calls of one unary method.
+
+    :ivar bytes_max: maximum size of a request.
+    """
+
+    def __init__(
+        self, answer: AnswerCall, services: Services, counts: CallCounts
+    ) -> None:
+        self._answer = answer
+        self._parse = RequestParser(counts.method).parse
+        self.bytes_max = services.bytes_max
+        self.deadlines = services.deadlines
+        self.counts = counts
+
+    def opened(self, stream: Stream) -> None:  # noqa: ARG002 -- all are counted alike
+        """See ``StreamReceiver``."""
+        self.counts.started += 1
+
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+        """See ``StreamReceiver``; takes a request that is one frame, as most are."""
+        size = len(data) - PREFIX_BYTES
+        if (
+            ended
+            and size >= 0
+            and size <= self.bytes_max
+            and data.startswith(prefix(size))
+        ):
+            self.call(stream, data[PREFIX_BYTES:])
+        else:
+            stream.receiver = _ArrivingRequest(self)
+            stream.receiver.received(stream, data, ended)
+
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- all are counted alike
+        """See ``StreamReceiver``."""
+        self.counts.count_failed(Status.CANCELLED)
+
+    def call(self, stream: Stream, body: bytes) -> None:
+        """Answer a complete request."""
+        try:
+            request = self._parse(body)
+            self.counts.received += 1
+            self.counts.received_bytes += len(body)
+            response = self._answer(cast(Caller, stream.head.context), request)
+        except Refused as refused:
+            self.refuse(stream, refused.refusal)
+            return
+        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+            self.fail(stream, Failure())
+            return
+        if isinstance(response, (bytes, LongMessage)):
+            self.respond(stream, response)
+            return
+        pending = _PendingCall(self, stream, response)
+        stream.receiver = pending
+        seconds = read_timeout(stream.timeout)
+        if seconds is not None:
+            self.deadlines.add(pending, seconds)
+        if isinstance(response, PendingResponse):
+            response.listener = pending.answered, pending.failed
+        else:
+            response.addCallbacks(pending.answered, pending.failed)
+
+    def respond(self, stream: Stream, response: Encoded) -> None:
+        """Send the only response of a call, and its end."""
+        self.counts.sent += 1
+        self.counts.succeeded += 1
+        layer = stream.layer
+        if isinstance(response, bytes):
+            size = len(response)
+            self.counts.sent_bytes += size
+            layer.answer(stream, HEAD, prefix(size) + response, OK)
+            return
+        self.counts.sent_bytes += response.size
+        layer.send_head(stream, HEAD, more=True)
+        layer.send(stream, prefix(response.size), more=True)
+        layer.send_pieces(stream, response.pieces, response.size, more=True)
+        layer.end(stream, OK.to(stream.id))
+
+    def refuse(self, stream: Stream, refusal: Refusal) -> None:
+        """End a call that has sent nothing."""
+        self.counts.count_failed(refusal.status)
+        stream.layer.send_head(stream, refusal_head(refusal))
+
+    def fail(self, stream: Stream, failure: Failure) -> None:
+        """End a call for which there is no response."""
+        doing = f"handling {self.counts.method.path}"
+        self.refuse(stream, refusal_for(failure, doing))
+
+
+class _ArrivingRequest(StreamReceiver):
+    """Receives a request that comes in several frames."""
+
+    def __init__(self, method: UnaryMethod) -> None:
+        self._method = method
+        self._reader = MessageReader(method.bytes_max)
+        self._body: bytes | None = None
+
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+        """See ``StreamReceiver``."""
+        reader = self._reader
+        reader.feed(data)
+        try:
+            if self._body is None:
+                self._body = reader.next()
+        except Refused as refused:
+            self._method.refuse(stream, refused.refusal)
+            return
+        if self._body is not None and reader.unread:
+            self._method.refuse(stream, CUT_OFF)
+        elif not ended:
+            stream.layer.arrivals.came(stream, len(data), reader.missing)
+        elif self._body is None:
+            self._method.refuse(stream, CUT_OFF if reader.unread else MISSING)
+        else:
+            stream.layer.arrivals.complete(stream)
+            self._method.call(stream, self._body)
+
+    def time_out(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        self._method.refuse(stream, refusals.DEADLINE_EXCEEDED)
+
+    def closed(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        self._method.closed(stream)
+
+
+class _PendingCall(StreamReceiver):
+    """Waits for the response to a request that was read."""
+
+    def __init__(
+        self,
+        method: UnaryMethod,
+        stream: Stream,
+        response: Deferred[Encoded] | PendingResponse,
+    ) -> None:
+        self._method = method
+        self._stream = stream
+        self._response: Deferred[Encoded] | PendingResponse | None = response
+
+    def answered(self, response: Encoded) -> None:
+        """Send the response."""
+        if self._response is not None:
+            self._end()
+            try:
+                self._method.respond(self._stream, response)
+            except Exception:  # noqa: BLE001 -- our bug: the member lives
+                self._break_off()
+
+    def failed(self, failure: Failure) -> None:
+        """Send the reason why there is none."""
+        try:
+            self._refuse(failure)
+        except Exception:  # noqa: BLE001 -- likewise
+            self._break_off()
+
+    def _refuse(self, failure: Failure) -> None:
+        if self._response is None:
+            if not isinstance(failure.value, CancelledError | Refused):
+                _log.failure("internal error after a gRPC call was canceled", failure)
+            return
+        self._end()
+        self._method.fail(self._stream, failure)
+
+    def _break_off(self) -> None:
+        """Give the call up after a bug of ours that showed behind its answer."""
+        _log.failure("internal error after sending a gRPC response")
+        if self._stream.id in self._stream.layer.streams:
+            try:
+                self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
+            except Exception:  # noqa: BLE001 -- it would reach the driver, and stop the member
+                _log.failure("internal error while resetting a gRPC stream")
+
+    @property
+    def is_idle(self) -> bool:
+        """See ``StreamReceiver``."""
+        return "patient" in self._method.counts.method.traits
+
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if self.is_idle:
+            self._give_up(refusals.STOPPED)
+
+    def expire(self) -> None:
+        """See ``Expiring``."""
+        self._give_up(refusals.DEADLINE_EXCEEDED)
+
+    def _give_up(self, refusal: Refusal) -> None:
+        response = self._response
+        self._end()
+        self._method.refuse(self._stream, refusal)
+        if response is not None:
+            response.cancel()
+
+    def _end(self) -> None:
+        self._response = None
+        self._method.deadlines.remove(self)
+
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        response = self._response
+        self._end()
+        if response is not None:
+            self._method.counts.count_failed(Status.CANCELLED)
+            response.cancel()

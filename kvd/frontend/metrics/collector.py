@@ -1,0 +1,303 @@
+"""Collects a member's metrics whenever they are read; nothing is kept in between."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+import attrs
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from kvd.base.histogram import Histogram
+from kvd.base.process.host import StallWatchdog
+from kvd.base.process.logs import release
+from kvd.frontend.admin.audit_log import AuditLog
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.admin.versions import cluster_version
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.grpc.call_counts import CallCounts
+from kvd.frontend.metrics.exposition import Sample, families, limit_samples, unlabelled
+from kvd.frontend.metrics.table import ETCD, OWN
+from kvd.frontend.v3.lease_clock import LeaseClock
+from kvd.frontend.v3.quota import Quota
+from kvd.frontend.v3.watches import Watches
+from kvd.raft.status import RaftStatus
+from kvd.replica.node.node import Node
+from kvd.replica.storage.persistence import Storage
+from kvd.replica.transport.transport import AmpTransport
+from kvd.store.mvcc.refusals import Status
+from kvd.store.v2.stats import StoreStats
+
+# etcd's word for an operation, and the name of our counters for it.
+_WRITES = (
+    ("set", "sets"),
+    ("delete", "deletes"),
+    ("update", "updates"),
+    ("create", "creates"),
+    ("compareAndSwap", "compare_and_swaps"),
+    ("compareAndDelete", "compare_and_deletes"),
+)
+
+# Go's words for the statuses of gRPC.
+_STATUS_WORDS = {
+    **{status: status.name.title().replace("_", "") for status in Status},
+    Status.OK: "OK",
+    Status.CANCELLED: "Canceled",
+}
+
+
+@attrs.frozen(kw_only=True)
+class Surroundings:
+    """
+    Figures from outside the member: event loop, garbage collector, certificates.
+
+    :ivar pauses: pauses of the garbage collector, by generation; empty if not measured.
+    :ivar turns: processor time of the event loop's turns; None if it is not measured.
+    :ivar certificates: returns the name of each TLS certificate that is in use, and the days
+        that are left to it.
+    :ivar handshakes: returns the number of TLS handshakes under way at the port that has
+        most, and its limit.
+    :ivar audit_log: the audit log; None: there is none.
+    """
+
+    loop: StallWatchdog
+    pauses: Sequence[Histogram] = ()
+    turns: Histogram | None = None
+    certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
+    handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    audit_log: AuditLog | None = None
+
+
+@attrs.frozen(eq=False, kw_only=True)
+class MemberCollector(Collector):
+    """
+    Provides ``prometheus_client``'s Collector for one member.
+
+    :ivar watches: the watches of the v3 API; ``site`` has those of v2.
+    """
+
+    node: Node
+    lease_clock: LeaseClock
+    quota: Quota
+    watches: Watches
+    checks: PasswordChecks
+    transport: AmpTransport
+    storage: Storage
+    site: ClientPort
+    surroundings: Surroundings
+
+    def collect(self) -> Iterator[Metric]:
+        """Collect all metrics as they are now."""
+        return families((*ETCD, *OWN), self.samples())
+
+    def samples(self) -> Iterator[Sample]:
+        """Collect the samples of all metrics."""
+        status = self.node.status()
+        raft = status.raft
+        yield from self._server(raft)
+        yield from self._requests()
+        yield from call_samples(self.site.services.counts)
+        yield from self._store()
+        yield from self._v3()
+        yield from self._states(raft)
+        yield from self._disk()
+        yield from self._network(raft)
+        yield from self._queues()
+        yield from self._process()
+        yield Sample("kvd_out_of_space", status.out_of_space)
+
+    def _server(self, raft: RaftStatus) -> Iterator[Sample]:
+        node, cluster = self.node, self.site.member.cluster
+        config = self.site.member.config
+        me = raft.member_id
+        yield from unlabelled(
+            etcd_server_has_leader=bool(raft.leader),
+            etcd_server_is_leader=raft.leader == me,
+            etcd_server_is_learner=me in raft.configuration.learners,
+            etcd_server_leader_changes_seen_total=node.timeout_reasons.leaders_seen,
+            etcd_server_proposals_committed_total=raft.commit,
+            etcd_server_proposals_applied_total=raft.applied,
+            etcd_server_proposals_pending=len(node.proposals),
+            etcd_server_proposals_failed_total=node.proposals.expired,
+            etcd_server_read_indexes_failed_total=node.reads.expired,
+            etcd_server_snapshot_apply_in_progress_total=node.driver.is_restoring,
+            kvd_feature_level=cluster.feature_level,
+            kvd_feature_level_max=cluster.feature_level_max,
+            kvd_raft_term=raft.term,
+        )
+        yield Sample("etcd_server_id", 1, (f"{me:x}",))
+        yield Sample("etcd_server_version", 1, (config.reported_etcd_version,))
+        if version := cluster_version(cluster, config):
+            shown = version.rpartition(".")[0]
+            yield Sample("etcd_cluster_version", 1, (shown,))
+        yield Sample("kvd_version", 1, (release(),))
+
+    def _requests(self) -> Iterator[Sample]:
+        counts = self.site.counts
+        for method, count in counts.received.items():
+            if count:
+                yield Sample("etcd_http_received_total", count, (method,))
+        for (method, status), count in sorted(counts.failed.items()):
+            yield Sample("etcd_http_failed_total", count, (method, str(status)))
+        for method, taken in counts.taken_seconds.items():
+            if any(taken.counts):
+                yield Sample("etcd_http_successful_duration_seconds", taken, (method,))
+        yield Sample("kvd_health_checks_total", counts.healthy, ("true",))
+        yield Sample("kvd_health_checks_total", counts.unhealthy, ("false",))
+        yield Sample("kvd_connections", len(self.site.connections))
+        yield Sample("kvd_watches", self.site.watches.open_now)
+
+    def _store(self) -> Iterator[Sample]:
+        v2 = self.site.member.v2
+        stats = v2.stats
+        gets = stats.gets_success + stats.gets_fail
+        for action, count in (
+            ("get", gets - stats.recursive_gets),
+            ("getRecursive", stats.recursive_gets),
+        ):
+            if count:
+                yield Sample("etcd_debugging_store_reads_total", count, (action,))
+        for action, ours in _WRITES:
+            if count := _written(stats, ours):
+                yield Sample("etcd_debugging_store_writes_total", count, (action,))
+        yield from unlabelled(
+            etcd_debugging_store_expires_total=stats.counted_here("expirations"),
+            etcd_debugging_store_watch_requests_total=stats.watch_requests,
+            etcd_debugging_store_watchers=stats.watchers,
+            kvd_store_index=v2.index,
+            kvd_history_first_index=v2.history_first_index,
+        )
+
+    def _v3(self) -> Iterator[Sample]:
+        v3 = self.site.member.v3
+        yield from unlabelled(
+            etcd_mvcc_db_total_size_in_bytes=v3.size,
+            etcd_mvcc_db_total_size_in_use_in_bytes=v3.live_size,
+            etcd_server_quota_backend_bytes=self.quota.bytes_max,
+            etcd_debugging_mvcc_watcher_total=self.watches.open_now,
+            etcd_debugging_auth_revision=v3.accounts.revision,
+            etcd_debugging_lease_granted_total=v3.leases_granted,
+            etcd_debugging_lease_revoked_total=v3.leases_revoked,
+            etcd_debugging_lease_renewed_total=self.lease_clock.renewed,
+            etcd_debugging_server_lease_expired_total=self.lease_clock.expired,
+        )
+        for api, is_on in self.site.authorization.switches().items():
+            if api == "v3" or self.site.member.config.enable_v2:
+                yield Sample("kvd_authentication", is_on, (api,))
+
+    def _states(self, raft: RaftStatus) -> Iterator[Sample]:
+        comparison = self.node.comparison
+        yield Sample("kvd_state_compared_index", comparison.index)
+        configuration = raft.configuration
+        for member_id, differs in sorted(comparison.differing.items()):
+            if member_id in configuration.voters | configuration.learners:
+                yield Sample("kvd_state_differs", differs, (f"{member_id:x}",))
+
+    def _disk(self) -> Iterator[Sample]:
+        member, storage = self.site.member, self.storage
+        snapshots, log = self.node.snapshots, storage.log
+        if log is not None:
+            yield Sample("etcd_disk_wal_fsync_duration_seconds", log.fsync_seconds)
+            yield Sample("etcd_disk_wal_write_bytes_total", log.written_bytes)
+        yield from unlabelled(
+            etcd_debugging_snap_save_total_duration_seconds=snapshots.save_seconds,
+            kvd_storage_jobs=storage.busyness.jobs,
+            kvd_storage_job_seconds=storage.busyness.job_seconds,
+            kvd_save_seconds=self.node.driver.saving_seconds,
+            kvd_disk_free_bytes=self.node.room.free_bytes,
+            kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
+            kvd_snapshot_out_of_space=snapshots.lacks_room or storage.lacks_room,
+        )
+        if snapshots.newest is not None:
+            yield Sample("kvd_snapshot_index", snapshots.newest.index)
+            yield Sample("kvd_snapshot_bytes", snapshots.newest_bytes)
+            if snapshots.newest_since is not None:
+                age = member.clock.seconds() - snapshots.newest_since
+                yield Sample("kvd_snapshot_age_seconds", age)
+        for file, days in self.surroundings.certificates():
+            yield Sample("kvd_certificate_days_left", days, (file,))
+
+    def _network(self, raft: RaftStatus) -> Iterator[Sample]:
+        local = f"{raft.member_id:x}"
+        for peer in self.transport.peers():
+            to = (f"{peer.member_id:x}",)
+            both = (local, *to)
+            counts, received = peer.counts, peer.received_bytes
+            yield Sample("etcd_network_active_peers", peer.connected, both)
+            if lost := counts.disconnections:
+                yield Sample("etcd_network_disconnected_peers_total", lost, both)
+            yield Sample("etcd_network_peer_sent_bytes_total", counts.sent_bytes, to)
+            yield Sample("etcd_network_peer_received_bytes_total", received, to)
+            if dropped := counts.dropped:
+                yield Sample("etcd_network_peer_sent_failures_total", dropped, to)
+            trips = counts.round_trip_seconds
+            yield Sample("etcd_network_peer_round_trip_time_seconds", trips, to)
+            yield Sample("kvd_peer_queue_bytes", peer.waiting_bytes, to)
+        if raft.leader == raft.member_id:
+            for follower in raft.progress:
+                lag = raft.last_index - follower.match
+                to = (f"{follower.member_id:x}",)
+                yield Sample("kvd_follower_lag_entries", lag, to)
+
+    def _queues(self) -> Iterator[Sample]:
+        node, site = self.node, self.site
+        config = site.member.config
+        requests, size = node.proposals.outbox
+        yield Sample("kvd_outbox_requests", requests)
+        yield Sample("kvd_reads_pending", len(node.reads))
+        watchers = max(site.watches.open_now, self.watches.open_now)
+        pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
+        queued = max((peer.waiting_bytes for peer in self.transport.peers()), default=0)
+        yield from limit_samples(
+            {
+                "connections-max": (len(site.connections), site.connections_max),
+                "watchers-max": (watchers, config.watchers_max),
+                "proposals-pending-max": (pending, config.proposals_pending_max),
+                "outbox-bytes-max": (size, config.outbox_bytes_max),
+                "peer-queue-bytes-max": (queued, config.peer_queue_bytes_max),
+                "auth-checks-waiting-max": (checks, config.auth_checks_waiting_max),
+                "tls-handshakes-max": self.surroundings.handshakes(),
+            }
+        )
+
+    def _process(self) -> Iterator[Sample]:
+        loop, audit_log = self.surroundings.loop, self.surroundings.audit_log
+        yield from unlabelled(
+            kvd_event_loop_lag_seconds=loop.lag_seconds,
+            kvd_event_loop_iteration_seconds=self.surroundings.turns,
+            kvd_event_loop_stalls_total=loop.stalls,
+            kvd_event_loop_longest_stall_seconds=loop.longest_seconds,
+            kvd_audit_lines_lost_total=audit_log.lost if audit_log else None,
+        )
+        for generation, paused in enumerate(self.surroundings.pauses):
+            yield Sample("kvd_gc_pause_seconds", paused, (str(generation),))
+
+
+def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
+    """Collect the samples of gRPC calls; all methods are there from the start."""
+    for calls in counts:
+        _, service, method = calls.method.path.split("/")
+        labels = (calls.kind, service, method)
+        yield Sample("grpc_server_started_total", calls.started, labels)
+        yield Sample("grpc_server_msg_received_total", calls.received, labels)
+        yield Sample("grpc_server_msg_sent_total", calls.sent, labels)
+        for status, count in {Status.OK: calls.succeeded, **calls.failed}.items():
+            code = _STATUS_WORDS[Status(status)]
+            yield Sample("grpc_server_handled_total", count, (*labels, code))
+    received_bytes = sum(calls.received_bytes for calls in counts)
+    yield Sample("etcd_network_client_grpc_received_bytes_total", received_bytes)
+    sent_bytes = sum(calls.sent_bytes for calls in counts)
+    yield Sample("etcd_network_client_grpc_sent_bytes_total", sent_bytes)
+
+
+def _written(stats: StoreStats, ours: str) -> int:
+    """
+    Count an operation as etcd's metrics do, as far as this member has applied it.
+
+    A create that fails at a file on its path counts there as two creates; in the statistics
+    it is a create and a set.
+    """
+    count = stats.counted_here(f"{ours}_success") + stats.counted_here(f"{ours}_fail")
+    if ours == "sets":
+        return count - stats.creates_through_file
+    return count + (stats.creates_through_file if ours == "creates" else 0)

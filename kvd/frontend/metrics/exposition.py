@@ -1,0 +1,159 @@
+"""Formats metrics as ``prometheus_client`` does; one registry for each member."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import accumulate
+from typing import NamedTuple
+
+import attrs
+from prometheus_client.exposition import generate_latest
+from prometheus_client.metrics_core import Metric
+from prometheus_client.process_collector import ProcessCollector
+from prometheus_client.registry import Collector, CollectorRegistry
+from prometheus_client.utils import floatToGoString
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.histogram import Histogram
+from kvd.errors import invariant
+from kvd.frontend.metrics.table import DEPRECATED_NAMES, PROCESS, MetricDescription
+
+_TOTAL = "_total"
+
+
+class Sample(NamedTuple):
+    """
+    One value of a metric.
+
+    :ivar labels: values of the labels, in the order of the metric's description.
+    """
+
+    name: str
+    value: float | Histogram
+    labels: tuple[str, ...] = ()
+
+
+class Exposition:
+    """The metrics page of one member; separate from others in the same process."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._registry = CollectorRegistry()
+        self._page = b""  # empty, or the page of this turn of the reactor
+
+    def add(self, collector: Collector) -> None:
+        """Add a collector to the page."""
+        self._registry.register(collector)
+
+    def page(self) -> bytes:
+        """Make the page with the present values; once for all requests of one turn."""
+        if not self._page:
+            self._page = generate_latest(self._registry)
+            self._clock.callLater(0, self._forget_page)
+        return self._page
+
+    def _forget_page(self) -> None:
+        self._page = b""
+
+    def values(
+        self, names: Collection[str]
+    ) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
+        """The present values of the samples with these names, by name and labels."""
+        return {
+            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+            for family in self._registry.collect()
+            for sample in family.samples
+            if sample.name in names
+        }
+
+
+def families(
+    described: Iterable[MetricDescription], samples: Iterable[Sample]
+) -> Iterator[Metric]:
+    """
+    Group samples by metric, in the order of the table.
+
+    A renamed metric is followed by a copy under its deprecated name.
+
+    :raises InvariantViolated: a sample that the table does not describe.
+    """
+    by_name: dict[str, list[Sample]] = {}
+    for sample in samples:
+        by_name.setdefault(sample.name, []).append(sample)
+    for metric in described:
+        found = by_name.pop(metric.name, None)
+        if found:
+            yield _family(metric, found)
+            if old_name := DEPRECATED_NAMES.get(metric.name):
+                meaning = f"Deprecated: use {metric.name} instead"
+                alias = attrs.evolve(metric, name=old_name, meaning=meaning)
+                yield _family(alias, found)
+    invariant(not by_name, f"metrics without a description: {by_name}")
+
+
+def unlabelled(**values: float | Histogram | None) -> Iterator[Sample]:
+    """Collect samples without labels by their metrics' names; None: there is none."""
+    for name, value in values.items():
+        if value is not None:
+            yield Sample(name, value)
+
+
+def limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
+    """
+    Collect the samples of options that limit something.
+
+    :param limits: the amount in use and the limit, by option.
+    """
+    for option, (used, limit) in limits.items():
+        yield Sample("kvd_limit_used", used, (option,))
+        yield Sample("kvd_limit", limit, (option,))
+
+
+class ProcessFigures(Collector):
+    """
+    Collects memory, processor and descriptors of the process, by Prometheus' and etcd's
+    names.
+    """
+
+    def __init__(self) -> None:
+        self._process = ProcessCollector(registry=None)
+
+    def collect(self) -> Iterator[Metric]:
+        """Read them from ``/proc``; nothing where there is none."""
+        found = {
+            sample.name: sample.value
+            for family in self._process.collect()
+            for sample in family.samples
+        }
+        figures = unlabelled(
+            os_fd_used=found.get("process_open_fds"),
+            os_fd_limit=found.get("process_max_fds"),
+            **found,
+        )
+        yield from families(PROCESS, figures)
+
+
+def _family(described: MetricDescription, samples: Iterable[Sample]) -> Metric:
+    name = described.name
+    if described.kind == "counter":
+        name = name.removesuffix(_TOTAL)  # the library puts it back
+    family = Metric(name, f"{described.meaning}.", described.kind)
+    for sample in samples:
+        labels = dict(zip(described.labels, sample.labels, strict=True))
+        if isinstance(sample.value, Histogram):
+            _add_histogram(family, labels, sample.value)
+        else:
+            family.add_sample(described.name, labels, sample.value)
+    return family
+
+
+def _add_histogram(
+    family: Metric, labels: dict[str, str], histogram: Histogram
+) -> None:
+    counts = tuple(accumulate(histogram.counts))
+    for bound, count in zip((*histogram.bounds, float("inf")), counts, strict=True):
+        name = floatToGoString(bound)  # type: ignore[no-untyped-call]  # the library's
+        shown = labels | {"le": name}
+        family.add_sample(f"{family.name}_bucket", shown, count)
+    family.add_sample(f"{family.name}_sum", labels, histogram.total)
+    family.add_sample(f"{family.name}_count", labels, counts[-1])

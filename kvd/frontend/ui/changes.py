@@ -1,0 +1,183 @@
+"""Changes, as the memory of a member keeps them and as the page is told of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, Literal, TypeAlias
+
+from kvd.frontend.ui.values import as_text
+from kvd.store.mvcc.change_log import PastRevision
+from kvd.store.mvcc.records import is_deletion, stamps, value_of, value_view
+from kvd.store.v2.history import PastEvent
+from kvd.store.v2.tree import (
+    FILE_BYTES_MIN,
+    File,
+    file_expiration,
+    file_index,
+    file_parts,
+)
+
+Root: TypeAlias = Literal["v2", "v3"]
+"""A store, the root of a tree of keys."""
+
+Kept: TypeAlias = bytes | int | None
+"""
+The state of a key as its store keeps it, a file of v2 or a record of v3; of a long value
+the size; None: nothing, or a directory.
+"""
+
+Change: TypeAlias = tuple[int, int, str, str, Kept, Kept, int, int]
+"""
+Index, time in ms since the epoch (0: unknown), action, path, what is there now, what was
+there before, flags, and the bytes that all of it takes, about.
+
+A plain tuple of plain values is none of the garbage collector's business.
+"""
+
+Kind: TypeAlias = Literal["created", "set", "deleted", "expired"]
+
+IS_DIRECTORY: Final = 1
+WAS_DIRECTORY: Final = 2
+"""Flag of a change: there was a directory before."""
+REFRESHED: Final = 4
+"""Flag of a change of the TTL alone: told to those who look at the key, not remembered."""
+
+LONG_BYTES: Final = 16 << 10
+"""Size above which a value is not kept; a change then has its size only."""
+
+_CHANGE_BYTES: Final = 300  # beside its path and its values
+_REMOVALS: Final = frozenset({"delete", "compareAndDelete", "expire"})
+
+
+def of_event(event: PastEvent) -> Change:
+    """Make the change of an event of the v2 store; there may be thousands a second."""
+    node, was, size = event.node, event.prev, event.weight + _CHANGE_BYTES
+    now: Kept = node
+    flags = 0
+    is_plain = not (event.dir or event.prev_dir or event.refresh or size > LONG_BYTES)
+    if not is_plain:
+        if event.dir:
+            now, flags = None, IS_DIRECTORY
+        if event.prev_dir:
+            was, flags = None, flags | WAS_DIRECTORY
+        if event.refresh:
+            flags |= REFRESHED
+        size = 4 * len(event.key) + _CHANGE_BYTES
+    change = (
+        file_index(node),
+        event.time_ns // 1_000_000,
+        event.action,
+        event.key,
+        now,
+        was,
+        flags,
+        size,
+    )
+    return change if is_plain else _shortened(change, _file_size)
+
+
+def of_revision(revision: PastRevision) -> list[Change]:
+    """Make the changes of a revision of the v3 store."""
+    index, time_ms = revision.revision, revision.time_ns // 1_000_000
+    changes: list[Change] = []
+    for key, record, before in revision.changes:
+        action, now = ("delete", None) if is_deletion(record) else ("put", record)
+        path, size = key.decode("utf-8", "surrogateescape"), len(key) + _CHANGE_BYTES
+        records = len(record) + (len(before) if before else 0)
+        if records <= LONG_BYTES:
+            size += records
+            changes.append((index, time_ms, action, path, now, before, 0, size))
+        else:
+            change = (index, time_ms, action, path, now, before, 0, size)
+            changes.append(_shortened(change, _record_size))
+    return changes
+
+
+def of_history(path: str, history: Sequence[tuple[int, bytes | None]]) -> list[Change]:
+    """Make changes, without their times, of the past of a key of v3, newest first."""
+    before = [*[record for _, record in history][1:], None]
+    return [
+        _shortened(
+            (revision, 0, "put" if now else "delete", path, now, was, 0, 0),
+            _record_size,
+        )
+        for (revision, now), was in zip(history, before, strict=False)
+    ]
+
+
+def _file_size(file: File) -> int:
+    return len(file) - FILE_BYTES_MIN
+
+
+def _record_size(record: bytes) -> int:
+    return len(value_view(record))
+
+
+def _shortened(change: Change, size_of: Callable[[bytes], int]) -> Change:
+    """Leave the sizes of long values, and complete that of the change."""
+    index, time_ms, action, path, now, was, flags, size = change
+    kept = [
+        size_of(each) if isinstance(each, bytes) and len(each) > LONG_BYTES else each
+        for each in (now, was)
+    ]
+    size += sum([len(each) for each in kept if isinstance(each, bytes)])
+    return index, time_ms, action, path, kept[0], kept[1], flags, size
+
+
+def removes_directory(change: Change) -> bool:
+    """True if all that was below the path is gone with it."""
+    return bool(change[6] & IS_DIRECTORY) and change[2] in _REMOVALS
+
+
+def kind_of(change: Change) -> Kind:
+    """Classify a change by its effect, whatever the action was called."""
+    action = change[2]
+    if action == "expire":
+        return "expired"
+    if action in _REMOVALS:
+        return "deleted"
+    existed = change[5] is not None or change[6] & WAS_DIRECTORY
+    return "set" if existed else "created"
+
+
+def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, object]:
+    """
+    Make the JSON of a change.
+
+    :param text_max: characters; of longer values only the size is told.
+    """
+    index, time_ms, action, path, now, was, flags, _ = change
+    if action in _REMOVALS:
+        now = None  # v2 keeps its indexes
+    told: dict[str, object] = {
+        "index": index,
+        "root": root,
+        "time": time_ms or None,
+        "action": action,
+        "kind": kind_of(change),
+        "path": path,
+        "dir": bool(flags & IS_DIRECTORY),
+        "text": True,
+    }
+    for name, kept in (("old", was), ("new", now)):
+        if kept is None:
+            continue
+        if isinstance(kept, int):
+            told[f"{name}_size"] = kept
+            continue
+        if root == "v3" and kept is now:
+            told["version"] = stamps(kept)[2]
+        value = value_of(kept) if root == "v3" else file_parts(kept)[0]
+        told[f"{name}_size"] = len(value)
+        text = as_text(value)
+        if text is None:
+            told["text"] = False
+        elif len(text) <= text_max:
+            told[name] = text
+    if root == "v2" and isinstance(now, bytes):
+        expiration = file_expiration(now)
+        if expiration is not None:
+            told["ttl"] = max(0, round(expiration / 1e9 - time_ms / 1000))
+    if flags & REFRESHED:
+        told["refresh"] = True
+    return told

@@ -1,0 +1,97 @@
+"""
+The findings of ``kvctl check`` that need no second machine, from what the members report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvd.frontend.checks.disk import check_members_disks
+from kvd.frontend.checks.expiry import check_reported
+from kvd.frontend.checks.findings import Finding, Level, problem, warning
+from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.member_figures import Observation, unreachable
+from kvd.frontend.checks.quorum import NOT_REACHED, check_quorum
+from kvd.frontend.ui.overview import Overview
+from kvd.store.membership.members import MemberRecord
+
+
+def findings(cluster: Overview, *, cluster_id: int) -> list[Finding]:
+    """Check the cluster; problems first, and nothing of what is well."""
+    seen = [_observed(cluster, each, cluster_id=cluster_id) for each in cluster.records]
+    found = [
+        each
+        for each in _checked(seen)
+        # Silent members are left to the verdict; this advice is about client URLs, which the page
+        # does not use.
+        if each.level is not Level.OK and each.advice != NOT_REACHED
+    ]
+    if cluster.has_lost_majority:
+        found = [*_after_loss(cluster), *(e for e in found if e.about not in _FOLLOWS)]
+    return sorted(found, key=lambda each: each.level is not Level.PROBLEM)
+
+
+_FOLLOWS: Final = frozenset({"quorum", "leader", "members"})
+"""Subjects of the findings that only follow from a lost majority."""
+
+
+def _after_loss(cluster: Overview) -> Iterator[Finding]:
+    """The advice for a lost majority, which only a memory of who led can give."""
+    leader = cluster.lost_leader()
+    if leader is not None:
+        yield problem(
+            "quorum",
+            f"check {leader} first",
+            "it was the last leader, so it has every acknowledged write. Check that "
+            "its machine is running, and look for an error at the end of its log",
+        )
+    yield warning(
+        "quorum",
+        "if the missing members' data is permanently lost",
+        "do not start them with empty data directories. Follow the "
+        "--force-new-cluster procedure (docs/recovery.rst, Majority failure)",
+    )
+
+
+def _checked(seen: Sequence[Observation]) -> Iterator[Finding]:
+    yield from check_quorum(seen)
+    yield from check_members_disks(seen)
+    yield from check_reported(seen)
+
+
+def _observed(
+    cluster: Overview, record: MemberRecord, *, cluster_id: int
+) -> Observation:
+    """The observation that ``kvctl check`` would have made by its client port."""
+    member = Member(
+        f"{record.member_id:x}",
+        record.name,
+        record.peer_urls,
+        record.client_urls,
+        record.learner,
+    )
+    if record.member_id in cluster.declined:
+        why = "its kvd version is too old for this web UI"
+        return Observation(
+            member=member, at_seconds=0.0, endpoint=member.shown, trouble=why
+        )
+    report = cluster.reports.get(record.member_id)
+    if report is None:
+        return unreachable(member, (), at_seconds=0.0)
+    return Observation(
+        member=member,
+        at_seconds=report.now / 1000,
+        endpoint=member.shown,
+        healthy=report.healthy,
+        store_is_full=report.store_is_full,
+        state=report.role,
+        leader=f"{report.leader:x}" if report.leader else "",
+        term=report.term,
+        commit=report.commit,
+        applied=report.applied,
+        version=report.version,
+        own_version=report.release,
+        cluster_id=f"{cluster_id:x}",
+        metrics=report.metrics,
+    )

@@ -1,0 +1,85 @@
+"""The number of keys in both stores."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from functools import partial
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.ui.readable_keys import below
+from kvd.net.http.slices import SliceQueue, run_soon
+from kvd.store.v2.tree import Directory, opened
+
+KEPT_SECONDS: Final = 60.0
+SLICE_NAMES: Final = 8_192
+_DIRECTORY_NAMES: Final = 8
+"""Work of entering a directory, as a number of names that take as long to count."""
+
+
+class KeyCount:
+    """
+    Counts the keys of the v2 and the v3 store.
+
+    The keys of v2 are in directories that know their own children only. So all are counted:
+    a few thousand at each look, more in slices and once a minute at most.
+    """
+
+    _log = Logger()
+
+    def __init__(self, member: ServedMember) -> None:
+        self._v2 = member.v2
+        self._v3 = member.v3
+        self._clock = member.clock
+        self._slices = SliceQueue(member.clock)
+        self._keys: int | None = None
+        self._counted = float("-inf")
+
+    def count(self) -> int | None:
+        """The number of keys in both; of many it is a minute old at most, and None at first."""
+        now = self._clock.seconds()
+        if now - self._counted >= KEPT_SECONDS:
+            counting = run_soon(self._slices, self._count())
+            if isinstance(counting, Deferred):
+                self._counted = now
+                counting.addErrback(
+                    partial(
+                        self._log.failure, "error while counting keys for the web UI"
+                    )
+                )
+        if self._keys is None:
+            return None
+        return self._keys + self._v3.count(below(b""))
+
+    def _count(self) -> Generator[None, None, None]:
+        """Count the keys of v2 as they are now, those without a value aside."""
+        top = self._v2.find("/")
+        self._v2.freeze()
+        keys = looked_at = 0
+        inside = [_counted(top)] if isinstance(top, Directory) else []
+        while inside:
+            found = next(inside[-1], None)
+            if found is None:
+                inside.pop()
+            elif isinstance(found, Directory):
+                inside.append(_counted(found))
+                looked_at += _DIRECTORY_NAMES
+            else:
+                keys += found
+                looked_at += found
+            if looked_at >= SLICE_NAMES:
+                looked_at = 0
+                yield
+        self._keys = keys
+
+
+def _counted(directory: Directory) -> Iterator[int | Directory]:
+    """Iterate over numbers of keys in a directory, and over the directories in it."""
+    for part in directory.parts():
+        nodes = [opened(each) for each in part.values() if not isinstance(each, bytes)]
+        directories = [each for each in nodes if isinstance(each, Directory)]
+        yield len(part) - len(directories)
+        yield from directories

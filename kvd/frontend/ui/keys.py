@@ -1,0 +1,190 @@
+"""Endpoints ``children``, ``key`` and ``value``: what is in both stores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Final, TypeAlias, cast
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+
+from kvd.errors import Unavailable
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.changes import LONG_BYTES, change_json, of_history
+from kvd.frontend.ui.endpoints import (
+    LIMIT_MAX,
+    Attachment,
+    ListingQuery,
+    Query,
+    QueryError,
+    Reply,
+    forbidden,
+    keys_of_v3,
+)
+from kvd.frontend.ui.v2_tree import V2Tree
+from kvd.frontend.ui.v3_tree import HISTORY_MAX, V3Tree
+from kvd.frontend.ui.values import fitting
+from kvd.frontend.v3.lease_clock import UNKNOWN
+from kvd.net.http.slices import SliceQueue, run_soon
+
+Steps: TypeAlias = Generator[None, None, Reply]
+_LEADER_SECONDS: Final = 1.0
+
+
+@attrs.frozen
+class Keys:
+    """
+    Answers what the Keys screen asks.
+
+    :ivar lease_seconds: asks the leader how long a lease has left; ``UNKNOWN``: there is
+        none.
+    :ivar client_of: names the client behind a revision of v3; empty: it is not known.
+    """
+
+    member: ServedMember
+    slices: SliceQueue
+    past: ChangeMemory
+    lease_seconds: Callable[[int], Deferred[int]]
+    client_of: Callable[[int], str]
+
+    @property
+    def v2(self) -> V2Tree:
+        """The keys of v2."""
+        return V2Tree(self.member.v2, self.member.wall_time_ns)
+
+    def children(self, query: Query) -> Reply | Deferred[Reply]:
+        """Answer a page of a directory; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        return run_soon(self.slices, self._children(query))
+
+    def _children(self, query: Query) -> Steps:
+        asked = ListingQuery(
+            self._path(query, "of"),
+            after=query.text("after"),
+            match=query.text("match"),
+            limit=query.number("limit", LIMIT_MAX, maximum=LIMIT_MAX),
+        )
+        if query.root == "v2":
+            listing = yield from self.v2.children(asked, query.viewer.sight)
+        else:
+            listing = yield from V3Tree(keys_of_v3(query.viewer)).children(asked)
+        return attrs.asdict(listing, recurse=False)
+
+    async def key(self, query: Query) -> Reply:
+        """Answer all about a key or directory, if it is wished once a majority agreed."""
+        if query.flag("quorum"):
+            await self.member.node.read_index()
+        if query.root == "v2":
+            found = run_soon(self.slices, self._v2_key(query))
+            return await found if isinstance(found, Deferred) else found
+        path, tree = self._path(query, "path"), V3Tree(keys_of_v3(query.viewer))
+        changes: list[dict[str, object]] = []
+        if query.viewer.reads_v3(path):
+            changes = self._v3_changes(path, tree)
+            if query.viewer.is_root_of_v3:
+                for change in changes:
+                    change["by"] = self.client_of(cast(int, change["index"]))
+        try:
+            shown = tree.key(path)
+        except QueryError as error:  # it may have been deleted by mistake
+            error.details["changes"] = changes
+            raise
+        told = self._told(query, path, tree.store.revision, shown) | {
+            "changes": changes
+        }
+        if not shown["dir"]:
+            told["changes_since"] = self._v3_since(path)
+        lease = shown.get("lease")
+        if isinstance(lease, str):
+            told |= await self._time_left(int(lease, 16))
+        return told
+
+    def _v2_key(self, query: Query) -> Steps:
+        path, index = self._path(query, "path"), self.member.v2.index
+        sight = query.viewer.sight
+        try:
+            shown = yield from self.v2.key(path, sight)
+        except QueryError as error:
+            if sight.reads(path):
+                error.details["changes"] = self.past.changes_of("v2", path)
+            raise
+        if not (shown["dir"] or sight.reads(path)):
+            raise forbidden(query.viewer, path)
+        told = self._told(query, path, index, shown)
+        if not sight.reads(path):  # it may have been a key before it led to others
+            told["changes"] = []
+        return told
+
+    def _told(
+        self, query: Query, path: str, index: int, shown: dict[str, object]
+    ) -> dict[str, object]:
+        """Add the past of a key to what there is of it now."""
+        modified = shown.get("modified")
+        return {
+            "path": path,
+            "index": index,
+            "asked_majority": query.flag("quorum"),
+            **shown,
+            **self.past.of_key(
+                query.root, path, modified if isinstance(modified, int) else 0
+            ),
+        }
+
+    def _v3_changes(self, path: str, tree: V3Tree) -> list[dict[str, object]]:
+        """
+        List the past of a key, newest first: the store's, which reaches back to the compaction,
+        and what is remembered beyond that.
+        """
+        remembered = self.past.changes_of("v3", path)
+        found = {cast(int, change["index"]): change for change in remembered}
+        times = self.past.past("v3").times
+        for change in of_history(path, tree.history(path)):
+            if change[0] not in found:
+                told = change_json("v3", change, text_max=LONG_BYTES)
+                found[change[0]] = told | {"time": times.time_of(change[0])}
+        newest = sorted(found, reverse=True)
+        shown = fitting((len(path) for _ in newest), HISTORY_MAX)  # each names the key
+        return [found[index] for index in newest[:shown]]
+
+    def _v3_since(self, path: str) -> int | None:
+        """The time from which on all changes of a key are known; None: all are."""
+        remembered = self.past.since("v3", path)
+        compacted = self.member.v3.compacted_revision
+        if remembered is None or not compacted:
+            return None
+        time = self.past.past("v3").times.time_of(compacted)
+        return remembered if time is None else min(remembered, time)
+
+    async def _time_left(self, lease_id: int) -> dict[str, object]:
+        """Ask the leader how long a lease lives on; nothing is told if it does not answer."""
+        asked = self.lease_seconds(lease_id).addTimeout(
+            _LEADER_SECONDS, self.member.clock
+        )
+        try:
+            seconds = await asked
+        except (Unavailable, DeferredTimeoutError):
+            return {}
+        return {} if seconds == UNKNOWN else {"ttl": seconds}
+
+    def value(self, query: Query) -> Attachment:
+        """Answer the bytes of a value."""
+        path = self._path(query, "path")
+        if query.root == "v2" and not query.viewer.sight.reads(path):
+            raise forbidden(query.viewer, path)
+        tree = self.v2 if query.root == "v2" else V3Tree(keys_of_v3(query.viewer))
+        value = tree.value(path)
+        return Attachment(path.rstrip("/").rpartition("/")[2] or "value", value)
+
+    def _path(self, query: Query, name: str) -> str:
+        """
+        Read a path.
+
+        :raises QueryError: the viewer sees nothing there.
+        """
+        if query.root == "v3":
+            path, keys = query.text(name), keys_of_v3(query.viewer)
+            if not (keys.reads(path) or keys.sees(path)):
+                raise forbidden(query.viewer, path, read=())
+            return path
+        return query.path(name)

@@ -1,0 +1,128 @@
+"""
+New changes at a path, as messages for all pages that look there.
+
+Ten times a second there is at most one message. A thousand changes a second take as many
+bytes as ten do: what is much is folded, and a fold is told again as it grows for a second, so
+that the page has one line of it::
+
+    tick 1   /config/a set        /queue 9 events, from 17 to 25
+    tick 2                        /queue 31 events, from 17 to 47      in place of the one before
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvd.frontend.ui.change_memory import Selection
+from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
+from kvd.frontend.ui.endpoints import event_bytes
+from kvd.frontend.ui.events import LINES_EACH_SECOND, Scope
+from kvd.frontend.ui.folding import (
+    Fold,
+    Line,
+    directory_above,
+    fold,
+    index_of,
+    line_json,
+    path_of,
+)
+
+BYTES_EACH_SECOND: Final = 50_000
+_TICKS: Final = 10  # ticks in one second
+# Maximum size of what is sent at once, after a while in which little was changed.
+_BURST_BYTES: Final = 100_000
+_LINE_BYTES: Final = 250
+# Most bytes that a character takes in JSON, except for rare characters that take 12.
+_CHARACTER_BYTES: Final = 6
+
+
+class LiveChanges:
+    """Folds new changes at or below a path, and makes messages of them."""
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope = scope
+        self._selection = Selection(scope.root, scope.path)
+        self._second = 0
+        self._told = 0  # lines in this second
+        self._folds: dict[str, Fold] = {}
+        self._room = _BURST_BYTES
+
+    def select(self, changes: Sequence[Change]) -> list[Change]:
+        """The changes that are at the path and may be seen; only of values, not of time."""
+        selected = self._scope.visible(self._selection.of(changes))
+        return [change for change in selected if not change[6] & REFRESHED]
+
+    def message(self, changes: list[Change], *, index: int, missed: int = 0) -> bytes:
+        """
+        Make the next message.
+
+        :param changes: selected, in their order; ``index``: up to which these are all.
+        """
+        self._room = min(_BURST_BYTES, self._room + BYTES_EACH_SECOND // _TICKS)
+        lines = self._lines(changes)
+        told = self._encode(lines, changes, index=index, missed=missed)
+        self._room -= len(told)  # may become negative; later ticks make up for it
+        return told
+
+    def _lines(self, changes: list[Change]) -> list[Line]:
+        """New lines, and folds of this second that have grown; newest first."""
+        if not changes:
+            return []
+        root = self._scope.root
+        second = changes[-1][1] // 1000
+        if second != self._second:
+            self._second = second
+            self._told = 0
+            self._folds = {}
+        folds = self._folds
+        grown: dict[str, Fold] = {}
+        rest: list[Change] = []
+        for change in reversed(changes):
+            known = folds.get(directory_above(root, change[3]))
+            if known is None:
+                rest.append(change)
+            else:
+                known.add(change)
+                grown[known.path] = known
+        lines_max = max(1, LINES_EACH_SECOND - self._told)
+        single: list[Line] = []
+        for line in fold(root, rest, lines_max=lines_max):
+            if not isinstance(line, Fold):
+                single.append(line)
+            elif line.path in folds:
+                folds[line.path].add(line)
+                grown[line.path] = folds[line.path]
+            else:
+                folds[line.path] = grown[line.path] = line
+                self._told += 1
+        self._told += len(single)
+        return sorted([*single, *grown.values()], key=index_of, reverse=True)
+
+    def _encode(
+        self, lines: list[Line], changes: list[Change], *, index: int, missed: int
+    ) -> bytes:
+        """Encode lines with as much of their values as there is room for."""
+        root = self._scope.root
+        paths = sum(len(path_of(line)) for line in lines)
+        room = self._room - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
+        if room < 0:  # long names, or more than can be told
+            all_of_it = Fold(self._scope.path)
+            for change in changes:
+                all_of_it.add(change)
+            lines, room = [all_of_it], 0
+        text_max = min(LONG_BYTES, room // (2 * _CHARACTER_BYTES * max(1, len(lines))))
+        told = [line_json(root, line, text_max=text_max) for line in lines]
+        return changes_message(told, index=index, count=len(changes), missed=missed)
+
+
+def changes_message(
+    told: list[dict[str, object]], *, index: int, count: int, missed: int
+) -> bytes:
+    """
+    Make a message about changes up to an index.
+
+    :param count: number of the changes in ``told``; ``missed``: of those that are not.
+    """
+    value = {"index": index, "changes": told, "count": count, "missed": missed}
+    return event_bytes("changes", value, index=index)

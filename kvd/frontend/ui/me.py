@@ -1,0 +1,52 @@
+"""Endpoint ``me``: the viewer, the member that is asked, and where its stores are."""
+
+from __future__ import annotations
+
+from kvd.base.process.logs import release
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.ui.endpoints import Query, Reply
+from kvd.frontend.ui.viewer import Viewer
+from kvd.store.mvcc.intervals import EVERYTHING
+
+
+def me(member: ServedMember, query: Query) -> Reply:
+    """Answer who looks at which member; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+    viewer = query.viewer
+    permissions = viewer.permissions
+    config, client = member.config, query.request.client
+    is_forwarded = bool(query.request.block.get(b"x-forwarded-for"))
+    return {
+        "member": config.name,
+        "member_id": f"{member.node.member_id:x}",
+        "cluster_id": f"{member.node.cluster_id:x}",
+        "title": config.ui_title,
+        "ui": config.ui,
+        "user": viewer.user,
+        "by": viewer.by,
+        "through": client.address if is_forwarded else None,  # the proxy's
+        "authentication": member.auth.enabled or member.v3.accounts.enabled,
+        "root": viewer.is_root,
+        "read": permissions.read,
+        "writes": viewer.may_write,
+        "index": member.v2.index,
+        "revision": member.v3.revision,
+        "version": release(),
+        "etcd_version": member.config.reported_etcd_version,
+        "roots": ["v2"] if viewer.keys_of_v3 is None else ["v2", "v3"],
+        "hidden": _hidden(member, viewer),
+        # The page sets its clock by it.
+        "time": member.now_ms,
+    }
+
+
+def _hidden(member: ServedMember, viewer: Viewer) -> str:
+    """Say that there are keys of v3 that the viewer does not see, and why; else empty."""
+    if viewer.keys_of_v3 is not None or not member.v3.count(EVERYTHING):
+        return ""
+    if not member.v3.accounts.enabled:
+        why = "only the v2 root user can see them until v3 authentication is enabled"
+    elif viewer.user_of_v3:
+        why = f"{viewer.user_of_v3} does not have permission to read them"
+    else:
+        why = "sign in as a v3 user to see them"
+    return f"There are also v3 keys: {why}."

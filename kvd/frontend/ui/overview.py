@@ -1,0 +1,247 @@
+"""An overview of the cluster at one moment, out of the reports of its members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+from urllib.parse import urlsplit
+
+import attrs
+
+from kvd.frontend.ui.cluster_survey import SurveyAnswer
+from kvd.frontend.ui.happenings import Happening, happenings
+from kvd.frontend.ui.lanes import LaneState, lanes, leaderships
+from kvd.frontend.ui.member_history import Note
+from kvd.frontend.ui.member_report import MemberReport
+from kvd.frontend.ui.verdict import CATCHING_UP_ENTRIES, Condition, Situation
+from kvd.replica.node.interfaces import MemberStatus
+from kvd.store.membership.members import MemberRecord
+
+_TRIPS: Final = "etcd_network_peer_round_trip_time_seconds"
+
+
+def address_of(record: MemberRecord) -> str:
+    """The host of a member, as its client URL has it; of its peer URL before it ran."""
+    for url in (*record.client_urls, *record.peer_urls):
+        if host := urlsplit(url).hostname:
+            return host
+    return ""
+
+
+def name_of(record: MemberRecord) -> str:
+    """The name of a member, or where it will be if it has not been started yet."""
+    if record.name:
+        return record.name
+    places = [urlsplit(url).netloc for url in record.peer_urls]
+    return places[0] if places else f"{record.member_id:x}"
+
+
+@attrs.define(eq=False, kw_only=True, slots=False)
+class Overview:
+    """
+    The members as this one sees them.
+
+    :param status: status of this member, now.
+    :param told: answer of each member to a survey; none for those that were not
+        asked yet.
+    :param before: an earlier survey, from which on round trips count.
+    :param known: the last report of each member, however old.
+    :param former: records of some members that were removed.
+    :ivar reports: reports of the members that answer.
+    :ivar declined: members that answer, but are of a release without reports.
+    :ivar leaderless_since: time when the leader was lost, in milliseconds since 1970; None:
+        there is one.
+    """
+
+    _status: MemberStatus
+    _records: Sequence[MemberRecord]
+    _told: Mapping[int, SurveyAnswer]
+    _before: Mapping[int, SurveyAnswer]
+    _known: Mapping[int, MemberReport]
+    now: int
+    _former: Mapping[int, MemberRecord] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.records = sorted(self._records, key=name_of)
+        self._own_id = self._status.raft.member_id
+        self.names = {each.member_id: name_of(each) for each in self.records}
+        told = {id_: each for id_, each in self._told.items() if self._is_there(id_)}
+        self.reports = {id_: each.report for id_, each in told.items() if each.report}
+        self.declined = frozenset(id_ for id_, each in told.items() if each.declined)
+        self.led = leaderships(self.reports.values())
+        self.lanes = lanes(
+            {member_id: member_id in self.declined for member_id in self.names},
+            self.reports,
+            self.led,
+        )
+        self.leaderless_since = None if self._status.leader else self._last_led()
+        self._leader = self.reports.get(self._status.leader)
+        commits = [each.commit for each in self.reports.values()]
+        self._commit = max([self._status.raft.commit, *commits])
+
+    def answers(self, member_id: int) -> bool:
+        """True for a member that answers, and for one that is there and was not asked."""
+        if member_id in self._told:
+            return member_id in self.reports or member_id in self.declined
+        return self._is_there(member_id)
+
+    def _is_there(self, member_id: int) -> bool:
+        return member_id == self._own_id or member_id in self._status.connected
+
+    # -- the verdict -----------------------------------------------------------------
+
+    def situation(self, floor_bytes: int) -> Situation:
+        """The situation that the verdict is about."""
+        since = self.leaderless_since
+        return Situation(
+            members=[self._condition(each) for each in self.records],
+            up_seconds=(self.now - self.reports[self._own_id].began) / 1000,
+            leaderless_seconds=max(0.001, (self.now - since) / 1000) if since else 0.0,
+            floor_bytes=floor_bytes,
+            commit=self._commit,
+        )
+
+    def _condition(self, record: MemberRecord) -> Condition:
+        member_id = record.member_id
+        report = self.reports.get(member_id)
+        free = report.metric("kvd_disk_free_bytes") if report else None
+        is_full = bool(report and report.metric("kvd_out_of_space"))
+        return Condition(
+            name=self.names[member_id],
+            votes=not record.learner,
+            answers=self.answers(member_id),
+            started=bool(record.name),
+            free_bytes=int(free or 0) if is_full else None,
+            behind=self._behind(member_id) or 0,
+        )
+
+    def _last_led(self) -> int:
+        return self.led[-1].end if self.led else self.reports[self._own_id].began
+
+    def _behind(self, member_id: int) -> int | None:
+        """
+        The entries that a member has not applied.
+
+        Its report is some milliseconds older or newer than the others, in which many are
+        written; the leader's number is exact, but a new leader has none yet.
+        """
+        report = self.reports.get(member_id)
+        if report is None:
+            return None
+        behind = max(0, self._commit - report.applied)
+        if member_id == self._status.leader:
+            return 0
+        if self._leader is not None and behind <= CATCHING_UP_ENTRIES:
+            to = f"{member_id:x}"
+            lag = self._leader.metric("kvd_follower_lag_entries", To=to)
+            return behind if lag is None else min(behind, int(lag))
+        return behind
+
+    # -- for the page ----------------------------------------------------------------
+
+    def happenings(self) -> list[Happening]:
+        """All that the members remember, the oldest first."""
+        notes: list[Note] = []
+        for report in self.reports.values():
+            notes += report.notes
+        return happenings(
+            names=self.names,
+            former={each: name_of(record) for each, record in self._former.items()},
+            led=self.led,
+            lanes=self.lanes,
+            notes=notes,
+        )
+
+    @property
+    def has_lost_majority(self) -> bool:
+        """True if too few voting members answer for anything to be written."""
+        voters = [each.member_id for each in self.records if not each.learner]
+        return 2 * sum(map(self.answers, voters)) <= len(voters)
+
+    def lost_leader(self) -> str | None:
+        """The name of the member that led last, if it does not answer any more."""
+        last = self.led[-1].member_id if self.led else 0
+        return None if self.answers(last) else self.names.get(last)
+
+    def leader(self) -> dict[str, object] | None:
+        """The leader, with its term and since when it leads."""
+        leader = self._status.leader
+        if not leader:
+            return None
+        since = [each.begin for each in self.led if each.member_id == leader]
+        return {
+            "id": f"{leader:x}",
+            "name": self.names.get(leader, f"{leader:x}"),
+            "term": self._status.raft.term,
+            "since": since[-1] if since else None,
+        }
+
+    def rows(self) -> list[dict[str, object]]:
+        """The table of members."""
+        return [self._row(each) for each in self.records]
+
+    def _row(self, record: MemberRecord) -> dict[str, object]:
+        member_id = record.member_id
+        lane = self.lanes[member_id]
+        row: dict[str, object] = {
+            "id": f"{member_id:x}",
+            "name": self.names[member_id],
+            "address": address_of(record),
+            "client_urls": list(record.client_urls),
+            "state": self._state(record),
+            "since": lane[-1].begin if lane else None,
+        }
+        report = self.reports.get(member_id)
+        if report is None:
+            last = self._known.get(member_id)
+            return {**row, "applied": last.applied if last else None}
+        behind = self._behind(member_id)
+        if behind is not None and behind > CATCHING_UP_ENTRIES:
+            row["catching_up"] = {"done": self._commit - behind, "of": self._commit}
+        return {
+            **row,
+            "applied": report.applied,
+            "behind": behind,
+            "sync_ms": report.sync_ms,
+            "round_trip_ms": self._round_trip_ms(member_id),
+            "watches": report.whole("kvd_watches"),
+            "memory": report.memory,
+            "disk_free": report.whole("kvd_disk_free_bytes"),
+            "up": (self.now - report.began) / 1000,
+            "version": report.release,
+        }
+
+    def _state(self, record: MemberRecord) -> str:
+        member_id = record.member_id
+        if not self.answers(member_id):
+            return LaneState.SILENT.value
+        if member_id == self._status.leader:
+            return LaneState.LEADS.value
+        report = self.reports.get(member_id)
+        if report is not None and report.restoring:
+            return "starts"
+        if record.learner:
+            return "learns"
+        if report is not None and not report.leader:
+            return "waits"
+        return LaneState.FOLLOWS.value
+
+    def _round_trip_ms(self, member_id: int) -> float | None:
+        """From the leader to a follower and back, on average since ``before``."""
+        total, count = _trips(self._leader, member_id)
+        known = self._before.get(self._status.leader)
+        total_before, before = _trips(known.report if known else None, member_id)
+        if before < count:
+            total, count = total - total_before, count - before
+        return round(total / count * 1000, 2) if count else None
+
+
+def _trips(report: MemberReport | None, member_id: int) -> tuple[float, float]:
+    """The seconds of all round trips of the leader to a member, and their number."""
+    if report is None:
+        return 0.0, 0.0
+    to = f"{member_id:x}"
+    return (
+        report.metric(f"{_TRIPS}_sum", To=to) or 0.0,
+        report.metric(f"{_TRIPS}_count", To=to) or 0.0,
+    )

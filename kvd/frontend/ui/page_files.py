@@ -1,0 +1,118 @@
+"""The page's own files, as they are served: compressed, with a tag of their content."""
+
+from __future__ import annotations
+
+import zlib
+from functools import cached_property
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Request, Response
+from kvd.net.http.headers import HeaderBlock
+
+COMMON_HEADERS: Final = (
+    b"X-Content-Type-Options: nosniff\r\n"
+    b"Referrer-Policy: no-referrer\r\n"
+    b"Cross-Origin-Opener-Policy: same-origin\r\n"
+    b"Cross-Origin-Resource-Policy: same-origin\r\n"
+)
+POLICY: Final = (
+    b"Content-Security-Policy: default-src 'none'; script-src 'self'; "
+    b"style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; "
+    b"form-action 'none'; frame-ancestors 'none'; "
+    b"require-trusted-types-for 'script'; trusted-types 'none'\r\n" + COMMON_HEADERS
+)
+"""
+Scripts and styles are the page's own files only, and text never becomes markup: whoever may
+write a key must not run code in the browser of who looks at it.
+"""
+
+PREFIX: Final = "/ui/"
+API: Final = "/ui/api/"
+FRESH: Final = b"Cache-Control: no-store\r\n"
+
+FOLDER: Final = Path(__file__).parent / "page"
+_TYPES: Final = {
+    ".css": b"text/css; charset=utf-8",
+    ".html": b"text/html; charset=utf-8",
+    ".js": b"text/javascript; charset=utf-8",
+    ".json": b"application/json",
+    ".svg": b"image/svg+xml",
+}
+_OTHERS: Final = b"text/plain; charset=utf-8"
+_GZIP: Final = 16 + zlib.MAX_WBITS
+
+
+class PageFile:
+    """One file of the page."""
+
+    def __init__(self, path: Path) -> None:
+        self._type = _TYPES.get(path.suffix, _OTHERS)
+        self._body = path.read_bytes()
+        self._tag = sha256(self._body).hexdigest()[:20].encode("ascii")
+
+    @cached_property
+    def _compressed(self) -> bytes:
+        """Compressed when it is first asked for: most members never show the page."""
+        packer = zlib.compressobj(9, wbits=_GZIP)
+        return packer.compress(self._body) + packer.flush()
+
+    def answer(self, request: Request) -> Response:
+        """Answer GET and HEAD; 304 if the browser has the very file."""
+        packed = b"gzip" in request.block.get(b"accept-encoding")
+        headers = b'%bCache-Control: no-cache\r\nETag: "%b%b"\r\n' % (
+            POLICY,
+            self._tag,
+            b"-gzip" if packed else b"",
+        )
+        headers += b"Vary: Accept-Encoding\r\n"
+        if self._tag in request.block.get(b"if-none-match"):
+            return Response(304, headers, b"", framed=False, cors=False)
+        headers += b"Content-Type: %b\r\n" % self._type
+        if not packed:
+            return Response(200, headers, self._body, cors=False)
+        headers += b"Content-Encoding: gzip\r\n"
+        return Response(200, headers, self._compressed, cors=False)
+
+
+class PageFiles:
+    """Serves the static files of the web UI below ``/ui/``."""
+
+    def __init__(self) -> None:
+        self._files = {  # by their names in the URL
+            path.relative_to(FOLDER).as_posix(): PageFile(path)
+            for path in FOLDER.rglob("*")
+            if path.is_file()
+        }
+
+    def answer(self, request: Request) -> Response:
+        """Answer a request for a file."""
+        if request.method not in _METHODS:
+            return _NOT_ALLOWED
+        file = self._files.get(request.path.removeprefix(PREFIX) or "index.html")
+        return _NOT_FOUND if file is None else file.answer(request)
+
+
+def is_entry(method: str, path: str, fields: HeaderBlock) -> bool:
+    """Return true for a request that should be redirected to the web UI."""
+    is_browser = fields.get(b"accept").startswith(b"text/html")
+    return method in _METHODS and (path == "/ui" or (path == "/" and is_browser))
+
+
+def redirect_to_ui(prefix: bytes) -> Response:
+    """Send a browser to the page, relative to where a proxy may have put the member."""
+    location = prefix + b"/ui/" if prefix else b"ui/"
+    headers = b"Location: %b\r\nVary: Accept\r\n" % location
+    return Response(302, COMMON_HEADERS + FRESH + headers, b"", cors=False)
+
+
+def _guarded(response: Response) -> Response:
+    """Add the page's policy to an error."""
+    return response._replace(headers=POLICY + response.headers, cors=False)
+
+
+_METHODS: Final = ("GET", "HEAD")
+_NOT_ALLOWED: Final = _guarded(common_responses.method_not_allowed(("GET",)))
+_NOT_FOUND: Final = _guarded(common_responses.NOT_FOUND)

@@ -1,0 +1,226 @@
+"""Endpoint ``search``: keys and directories by a part of their names, as they are found."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from functools import partial
+from typing import Final, TypeAlias
+
+import attrs
+
+from kvd.errors import RequestError
+from kvd.frontend.ui.endpoints import (
+    EventStream,
+    Query,
+    bad_request,
+    event_bytes,
+    keys_of_v3,
+)
+from kvd.frontend.ui.readable_keys import ReadableKeys, below, encoded
+from kvd.frontend.ui.v3_tree import batch_of, decoded
+from kvd.frontend.ui.viewer import NamesSeen, Sight, is_visible
+from kvd.frontend.v2.key_responses import FROZEN_BYTES
+from kvd.net.http.long_responses import BodyWriter
+from kvd.net.http.slices import SliceQueue
+from kvd.store.v2.machine import V2
+from kvd.store.v2.tree import Directory, opened
+
+HITS_MAX: Final = 200
+_STEP_WORK: Final = 2048
+_DIRECTORY_WORK: Final = 16
+_PASSED_WORK: Final = 512  # the nodes of a bucket
+_BATCH_KEYS: Final = 256
+_PATHS_SIZE_MAX: Final = 1 << 20
+"""Approximate maximum size of the paths of all hits, also of those that one v3 key makes."""
+_PROGRESS_NAMES: Final = 50_000
+_BREADTH_MAX: Final = 10_000
+
+Hit: TypeAlias = tuple[str, bool]
+"""A path, and whether it is a directory."""
+
+Found: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
+"""
+Steps of a search: how many names were looked at, the work that it was, and what was found.
+
+The unit of work is to look at a usual name of a large directory.
+"""
+
+
+@attrs.frozen
+class Search:
+    """Searches the names of one store in slices, while the client takes hits."""
+
+    v2: V2
+    slices: SliceQueue
+
+    def answer(self, query: Query) -> EventStream:
+        """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        wanted = query.text("for").lower().rstrip("/")
+        if not wanted:
+            raise bad_request("The search text is empty.")
+        of, held_bytes = None, 0
+        if query.root == "v3":
+            keys = keys_of_v3(query.viewer)
+            prefix = encoded(query.text("below"))
+            of = keys.count(below(prefix))
+            found = search_v3(keys, encoded(wanted), prefix)
+        else:
+            path = query.path("below")
+            found = search_v2(self.v2, wanted, path, query.viewer.sight)
+            held_bytes = FROZEN_BYTES
+        events = events_of(found, of)
+        return EventStream(partial(BodyWriter, self.slices, events, held_bytes))
+
+
+def events_of(found: Found, of: int | None) -> Iterator[bytes]:
+    """Make messages of what is found, a slice of work in each piece."""
+    searched = count = told = work = 0
+    left = _PATHS_SIZE_MAX
+    has_more = False
+    pieces: list[bytes] = []
+    for looked_at, work_done, hits in found:
+        searched += looked_at
+        for path, is_directory in hits:
+            if count == HITS_MAX or left < 0:
+                has_more = True
+                break
+            pieces.append(event_bytes("hit", {"path": path, "dir": is_directory}))
+            count += 1
+            left -= len(path)
+        if has_more:
+            break
+        work += work_done
+        if work >= _STEP_WORK:
+            work = 0
+            if searched - told >= _PROGRESS_NAMES:
+                told = searched
+                progress = {"searched": searched, "of": of}
+                pieces.append(event_bytes("progress", progress))
+            yield b"".join(pieces)
+            pieces.clear()
+    end = {"searched": searched, "found": count, "more": has_more}
+    yield b"".join((*pieces, event_bytes("end", end)))
+
+
+# -- v2 -------------------------------------------------------------------------------------
+
+_Level: TypeAlias = tuple[str, Iterator[tuple[str, Directory | None]]]
+"""A directory that was looked at, and those in it that were not."""
+
+
+def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
+    """
+    Search the names below a path as they are now, those near the top first.
+
+    :param wanted: text in lower case; what is before a slash has to be above.
+    """
+    try:
+        top = store.find(path)
+    except RequestError:
+        return
+    if not isinstance(top, Directory):
+        return
+    store.freeze()
+    above, slash, last = wanted.rpartition("/")
+    matches = str.startswith if slash else str.__contains__
+
+    def look_at(path: str, directory: Directory) -> Found:
+        in_place = path.lower().endswith(above)
+        visible = sight.names_in(path or "/")
+        work = _DIRECTORY_WORK + len(path) // 64
+        for part in directory.parts():
+            hits: list[Hit] = []
+            if in_place and last in "/".join(part).lower():
+                hits = [
+                    (f"{path}/{name}", not isinstance(kept, bytes))
+                    for name, kept in part.items()
+                    if matches(name.lower(), last)
+                    and name[:1] != "_"
+                    and is_visible(name, visible)
+                ]
+                work += 3 * len(part)
+            seen = len(part)
+            if visible is not None:
+                seen = sum(is_visible(name, visible) for name in part)
+            yield seen, work + len(part), hits
+            work = 0
+        waiting.append((path, _directories_in(directory, visible)))
+
+    waiting: deque[_Level] = deque()
+    yield from look_at(path.rstrip("/"), top)
+    while waiting:
+        # Where there is no end of directories it goes on in depth, which takes less memory.
+        in_depth = len(waiting) > _BREADTH_MAX
+        path, directories = waiting[-1 if in_depth else 0]
+        found = next(directories, None)
+        if found is not None:
+            name, directory = found
+            if directory is None:
+                yield 0, _PASSED_WORK, []
+            else:
+                yield from look_at(f"{path}/{name}", directory)
+        elif in_depth:
+            waiting.pop()
+        else:
+            waiting.popleft()
+
+
+def _directories_in(
+    directory: Directory, visible: NamesSeen
+) -> Iterator[tuple[str, Directory | None]]:
+    """Iterate over directories that may be seen; None stands for some other nodes."""
+    for part in directory.parts():
+        for name, kept in part.items():
+            if isinstance(kept, bytes) or name[:1] == "_":
+                continue
+            node = opened(kept)
+            if isinstance(node, Directory) and is_visible(name, visible):
+                yield name, node
+        yield "", None
+
+
+# -- v3 -------------------------------------------------------------------------------------
+
+
+def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> Found:
+    """
+    Search the keys with a prefix. What is found in the name of a directory is told once.
+
+    :param wanted: text in lower case.
+    """
+    least, end = below(prefix)
+    told: set[bytes] = set()
+    while True:
+        keys, _, work = batch_of(store, (least, end), _BATCH_KEYS)
+        if not keys:
+            return
+        least = keys[-1] + b"\0"
+        hits: list[Hit] = []
+        if wanted in b"\0".join(keys).lower():
+            work *= 8
+            for key in keys:
+                for path in _paths_with(wanted, key, len(prefix)):
+                    if path not in told and len(told) <= HITS_MAX:
+                        told.add(path)
+                        hits.append((decoded(path), path != key))
+        yield len(keys), work, hits
+
+
+def _paths_with(wanted: bytes, key: bytes, start: int) -> Iterator[bytes]:
+    """
+    Iterate over the key and the directories above it whose names have this in them.
+
+    Of half a million directories in one key, it is those at the top.
+    """
+    lowered = key.lower()
+    at = lowered.find(wanted, start)
+    left = _PATHS_SIZE_MAX
+    while at >= 0 and left > 0:
+        end = key.find(b"/", at + len(wanted)) + 1
+        left -= end
+        if not end:
+            yield key
+            return
+        yield key[:end]
+        at = lowered.find(wanted, end)

@@ -1,0 +1,261 @@
+"""The private API of the web UI, as a Klein application."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from typing import Final
+
+from klein import Klein
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.iweb import IRequest
+from twisted.web.resource import IResource
+from werkzeug.exceptions import HTTPException, MethodNotAllowed
+
+from kvd.errors import Unavailable
+from kvd.frontend.client_port import ClientPort
+from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.changes import Root
+from kvd.frontend.ui.cluster_page import ClusterPage
+from kvd.frontend.ui.endpoints import (
+    Attachment,
+    Endpoint,
+    EventStream,
+    Query,
+    QueryError,
+    bad_request,
+    json_bytes,
+)
+from kvd.frontend.ui.events import Events
+from kvd.frontend.ui.keys import Keys
+from kvd.frontend.ui.me import me
+from kvd.frontend.ui.page_files import COMMON_HEADERS, FRESH, POLICY
+from kvd.frontend.ui.search import Search
+from kvd.frontend.ui.streams import Streams
+from kvd.frontend.ui.v3_tree import decoded
+from kvd.frontend.ui.viewer import Viewer
+from kvd.net.http.exchange import Answer, Request, Response, StreamedResponse
+from kvd.net.http.long_responses import BodyWriter
+from kvd.net.http.query import add_query
+from kvd.net.http.resources import ResponseResource, endpoint, parsed
+from kvd.net.http.slices import SLICE_BYTES
+from kvd.store.v2.commands import Principal
+from kvd.store.v2.stats import StoreStats
+from kvd.store.v2.text import Value
+
+_ROOTS: Final[dict[str, Root]] = {"v2": "v2", "v3": "v3"}
+_JSON: Final = POLICY + FRESH + b"Content-Type: application/json\r\n"
+_EVENTS: Final = (
+    POLICY + b"Cache-Control: no-store, no-transform\r\n"
+    b"X-Accel-Buffering: no\r\n"
+    b"Content-Type: text/event-stream\r\n"
+)
+_OF_KEYS: Final = frozenset({"below", "key"})
+# A file of the store's would otherwise be a page of our own origin.
+_FILE: Final = (
+    b"Content-Security-Policy: default-src 'none'; sandbox\r\n"
+    + COMMON_HEADERS
+    + FRESH
+    + b"Content-Type: application/octet-stream\r\n"
+)
+
+
+class UiApi:
+    """
+    The Klein application mounted at ``/ui/api``.
+
+    :param port: port that serves the page, and authenticates its viewers. Before a member
+        has had a leader the port is not open, and the member may not know what is current,
+        rights included: it tells no keys.
+    :param lease_seconds: see :class:`kvd.frontend.ui.keys.Keys`, also for
+        ``client_of``.
+    """
+
+    app = Klein()
+    _log = Logger()
+
+    def __init__(
+        self,
+        port: ClientPort,
+        *,
+        changes: ChangeMemory,
+        cluster: ClusterPage,
+        lease_seconds: Callable[[int], Deferred[int]],
+        client_of: Callable[[int], str],
+    ) -> None:
+        self._port = port
+        self._member = member = port.member
+        self._slices = slices = port.slices
+        self._cluster = cluster
+        self._keys = Keys(member, slices, changes, lease_seconds, client_of)
+        self._events = Events(changes, slices, member.wall_time_ns)
+        self._search = Search(member.v2, slices)
+        self._streams = Streams(member, slices, changes, cluster)
+        # Counters of its own: /v2/stats/store is as with etcd, which has no such page.
+        self._authorization = port.authorization.counted_in(StoreStats())
+
+    @app.route("/me", methods=["GET"])
+    @endpoint
+    async def me(self, request: server.Request) -> Answer:
+        """Describe the current user and member."""
+        return await self._serve(request, partial(me, self._member), early=True)
+
+    @app.route("/cluster", methods=["GET"])
+    @endpoint
+    async def cluster(self, request: server.Request) -> Answer:
+        """Describe the cluster."""
+        return await self._serve(request, self._cluster.cluster, early=True)
+
+    @app.route("/children", methods=["GET"])
+    @endpoint
+    async def children(self, request: server.Request) -> Answer:
+        """List one page of a directory."""
+        return await self._serve(request, self._keys.children)
+
+    @app.route("/key", methods=["GET"])
+    @endpoint
+    async def key(self, request: server.Request) -> Answer:
+        """Describe a key."""
+        return await self._serve(request, self._keys.key)
+
+    @app.route("/value", methods=["GET"])
+    @endpoint
+    async def value(self, request: server.Request) -> Answer:
+        """Download the value of a key."""
+        return await self._serve(request, self._keys.value)
+
+    @app.route("/events", methods=["GET"])
+    @endpoint
+    async def events(self, request: server.Request) -> Answer:
+        """List recent changes."""
+        return await self._serve(request, self._events.answer)
+
+    @app.route("/search", methods=["GET"])
+    @endpoint
+    async def search(self, request: server.Request) -> Answer:
+        """Stream the results of a search as server-sent events."""
+        return await self._serve(request, self._search.answer)
+
+    @app.route("/stream", methods=["GET"])
+    @endpoint
+    async def stream(self, request: server.Request) -> Answer:
+        """Stream metrics and changes as server-sent events."""
+        return await self._serve(request, self._streams.answer, early=True)
+
+    @app.handle_errors(Exception)
+    def error(self, request: IRequest, failure: Failure) -> IResource:
+        """Render any failure as JSON."""
+        error = failure.value
+        if isinstance(error, MethodNotAllowed):
+            allow, text = b"Allow: GET\r\n", "This endpoint only supports GET."
+            error = QueryError(405, "bad-request", text, headers=allow)
+        elif isinstance(error, HTTPException):
+            error = QueryError(404, "not-found", "No such web UI endpoint.")
+        elif isinstance(error, Unavailable):
+            error = QueryError(503, "unavailable", f"{error}")
+        elif not isinstance(error, QueryError):
+            if not isinstance(error, CancelledError):
+                doing = "error while handling the web UI request {name}"
+                self._log.failure(doing, failure, name=request.prepath[-1].decode())
+            error = QueryError(
+                500, "unavailable", "Internal error. See the member's log."
+            )
+        value = {"code": error.code, "error": str(error), **error.details}
+        return ResponseResource(self._json(error.status, _JSON + error.headers, value))
+
+    async def _serve(
+        self, web_request: server.Request, operation: Endpoint, *, early: bool = False
+    ) -> Answer:
+        """
+        Authenticate a request, run an operation, and encode its result.
+
+        :param early: true if the operation works before a leader has been elected,
+            provided that the request does not ask for keys.
+        :raises QueryError: the request was rejected.
+        """
+        request = parsed(web_request)
+        root, params = _read_query(request.query)
+        if not self._port.is_open and (not early or _OF_KEYS & set(params)):
+            text = (
+                "This member cannot serve keys until the cluster has elected a leader."
+            )
+            raise QueryError(503, "unavailable", text)
+        viewer = await self._viewer(request)
+        if not self._slices.has_time(SLICE_BYTES):
+            # Requests that came together would take one long turn.
+            await self._slices.turn_for(0)
+        reply = operation(Query(root, params, request, viewer))
+        if isinstance(reply, Awaitable):
+            reply = await reply
+        if isinstance(reply, EventStream):
+            return StreamedResponse(200, _EVENTS, reply.begin, cors=False)
+        if isinstance(reply, Attachment):
+            headers = b"%bContent-Disposition: %b\r\n" % (_FILE, reply.disposition)
+            return self._long(200, headers, reply.body)
+        return self._json(200, _JSON, reply)
+
+    async def _viewer(self, request: Request) -> Viewer:
+        """
+        Find the user of each API that has some. One password may belong to users of both.
+
+        Without authentication a password does not count: it may be a proxy's.
+
+        :raises QueryError: the password is wrong.
+        """
+        auth, v3 = self._member.auth, self._member.v3
+        value = request.block.authorization
+        of_v2, of_v3 = Principal(), ""
+        if auth.enabled:
+            asking = self._authorization.authenticate(request)
+            found = await asking if isinstance(asking, Deferred) else asking
+            of_v2 = found or of_v2
+        if v3.accounts.enabled and not value:
+            names = request.client.names
+            of_v3 = next((name for name in names if name in v3.accounts.users), "")
+        elif v3.accounts.enabled:
+            asked = self._port.users_of_v3.authenticate(
+                value, request.client.address, lambda _: None
+            )
+            principal = await asked if isinstance(asked, Deferred) else asked
+            of_v3 = "" if principal is None else principal.user
+        is_known = bool(of_v2.user or of_v3)
+        if value and not is_known and self._authorization.protects_writes:
+            raise QueryError(401, "sign-in", "Incorrect user name or password.")
+        return Viewer(of_v2, of_v3, request, auth, v3)
+
+    def _json(self, status: int, headers: bytes, value: object) -> Answer:
+        body = json_bytes(value)
+        if len(body) > SLICE_BYTES:
+            return self._long(status, headers, body)
+        return Response(status, headers, body, cors=False)
+
+    def _long(self, status: int, headers: bytes, body: Value) -> Answer:
+        """Make an answer that counts with its size while its client does not take it."""
+        size = len(body)
+        headers = b"%bContent-Length: %d\r\n" % (headers, size)
+        begin = partial(BodyWriter, self._slices, _pieces(body), size)
+        return StreamedResponse(status, headers, begin, length=size, cors=False)
+
+
+def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
+    """:raises QueryError: it cannot be read."""
+    fields: dict[bytes, bytes] = {}
+    problem = add_query(fields, query)
+    if problem:
+        raise bad_request(f"Invalid query string: {problem}.")
+    params = {decoded(name): decoded(value) for name, value in fields.items()}
+    root = _ROOTS.get(params.get("root", "v2"))
+    if root is None:
+        raise bad_request("The root parameter must be v2 or v3.")
+    return root, params
+
+
+def _pieces(value: Value) -> Iterator[bytes]:
+    for at in range(0, len(value), SLICE_BYTES):
+        yield bytes(value[at : at + SLICE_BYTES])

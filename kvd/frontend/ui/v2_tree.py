@@ -1,0 +1,189 @@
+"""The v2 tree as the page shows it: directories in pages, single nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator
+from typing import Final, cast
+
+import attrs
+
+from kvd.errors import RequestError
+from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, absent
+from kvd.frontend.ui.values import fitting, preview_of, whole_of
+from kvd.frontend.ui.viewer import Sight, is_visible
+from kvd.frontend.v2.key_json import ttl_seconds
+from kvd.store.v2.machine import V2
+from kvd.store.v2.text import Value
+from kvd.store.v2.tree import Directory, Node, file_parts
+
+_STEP_NAMES: Final = 2048
+"""Names that one step looks at, in a quarter of a millisecond."""
+
+
+@attrs.frozen
+class V2Tree:
+    """
+    Reads the v2 tree for the page.
+
+    A directory that is looked at in several turns is one of a single moment: the tree is
+    copied on write.
+    """
+
+    _store: V2
+    _wall_time_ns: Callable[[], int]
+
+    def children(
+        self, query: ListingQuery, sight: Sight
+    ) -> Generator[None, None, Listing]:
+        """
+        List a directory, in steps.
+
+        :raises QueryError: there is none.
+        """
+        path, index = query.of, self._store.index
+        directory = self._find(path)
+        if not isinstance(directory, Directory):
+            raise QueryError(400, "not-a-directory", f"{path} is not a directory.")
+        count, names = yield from self._choose(directory, query, sight)
+        shown = names[: fitting(map(len, names), query.limit)]
+        above = path.rstrip("/")
+        children = [
+            self._row(name, cast(Node, directory.get(name)), f"{above}/{name}", sight)
+            for name in shown
+        ]
+        return Listing(path, count, index, len(shown) < len(names), children)
+
+    def key(self, path: str, sight: Sight) -> Generator[None, None, dict[str, object]]:
+        """
+        Describe a node, in steps.
+
+        :raises QueryError: there is none.
+        """
+        node = self._find(path)
+        if isinstance(node, Directory):
+            count = len(node)
+            if not sight.reads(path):
+                query = ListingQuery(path, limit=0)
+                count, _ = yield from self._choose(node, query, sight)
+            return {
+                "dir": True,
+                "created": node.created,
+                "modified": node.modified,
+                **self._lifetime(node.expiration_ns),
+                "count": count,
+            }
+        value, created, modified, expiration_ns = file_parts(node)
+        return {
+            "dir": False,
+            "created": created,
+            "modified": modified,
+            **self._lifetime(expiration_ns),
+            **whole_of(value),
+        }
+
+    def value(self, path: str) -> Value:
+        """
+        Read the value of a key.
+
+        :raises QueryError: there is none.
+        """
+        node = self._find(path)
+        if isinstance(node, Directory):
+            raise QueryError(400, "bad-request", f"{path} is a directory.")
+        return file_parts(node)[0]
+
+    def _find(self, path: str) -> Node:
+        try:
+            return self._store.find(path)
+        except RequestError as error:
+            # The error's cause is the first missing part of the path, or a file on the way.
+            missing = error.cause
+            nearest = missing.rpartition("/")[0] or "/"
+            raise absent(path, nearest) from error
+
+    def _choose(
+        self, directory: Directory, query: ListingQuery, sight: Sight
+    ) -> Generator[None, None, tuple[int, list[str]]]:
+        """
+        Choose the first names of a page, and one more; hidden ones are left out.
+
+        :returns: with the number of all that could be chosen.
+        """
+        choice = _Choice(query, sight)
+        if len(directory) * choice.weight > _STEP_NAMES:
+            self._store.freeze()
+        left = _STEP_NAMES
+        for part in directory.parts():
+            choice.add(part)
+            left -= len(part) * choice.weight
+            if left < 0:
+                left = _STEP_NAMES
+                yield
+        return choice.count, choice.first()
+
+    def _row(self, name: str, node: Node, path: str, sight: Sight) -> dict[str, object]:
+        if isinstance(node, Directory):
+            row: dict[str, object] = {"name": name, "dir": True}
+            row.update(self._lifetime(node.expiration_ns))
+            if sight.reads(path):
+                row["count"] = len(node)
+            return row
+        # The viewer may read only paths below this one, and a file has none.
+        if not sight.reads(path):
+            return {"name": name}
+        value, _, _, expiration_ns = file_parts(node)
+        return {"name": name, **self._lifetime(expiration_ns), **preview_of(value)}
+
+    def _lifetime(self, expiration_ns: int | None) -> dict[str, object]:
+        if expiration_ns is None:
+            return {}
+        return {"ttl": ttl_seconds(expiration_ns, now_ns=self._wall_time_ns())}
+
+
+class _Choice:
+    """
+    The first names of a page, out of many that come in any order.
+
+    :ivar count: number of the names that could be chosen.
+    :ivar weight: weight of the work with one name.
+    """
+
+    def __init__(self, query: ListingQuery, sight: Sight) -> None:
+        self.count = 0
+        self._after = query.after
+        self._match = query.match.lower()
+        self._most = query.limit + 1
+        self._names: list[str] = []
+        self._last: str | None = None  # no name behind it can be chosen any more
+        self._sight = sight.names_in(query.of)
+        self.weight = 4 if self._match or self._sight is not None else 1
+
+    def add(self, names: Collection[str]) -> None:
+        """Choose among some more names."""
+        # One text of all names, so that a single search covers them all.
+        joined = f"/{'/'.join(names)}"
+        if self._match:
+            match = self._match
+            lowered = joined[1:].lower().split("/")
+            pairs = zip(names, lowered, strict=True)
+            names = [name for name, lower in pairs if match in lower]
+        if self._sight is not None:
+            names = [name for name in names if is_visible(name, self._sight)]
+        if "/_" in joined:
+            names = [name for name in names if name[:1] != "_"]
+        self.count += len(names)
+        after, last = self._after, self._last
+        if last is None:
+            self._names += [name for name in names if after < name]
+        elif after:
+            self._names += [name for name in names if after < name < last]
+        else:
+            self._names += [name for name in names if name < last]
+        if len(self._names) > 4 * self._most:
+            self._last = self.first()[-1]
+
+    def first(self) -> list[str]:
+        """Sort what was chosen so far."""
+        self._names.sort()
+        del self._names[self._most :]
+        return self._names

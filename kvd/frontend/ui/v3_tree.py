@@ -1,0 +1,228 @@
+"""
+The keys of v3 as a tree: what keys have in common up to a slash is a directory.
+
+Paths are the keys themselves. A directory is its prefix with the slash at its end, the one
+at the top is empty; a key ``a`` beside keys ``a/...`` is another entry.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Generator, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, absent
+from kvd.frontend.ui.readable_keys import BEHIND_SLASH, ReadableKeys, below, encoded
+from kvd.frontend.ui.values import fitting, preview_of, whole_of
+from kvd.store.mvcc.intervals import Interval
+from kvd.store.mvcc.records import lease_of, stamps, value_view
+
+_SLASH: Final = b"/"
+_BATCH_KEYS: Final = 1024
+_BATCH_KEYS_MIN: Final = 16
+_USUAL_BYTES: Final = 64  # of a key
+HISTORY_MAX: Final = 50
+"""Maximum number of past revisions of a key that are shown."""
+
+_STEP_KEYS: Final = 4096
+"""Keys that one step looks at, in half a millisecond."""
+
+
+@attrs.frozen
+class V3Tree:
+    """
+    Reads the keys of v3 for the page.
+
+    A directory that is looked at in several turns is that of no single moment; but each
+    entry is listed once, and none is left out that is there all the time.
+    """
+
+    store: ReadableKeys
+
+    def children(self, query: ListingQuery) -> Generator[None, None, Listing]:
+        """
+        List a directory, in steps.
+
+        :param query: a directory's name in ``after`` has its slash.
+        :raises QueryError: there is none.
+        """
+        prefix, index = encoded(query.of), self.store.revision
+        if prefix and not self.store.count(below(prefix)):
+            raise self._absent(prefix)
+        choice = _Choice(prefix, query)
+        left = _STEP_KEYS
+        for keys, records, work in self._entries(prefix):
+            choice.add(keys, records)
+            left -= _BATCH_KEYS_MIN + work * choice.weight
+            if left < 0:
+                left = _STEP_KEYS
+                yield
+        shown = choice.page[
+            : fitting((len(key) for key, _ in choice.page), query.limit)
+        ]
+        children = [self._row(len(prefix), key, record) for key, record in shown]
+        more = len(shown) < len(choice.page)
+        return Listing(query.of, choice.count, index, more, children)
+
+    def key(self, path: str) -> dict[str, object]:
+        """
+        Describe a key, or a directory with the number of all keys in it.
+
+        A key that ends with a slash is shown if it is the only one there.
+
+        :raises QueryError: it is not there.
+        """
+        key = encoded(path)
+        is_directory = not key or key.endswith(_SLASH)
+        keys = self.store.count(below(key)) if is_directory else 0
+        record = self._record(key)
+        if record is not None and keys < 2:
+            created, modified, version = stamps(record)
+            lease = lease_of(record)
+            shown = {
+                "dir": False,
+                "created": created,
+                "modified": modified,
+                "version": version,
+                **whole_of(value_view(record)),
+            }
+            return {**shown, "lease": f"{lease:x}"} if lease else shown
+        if key and not keys:
+            raise self._absent(key)
+        return {"dir": True, "count": keys}
+
+    def history(self, path: str) -> list[tuple[int, bytes | None]]:
+        """List the last revisions of a key with its records, newest first."""
+        return self.store.history(encoded(path), HISTORY_MAX)
+
+    def value(self, path: str) -> memoryview:
+        """
+        Read the value of a key.
+
+        :raises QueryError: it is not there.
+        """
+        key = encoded(path)
+        record = self._record(key)
+        if record is None:
+            raise self._absent(key)
+        return value_view(record)
+
+    def _record(self, key: bytes) -> bytes | None:
+        _, records = self.store.some((key, key + b"\0"), 1)
+        return records[0] if records else None
+
+    def _absent(self, key: bytes) -> QueryError:
+        # The directories above may be half a million: those that are there are longer than
+        # ``least``, and not longer than ``most``.
+        least, most = 0, len(key) - 1
+        while True:
+            middle = (least + most + 1) // 2
+            end = key.rfind(_SLASH, least, middle) + 1
+            end = end or key.find(_SLASH, middle, most) + 1
+            if not end:
+                return absent(decoded(key), decoded(key[:least]))
+            if self.store.count(below(key[:end])):
+                least = end
+            else:
+                most = end - 1
+
+    def _entries(self, prefix: bytes) -> Iterator[tuple[list[bytes], list[bytes], int]]:
+        """
+        Iterate over the entries of a directory in the order of their keys, in batches.
+
+        :returns: keys and records; of directories the prefix, and no record. And the work
+            that it was, in usual keys.
+        """
+        least, end = below(prefix)
+        start = len(prefix)
+        slashes = prefix.count(_SLASH)
+        most = _BATCH_KEYS_MIN
+        while True:
+            keys, records, work = batch_of(self.store, (least, end), most)
+            if not keys:
+                return
+            if b"".join(keys).count(_SLASH) == slashes * len(keys):
+                most = _BATCH_KEYS
+                least = keys[-1] + b"\0"
+                yield keys, records, work
+                continue
+            found: list[bytes] = []
+            found_records: list[bytes] = []
+            at = 0
+            while at < len(keys):
+                key = keys[at]
+                slash = key.find(_SLASH, start)
+                if slash < 0:
+                    found.append(key)
+                    found_records.append(records[at])
+                    at += 1
+                    least = key + b"\0"
+                else:
+                    found.append(key[: slash + 1])
+                    found_records.append(b"")
+                    least = key[:slash] + BEHIND_SLASH
+                    at = bisect_left(keys, least, at)
+            # Keys that a directory hides are fetched in vain.
+            most = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
+            yield found, found_records, work
+
+    def _row(self, start: int, key: bytes, record: bytes) -> dict[str, object]:
+        if not record:
+            count = self.store.count(below(key))
+            return {"name": decoded(key[start:-1]), "dir": True, "count": count}
+        row = {"name": decoded(key[start:]), **preview_of(value_view(record))}
+        lease = lease_of(record)
+        return {**row, "lease": f"{lease:x}"} if lease else row
+
+
+class _Choice:
+    """
+    The entries of a page, out of all in their order.
+
+    :ivar page: keys and records, and one more if there are others.
+    :ivar weight: weight of the work with one key.
+    """
+
+    def __init__(self, prefix: bytes, query: ListingQuery) -> None:
+        self.count = 0
+        self.page: list[tuple[bytes, bytes]] = []
+        self._start = len(prefix)
+        self._after = prefix + encoded(query.after) if query.after else b""
+        self._match = encoded(query.match.lower())
+        self._most = query.limit + 1
+        self.weight = 4 if self._match else 1
+
+    def add(self, keys: list[bytes], records: list[bytes]) -> None:
+        """Choose among some more entries."""
+        found: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
+        if self._match:
+            start, match = self._start, self._match
+            found = [each for each in found if match in each[0][start:].lower()]
+            self.count += len(found)
+        else:
+            self.count += len(keys)
+        if len(self.page) < self._most and keys[-1] > self._after:
+            after = self._after
+            self.page += [each for each in found if each[0] > after]
+            del self.page[self._most :]
+
+
+def batch_of(
+    store: ReadableKeys, within: Interval, most: int
+) -> tuple[list[bytes], list[bytes], int]:
+    """
+    Read the first keys of an interval and their records, fewer if the keys are long.
+
+    :returns: with the work that it is to look at them, in usual keys.
+    """
+    keys, records = store.some(within, most)
+    count = fitting(map(len, keys), most)
+    del keys[count:], records[count:]
+    return keys, records, count + sum(map(len, keys)) // _USUAL_BYTES
+
+
+def decoded(key: bytes) -> str:
+    """Decode a key for the page; bytes that are no UTF-8 become lone surrogates."""
+    return key.decode("utf-8", "surrogateescape")

@@ -1,0 +1,190 @@
+"""Viewers of the page: users, and what they may read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Literal, TypeAlias
+
+import attrs
+
+from kvd.frontend.ui.readable_keys import EVERY_KEY, ReadableKeys
+from kvd.net.http.exchange import Request
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.permissions import Rights
+from kvd.store.v2.accounts import GUEST
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.commands import Principal
+from kvd.store.v2.permissions import EVERYTHING, NOTHING, Permissions, Texts
+
+Proof: TypeAlias = Literal["password", "certificate", "nobody"]
+
+
+NamesSeen: TypeAlias = tuple[frozenset[str], tuple[str, ...]] | None
+"""The names that a viewer sees in a directory: whole names, and beginnings; None: all."""
+
+
+def is_visible(name: str, seen: NamesSeen) -> bool:
+    """True if a name is among those that a viewer sees."""
+    return seen is None or name in seen[0] or name.startswith(seen[1])
+
+
+@attrs.frozen(slots=False)
+class Sight:
+    """
+    The part of the v2 tree that a viewer may read, at one moment.
+
+    :ivar permissions: permissions of all roles together.
+    """
+
+    permissions: Permissions
+
+    # The patterns to read, prepared for checking thousands of paths: whole paths, and beginnings.
+
+    @cached_property
+    def _whole(self) -> frozenset[str]:
+        return frozenset(filter(None, self.permissions.read or ()))
+
+    @cached_property
+    def _beginnings(self) -> tuple[str, ...]:
+        patterns = self.permissions.read or ()
+        return tuple(each[:-1] for each in patterns if each.endswith("*"))
+
+    def reads(self, path: str) -> bool:
+        """True if ``GET /v2/keys`` with this path, or a slash behind it, would be answered."""
+        whole, other = self._whole, f"{path}/"
+        return other.startswith(self._beginnings) or path in whole or other in whole
+
+    def sees(self, path: str) -> bool:
+        """True if the path may be read, or leads to one that may."""
+        if self.reads(path):
+            return True
+        below = _below(path)
+        return any(pattern.startswith(below) for pattern in self.permissions.read or ())
+
+    def sees_all(self, path: str) -> bool:
+        """True if all that is in a directory may be read."""
+        return self.names_in(path) is None
+
+    def names_in(self, path: str) -> NamesSeen:
+        """
+        Find the names in a directory for which :meth:`sees` is true.
+
+        Those who look at many names use :func:`is_visible`.
+        """
+        above = _below(path)
+        if above.startswith(self._beginnings):
+            return None
+        whole, beginnings = set(), []
+        for pattern in self.permissions.read or ():
+            if pattern.startswith(above):
+                name, slash, _ = pattern[len(above) :].partition("/")
+                if name.endswith("*") and not slash:
+                    beginnings.append(name[:-1])
+                else:
+                    whole.add(name)
+        return frozenset(whole), tuple(beginnings)
+
+
+EVERYWHERE = Sight(EVERYTHING)
+
+
+@attrs.frozen
+class Viewer:
+    """
+    The client of a request to the page's API; rights are those of the moment at which
+    they are asked for, by the rules of ``/v2/keys`` and of v3's ranges.
+
+    :ivar user_of_v3: name of the user of v3; empty: none, or v3 has no users.
+    """
+
+    _principal: Principal
+    user_of_v3: str
+    _request: Request
+    _auth: Auth
+    _v3: V3
+
+    @property
+    def user(self) -> str:
+        """The name of the user, of whichever API; empty for a guest."""
+        return self._principal.user or self.user_of_v3
+
+    @property
+    def by(self) -> Proof:
+        """The proof of the user's name."""
+        if not self.user:
+            return "nobody"
+        return "password" if self._request.block.authorization else "certificate"
+
+    @property
+    def is_root(self) -> bool:
+        """True if the viewer may do everything, as all may without authentication."""
+        return self._auth.is_root(self._principal)
+
+    @property
+    def _rights_in_v3(self) -> Rights | None:
+        """The rights of the user of v3; None: there is none."""
+        accounts = self._v3.accounts
+        user = accounts.users.get(self.user_of_v3) if accounts.enabled else None
+        return None if user is None else accounts.rights_of(user)
+
+    @property
+    def is_root_of_v3(self) -> bool:
+        """True if the viewer may do everything with v3, as root or without authentication."""
+        if not self._v3.accounts.enabled:
+            return self.is_root
+        rights = self._rights_in_v3
+        return rights is not None and rights.is_root
+
+    @property
+    def keys_of_v3(self) -> ReadableKeys | None:
+        """The keys of v3 that the viewer may read now; None: none, whatever is written."""
+        if self.is_root_of_v3:
+            return ReadableKeys(self._v3, EVERY_KEY)
+        rights = self._rights_in_v3
+        if rights is None or not rights.read.size:
+            return None
+        return ReadableKeys(self._v3, rights.read)
+
+    def reads_v3(self, path: str) -> bool:
+        """True if the viewer may read a key of v3."""
+        keys = self.keys_of_v3
+        return keys is not None and keys.reads(path)
+
+    @property
+    def may_write(self) -> bool:
+        """True if the viewer may write any key of any API."""
+        rights = self._rights_in_v3
+        if rights is not None and (rights.is_root or rights.write.size):
+            return True
+        is_open = self._auth.enabled or not self._v3.accounts.enabled
+        return is_open and bool(self.permissions.write)
+
+    @property
+    def sight(self) -> Sight:
+        """The part of the tree that the viewer may read now; for many paths in one turn."""
+        return EVERYWHERE if self.is_root else Sight(self.permissions)
+
+    @property
+    def permissions(self) -> Permissions:
+        """The permissions of all roles of the viewer together; sorted."""
+        if self.is_root:
+            return EVERYTHING
+        roles: Texts = (GUEST,)
+        if self._principal.user:
+            user = self._auth.user(self._principal.user)
+            if user is None or user.since > self._principal.index:
+                return NOTHING
+            roles = user.roles
+        have = [role.permissions for role in map(self._auth.role, roles or ()) if role]
+        return Permissions(
+            _merged(each.read for each in have), _merged(each.write for each in have)
+        )
+
+
+def _merged(patterns: Iterable[Texts]) -> tuple[str, ...]:
+    return tuple(sorted({text for texts in patterns for text in texts or ()}))
+
+
+def _below(path: str) -> str:
+    return path if path.endswith("/") else f"{path}/"

@@ -1,0 +1,144 @@
+"""JSON of users and roles: what clients send, and what they get."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from kvd.base.gocompat import json_struct
+from kvd.base.gocompat.json_struct import Fields, Struct
+from kvd.net.http.json_text import quoted
+from kvd.store.v2.accounts import PutRole, Role, User
+from kvd.store.v2.permissions import NOTHING, Permissions, Texts
+
+_PERMISSIONS: Struct = {"kv": {"read": list, "write": list}}
+_USER: Struct = {
+    "user": str,
+    "password": str,
+    "roles": list,
+    "grant": list,
+    "revoke": list,
+}
+_ROLE: Struct = {
+    "role": str,
+    "permissions": _PERMISSIONS,
+    "grant": _PERMISSIONS,
+    "revoke": _PERMISSIONS,
+}
+
+
+class UserForm(NamedTuple):
+    """A user as a client describes it in a request."""
+
+    name: str
+    password: str
+    roles: Texts
+    grant: tuple[str, ...]
+    revoke: tuple[str, ...]
+
+    def __repr__(self) -> str:
+        return f"UserForm({self.name!r})"
+
+
+def read_user(body: bytes, depth_max: int) -> UserForm:
+    """
+    Parse the body of a request that creates or changes a user.
+
+    :raises BadDocumentError:
+    """
+    document = json_struct.read_first(body, depth_max=depth_max)
+    fields = json_struct.fields_of(document, _USER)
+    return UserForm(
+        fields.get("user", ""),
+        fields.get("password", ""),
+        _texts(fields, "roles"),
+        _texts(fields, "grant") or (),
+        _texts(fields, "revoke") or (),
+    )
+
+
+def read_role(body: bytes, depth_max: int) -> PutRole:
+    """
+    Parse the body of a request that creates or changes a role.
+
+    :raises BadDocumentError:
+    """
+    document = json_struct.read_first(body, depth_max=depth_max)
+    fields = json_struct.fields_of(document, _ROLE)
+    return PutRole(
+        fields.get("role", ""),
+        _permissions(fields.get("permissions")) or NOTHING,
+        _permissions(fields.get("grant")),
+        _permissions(fields.get("revoke")),
+    )
+
+
+def _texts(fields: Fields, name: str) -> Texts:
+    texts = fields.get(name)
+    return None if texts is None else tuple(texts)
+
+
+def _permissions(fields: Fields | None) -> Permissions | None:
+    if fields is None:
+        return None
+    kv = fields.get("kv")
+    if kv is None:
+        return NOTHING
+    return Permissions(_texts(kv, "read"), _texts(kv, "write"))
+
+
+def changed_user_texts(user: User) -> Iterator[str]:
+    """JSON of a user after a change, with the names of its roles."""
+    yield f'{{"user":{quoted(user.name)},"roles":'
+    yield from _strings(user.roles)
+    yield "}"
+
+
+def user_texts(name: str, roles: Iterable[Role]) -> Iterator[str]:
+    """JSON of a user with its whole roles, which are left out when there are none."""
+    yield f'{{"user":{quoted(name)}'
+    before = ',"roles":['
+    for role in roles:
+        yield before
+        yield from role_texts(role)
+        before = ","
+    yield "]}" if before == "," else "}"
+
+
+def role_texts(role: Role) -> Iterator[str]:
+    """JSON of a role, stored or in a request."""
+    yield f'{{"role":{quoted(role.name)}'
+    for name, permissions in (
+        ("permissions", role.permissions),
+        ("grant", role.grant),
+        ("revoke", role.revoke),
+    ):
+        if permissions is not None:
+            yield f',"{name}":{{"kv":{{"read":'
+            yield from _strings(permissions.read)
+            yield ',"write":'
+            yield from _strings(permissions.write)
+            yield "}}"
+    yield "}"
+
+
+def list_texts(name: str, documents: Iterable[Iterator[str]]) -> Iterator[str]:
+    """JSON of an object with one list; Go shows an empty one as null."""
+    yield f'{{"{name}":'
+    before = "["
+    for document in documents:
+        yield before
+        yield from document
+        before = ","
+    yield "]}" if before == "," else "null}"
+
+
+def _strings(texts: Texts) -> Iterator[str]:
+    if texts is None:
+        yield "null"
+        return
+    before = "["
+    for text in texts:
+        yield f"{before}{quoted(text)}"
+        before = ","
+    yield "]" if texts else "[]"

@@ -1,0 +1,137 @@
+"""
+Writes the requests of the v2 API that change something, or are refused, to the audit log.
+
+This stands before the handlers of a client port, so that no request can end without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.frontend.admin.audit_log import AuditLog, Result, names, quoted
+from kvd.frontend.v2.authentication import read_credentials
+from kvd.frontend.v2.keys import PREFIX
+from kvd.net.http.exchange import Answer, Handler, PendingAnswer, Request
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.auth import Done
+from kvd.store.v2.events import Event
+from kvd.store.v2.machine import V2
+
+_READS: Final = frozenset(("GET", "HEAD"))
+_KEY_AT: Final = len(PREFIX)
+_PUT: Final = f'"api":"v2","what":"PUT {PREFIX}","key":'
+_POST: Final = f'"api":"v2","what":"POST {PREFIX}","key":'
+_DELETE: Final = f'"api":"v2","what":"DELETE {PREFIX}","deleted":'
+
+
+class Audit:
+    """Wraps the handlers of requests, and notes the keys that end by their time."""
+
+    def __init__(self, log: AuditLog) -> None:
+        self._log: Final = log
+
+    def wrap(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
+        """
+        Wrap a handler, so that the log gets its requests.
+
+        :param is_for_keys: whether it handles what is below ``/v2/keys``.
+        """
+        on_applied = self._key_applied if is_for_keys else self._other_applied
+
+        def answer(request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
+            request.on_applied = on_applied
+            given = handler(request)
+            if isinstance(given, PendingAnswer):
+                given.observe(self.note, request)
+                return given
+            if isinstance(given, Deferred):
+                return given.addBoth(self._answered, request, is_for_keys=is_for_keys)
+            self.note(request, given, is_for_keys=is_for_keys)
+            return given
+
+        return answer
+
+    def _key_applied(self, request: Request, result: object) -> None:
+        """Record the change of a key, whether or not its client still waits."""
+        if not isinstance(result, Event):
+            return
+        request.on_applied = None
+        method, key, index = request.method, _key_of(request), result.etcd_index
+        if method == "PUT":
+            facts = f'{_PUT}{quoted(key)},"index":{index}'
+        elif method == "DELETE":
+            facts = f'{_DELETE}[{quoted(key)}],"index":{index}'
+        else:  # a key that is named by its index
+            key = f"{key.removesuffix('/')}/{index:020d}"
+            facts = f'{_POST}{quoted(key)},"index":{index}'
+        self._log.write(facts, request.user, request.client.address, "ok")
+
+    def _other_applied(self, request: Request, result: object) -> None:
+        """Record an import, or a change of accounts or members, likewise."""
+        if isinstance(result, (Event, Done, MemberRecord)):
+            request.on_applied = None
+            what = quoted(f"{request.method} {request.path}")
+            facts = f'"api":"v2","what":{what}'
+            self._log.write(facts, request.user, request.client.address, "ok")
+
+    def _answered(
+        self, result: Answer | Failure, request: Request, *, is_for_keys: bool
+    ) -> Answer | Failure:
+        """Note the answer that was given in a later turn, or that there is none."""
+        answer = None if isinstance(result, Failure) else result
+        self.note(request, answer, is_for_keys=is_for_keys)
+        return result
+
+    def note_expired(self, v2: V2, is_ours: Callable[[int], bool]) -> None:
+        """
+        Write the keys that end by their time.
+
+        :param is_ours: tells by the time of a request if this member has to write its line.
+        """
+
+        def expired(event: Event) -> None:
+            if is_ours(event.time_ns):
+                gone = names("deleted", [event.node.key])
+                facts = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
+                self._log.write(facts, "", "", "ok")
+
+        v2.note_expired(expired)
+
+    def note(
+        self, request: Request, answer: Answer | None, *, is_for_keys: bool = True
+    ) -> None:
+        """
+        Record the response to a write or a denied request, unless it was applied.
+
+        :param answer: None: its client has left.
+        """
+        if request.on_applied is None:
+            return
+        method, path = request.method, request.path
+        status = 0 if answer is None else answer.status
+        if status != 401 and method in _READS:
+            return
+        if is_for_keys:
+            what = quoted(f"{method} {PREFIX}")
+            facts = f'"api":"v2","what":{what},"key":{quoted(_key_of(request))}'
+        else:
+            facts = f'"api":"v2","what":{quoted(f"{method} {path}")}'
+        result: Result = "ok"
+        if not 0 < status < 300:
+            result = "unknown" if not status or status >= 500 else "failed"
+            facts += f',"status":"{status or "CANCELLED"}"'
+        if status == 401:
+            result = "refused"
+            claimed = read_credentials(request.block.authorization)
+            # The client claimed a user's name, but did not prove it.
+            if claimed is not None and not request.user:
+                facts += f',"name":{quoted(claimed.user)}'
+        self._log.write(facts, request.user, request.client.address, result)
+
+
+def _key_of(request: Request) -> str:
+    return request.path[_KEY_AT:].removesuffix("/") or "/"

@@ -1,0 +1,353 @@
+"""``/v2/auth``: manages users and roles, and turns authentication on and off."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, islice
+from typing import TypeVar
+
+import attrs
+from klein import Klein
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.resource import IResource
+
+from kvd.base.gocompat.json_struct import BadDocumentError
+from kvd.errors import RequestError, Unavailable, invariant
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.v2 import account_json
+from kvd.frontend.v2.authentication import Authentication
+from kvd.frontend.v2.authorization import DENIED, Authorization
+from kvd.net.http import common_responses
+from kvd.net.http.chunked_body import TOO_LARGE
+from kvd.net.http.exchange import Answer, Reply, Request, Response
+from kvd.net.http.json_text import text_pieces
+from kvd.net.http.long_responses import any_answer
+from kvd.net.http.query import add_query
+from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
+from kvd.net.http.slices import SliceQueue
+from kvd.replica.node.interfaces import Applied
+from kvd.store.v2.accounts import GUEST, ROOT, PutRole, PutUser, Refused, Role, User
+from kvd.store.v2.auth import Done
+from kvd.store.v2.auth_codec import (
+    AuthRequest,
+    Change,
+    RemoveRole,
+    RemoveUser,
+    Switch,
+    encode_auth_request,
+)
+from kvd.store.v2.commands import Principal
+
+T = TypeVar("T")
+ACCOUNTS_BYTES_MAX = 1 << 20
+"""Size of all users and roles from which on new accounts and new grants are refused."""
+
+_ROOTS_SHOWN = 20
+_ON = "{user} enabled v2 authentication; users with full access: {roots}"
+_ALONE = (
+    f"{_ON}; only they can write through the v3 API until you enable v3 "
+    "authentication too: etcdctl --user root auth enable"
+)
+
+
+@attrs.frozen
+class AuthApi:
+    """
+    The Klein application mounted at ``/v2/auth``.
+
+    Every look that etcd takes at a user, a role or the switch is counted as a get.
+    """
+
+    app = Klein()
+    _log = Logger()
+
+    _member: ServedMember
+    _authorization: Authorization
+    _authentication: Authentication
+    _slices: SliceQueue
+
+    def resource(self, request: server.Request) -> IResource:
+        """Return the application. Its routes fail without a cluster version."""
+        path = request.postpath or [b""]
+        is_known = path == [b"enable"] or path[0] in {b"users", b"roles"}
+        if is_known and not self._member.cluster.version:
+            text = "Not capable of accessing auth feature during rolling upgrades."
+            return ResponseResource(common_responses.message(500, text))
+        return self.app.resource()
+
+    @app.route("/enable", methods=["GET"])
+    @endpoint
+    def status(self, _request: server.Request) -> Reply:
+        """Report whether authentication is enabled."""
+        self._count_get(self._member.auth.written)
+        enabled = "true" if self._member.auth.enabled else "false"
+        return self._json(iter((f'{{"enabled":{enabled}}}',)))
+
+    @app.route("/enable", methods=["PUT", "DELETE"])
+    @endpoint
+    def switch(self, request: server.Request) -> Reply:
+        """Enable (PUT) or disable (DELETE) authentication."""
+        asked = parsed(request)
+        return self._authorization.as_root(
+            asked, lambda by: self._turn(asked, by, on=asked.method == "PUT")
+        )
+
+    @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
+    @endpoint
+    def list_accounts(self, request: server.Request, kind: str) -> Reply:
+        """List all users or all roles."""
+        asked = parsed(request)
+        return self._authorization.as_root(asked, lambda _: self._list(kind, asked))
+
+    @app.route("/users/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
+    @endpoint
+    def user(self, request: server.Request, name: str) -> Reply:
+        """Show, create, update or delete a user."""
+        asked = parsed(request)
+        return self._authorization.as_root(
+            asked, lambda by: self._user(by, name, asked)
+        )
+
+    @app.route("/roles/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
+    @endpoint
+    def role(self, request: server.Request, name: str) -> Reply:
+        """Show, create, update or delete a role."""
+        asked = parsed(request)
+        return self._authorization.as_root(
+            asked, lambda by: self._role(by, name, asked)
+        )
+
+    @app.route("/<any(users, roles):kind>/<name>/<path:rest>")
+    @endpoint
+    def invalid_path(self, _request: server.Request, **_variables: str) -> Response:
+        """Reject a name that contains a slash."""
+        return common_responses.message(400, "Invalid path")
+
+    app.handle_errors(default_errors)
+
+    # -- lists --
+
+    def _list(self, kind: str, request: Request) -> Reply:
+        """List all users or roles, each read when it is shown, as etcd does."""
+        auth = self._member.auth
+        self._count_get(auth.written)
+        if add_query({}, request.query):
+            return self._internal_error()
+        documents = (
+            map(self._user_texts, auth.user_names())
+            if kind == "users"
+            else map(account_json.role_texts, self._existing(auth.role_names()))
+        )
+        return self._json(account_json.list_texts(kind, documents))
+
+    def _user_texts(self, name: str) -> Iterator[str]:
+        user = self._get_user(name)
+        return account_json.user_texts(name, self._existing(user.roles if user else ()))
+
+    def _existing(self, names: Iterable[str] | None) -> Iterator[Role]:
+        return (role for name in names or () if (role := self._get_role(name)))
+
+    # -- users --
+
+    def _user(self, by: Principal, name: str, request: Request) -> Reply:
+        if request.method == "GET":
+            return self._shown_user(name, request)
+        if request.method == "PUT":
+            return self._put_user(by, name, request)
+        # etcd reads its auth switch here, to see whether root may be removed.
+        self._count_get(self._member.auth.written)
+        return self._change(request, by, RemoveUser(name))
+
+    def _shown_user(self, name: str, request: Request) -> Reply:
+        user = self._get_user(name)
+        if user is None:
+            return self._message(404, f"auth: User {name} does not exist.")
+        if add_query({}, request.query):
+            return self._internal_error()
+        roles = []
+        for role_name in user.roles or ():
+            role = self._get_role(role_name)
+            if role is None:
+                return self._message(404, f"auth: Role {role_name} does not exist.")
+            roles.append(role)
+        return self._json(account_json.user_texts(name, roles))
+
+    def _put_user(self, by: Principal, name: str, request: Request) -> Reply:
+        form = self._read(request, account_json.read_user)
+        if isinstance(form, Response):
+            return form
+        if form.name != name:
+            return self._message(
+                400, "User JSON name does not match the name in the URL"
+            )
+        updates = bool(form.grant or form.revoke)
+        if form.roles and updates:
+            return self._message(400, "User JSON contains both roles and grant/revoke")
+        if not form.roles and self._get_user(name) is not None and not updates:
+            self._count_get(True)  # etcd looks whether to update, then updates
+
+        def put(password_hash: str) -> Deferred[Answer]:
+            change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
+            return self._change(request, by, change)
+
+        hashed = self._authentication.hash(form.password, request.client.address)
+        answer: Deferred[Answer] = hashed.addCallbacks(put, self._failed)
+        return answer
+
+    # -- roles --
+
+    def _role(self, by: Principal, name: str, request: Request) -> Reply:
+        if request.method == "GET":
+            role = self._get_role(name)
+            if role is None:
+                return self._message(404, f"auth: Role {name} does not exist.")
+            return self._json(account_json.role_texts(role))
+        if request.method == "PUT":
+            return self._put_role(by, name, request)
+        return self._change(request, by, RemoveRole(name))
+
+    def _put_role(self, by: Principal, name: str, request: Request) -> Reply:
+        role = self._read(request, account_json.read_role)
+        if isinstance(role, Response):
+            return role
+        if role.name != name:
+            return self._message(
+                400, "Role JSON name does not match the name in the URL"
+            )
+        if not role.creates:
+            if not role.permissions.empty:
+                return self._message(
+                    400, "Role JSON contains both permissions and grant/revoke"
+                )
+            self._get_role(name)
+        return self._change(request, by, role)
+
+    # -- the switch --
+
+    def _turn(self, request: Request, by: Principal, *, on: bool) -> Deferred[Answer]:
+        auth = self._member.auth
+        # etcd reads its auth switch twice: in the handler, then in the store.
+        for _ in range(2):
+            self._count_get(auth.written)
+        if on and not auth.enabled and self._get_user(ROOT) is not None:
+            self._get_role(GUEST)
+        return self._change(request, by, Switch(on))
+
+    # -- the log --
+
+    def _change(
+        self, request: Request, by: Principal, change: Change
+    ) -> Deferred[Answer]:
+        if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._adds(change):
+            full = self._message(403, "auth: Users and roles have reached 1 MiB.")
+            return succeed(full)
+        body = encode_auth_request(AuthRequest(by, change))
+        applied = self._member.node.propose("auth", body, request.apply_observer())
+        return applied.addCallbacks(
+            self._applied, self._failed, callbackArgs=(by, change)
+        )
+
+    def _adds(self, change: Change) -> bool:
+        """True if a change makes an account, or gives it something."""
+        if isinstance(change, PutUser):
+            known = self._member.auth.password_hash(change.name)
+            return not known or bool(change.roles or change.grant)
+        return isinstance(change, PutRole) and (change.creates or bool(change.grant))
+
+    def _applied(
+        self, applied: Applied, by: Principal, change: Change
+    ) -> Answer | Deferred[Answer]:
+        value = applied.value
+        if isinstance(change, Switch) and isinstance(value, Done):
+            who = by.user or "a client"
+            if not change.on:
+                self._log.info("{user} disabled v2 authentication", user=who)
+            else:
+                text = _ON if self._member.v3.accounts.enabled else _ALONE
+                self._log.info(text, user=who, roots=", ".join(self._roots()))
+        match value:
+            case Done(account=User() as user, created=created):
+                # A user that is put with roles may be created, too, but etcd answers 200 then.
+                with_roles = isinstance(change, PutUser) and change.roles
+                status = 201 if created and not with_roles else 200
+                shown = account_json.changed_user_texts(user)
+            case Done(account=Role() as role, created=created):
+                status = 201 if created else 200
+                shown = account_json.role_texts(role)
+            case Done():
+                return Response(
+                    200, common_responses.JSON + self._member.cluster_header, b""
+                )
+            case Refused(status=401):
+                return DENIED
+            case Refused(status=status, message=text):
+                return self._message(status, text)
+            case _:
+                invariant(
+                    isinstance(value, RequestError),
+                    "a v2 auth change returned neither a result nor an error",
+                )
+                return self._internal_error()
+        return self._json(shown, status)
+
+    def _roots(self) -> list[str]:
+        """Some users with the role root, for the log: an operator should know them all."""
+        found = (
+            (name, self._member.auth.user(name))
+            for name in self._member.auth.user_names()
+        )
+        roots = (name for name, user in found if user and ROOT in (user.roles or ()))
+        return list(islice(roots, _ROOTS_SHOWN))
+
+    def _failed(self, failure: Failure) -> Answer:
+        if isinstance(failure.value, Unavailable | RequestError):
+            return self._internal_error()
+        return failure  # type: ignore[return-value]  # a failure goes on as such
+
+    # -- answers --
+
+    def _read(self, request: Request, read: Callable[[bytes, int], T]) -> T | Response:
+        """Read an account out of a body, or make the response if that is not possible."""
+        if request.form_problem == TOO_LARGE:
+            return self._message(413, "request body too large")
+        with suppress(BadDocumentError):
+            if not request.form_problem:
+                return read(request.body, self._member.config.json_depth_max)
+        return self._message(400, "Invalid JSON in request body.")
+
+    def _internal_error(self) -> Response:
+        return self._message(500, "Internal Server Error")
+
+    def _message(self, status: int, text: str) -> Response:
+        return common_responses.message(status, text, self._member.cluster_header)
+
+    def _json(
+        self, document: Iterator[str], status: int = 200
+    ) -> Response | Deferred[Answer]:
+        return any_answer(
+            self._slices,
+            status,
+            common_responses.JSON + self._member.cluster_header,
+            text_pieces(chain(document, ("\n",))),
+            held_bytes=0,  # accounts are not copied
+        )
+
+    # -- reads, counted in the store's statistics as etcd counts them --
+
+    def _count_get(self, found: bool) -> None:
+        self._member.v2.stats.count_get(ok=found)
+
+    def _get_user(self, name: str) -> User | None:
+        user = self._member.auth.user(name)
+        self._count_get(user is not None)
+        return user
+
+    def _get_role(self, name: str) -> Role | None:
+        role = self._member.auth.role(name)
+        if name != ROOT:  # which etcd does not look for
+            self._count_get(role is not None)
+        return role

@@ -1,0 +1,178 @@
+"""Authenticates requests by their ``Authorization`` header; caches bcrypt results."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Callable
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.config import Config
+from kvd.frontend.admin.password_checks import Lane, PasswordChecks, lane_of
+from kvd.frontend.admin.passwords import (
+    ComparedPasswords,
+    hash_password,
+    matches,
+    unmatched_hash,
+)
+from kvd.store.v2.commands import Principal
+
+_SCHEME = b"basic "
+_BASE64 = re.compile(
+    rb"(?:[A-Za-z0-9+/]{4})*+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"
+)
+
+
+@attrs.frozen
+class Credentials:
+    """
+    A user's name and password, as a client sends them.
+
+    :ivar user: name, with surrogateescape.
+    :ivar password: password; left out of ``repr``.
+    """
+
+    user: str
+    password: bytes = attrs.field(repr=False)
+
+
+def read_credentials(value: bytes) -> Credentials | None:
+    """
+    Parse an ``Authorization`` field as Go's ``Request.BasicAuth`` does; None for
+    another scheme, broken base64, and no colon.
+    """
+    encoded = value[len(_SCHEME) :]
+    if value[: len(_SCHEME)].lower() != _SCHEME or not _BASE64.fullmatch(encoded):
+        return None
+    user, colon, password = b64decode(encoded).partition(b":")
+    if not colon:
+        return None
+    return Credentials(user.decode("utf-8", "surrogateescape"), password)
+
+
+@attrs.define(eq=False)
+class _Check:
+    """A password check under way, and the requests that wait for it."""
+
+    waiters: list[Deferred[Principal | None]] = attrs.field(factory=list)
+    answer: Deferred[Principal | None] | None = None
+
+
+class Authentication:
+    """
+    Finds the user of an ``Authorization`` field. A cached result counts as long as the
+    user has the hash that was matched; see ``docs/design/auth.rst``.
+
+    :param secret: random bytes of this process; fields are remembered under a hash keyed
+        with it.
+    :param hash_of: finds the password hash of a user; empty when there is no such user.
+    :param date: gives the auth index with which a proof is dated; 0: it counts for one request.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        checks: PasswordChecks,
+        secret: bytes,
+        hash_of: Callable[[str], str],
+        date: Callable[[], int] = lambda: 0,
+    ) -> None:
+        # The limit holds for right credentials, and again for wrong ones.
+        remembered_max = config.auth_cache_max
+        self._find_hash = hash_of
+        self._date = date
+        self._checks = checks
+        self._cost = config.bcrypt_cost  # of new passwords
+        self._unknown_user_hash = unmatched_hash(self._cost)
+        # These caches hold whole ``Authorization`` fields, not passwords, so that the time of an
+        # answer does not tell which users exist.
+        self._right = ComparedPasswords(secret, remembered_max)
+        self._wrong = ComparedPasswords(secret, remembered_max)
+        self._under_way: dict[bytes, _Check] = {}
+
+    def authenticate(
+        self, value: bytes, address: str, count_get: Callable[[bool], None]
+    ) -> Principal | Deferred[Principal | None] | None:
+        """
+        Find the user of a field; None if its credentials are wrong.
+
+        :param value: value of the field.
+        :param count_get: called with whether there is such a user, if one was looked up.
+        :raises Unavailable: in the Deferred: too many are being checked.
+        """
+        credentials = read_credentials(value)
+        if credentials is None or not credentials.user:
+            return None
+        password_hash = self._hash_of(credentials.user)
+        count_get(password_hash != self._unknown_user_hash)
+        if self._right.has(value, password_hash):
+            return Principal(credentials.user, self._date())
+        if self._wrong.has(value, password_hash):
+            return None
+        return self._wait(value, credentials, address)
+
+    def hash(self, password: str, address: str) -> Deferred[str]:
+        """
+        Hash a new password, in etcd's format; empty for an empty password.
+
+        :raises Unavailable: too many are being checked.
+        """
+        call = partial(_hash, password, self._cost)
+        return self._checks.run(call, Lane(address, ""))
+
+    def _hash_of(self, user: str) -> bytes:
+        return self._find_hash(user).encode() or self._unknown_user_hash
+
+    def _wait(
+        self, field: bytes, credentials: Credentials, address: str
+    ) -> Deferred[Principal | None]:
+        check = self._under_way.get(field) or _Check()
+
+        def forget(waiter: Deferred[Principal | None]) -> None:
+            if waiter in check.waiters:
+                check.waiters.remove(waiter)
+            if not check.waiters and check.answer is not None:
+                self._under_way.pop(field, None)
+                check.answer.cancel()
+
+        waiter: Deferred[Principal | None] = Deferred(forget)
+        check.waiters.append(waiter)
+        if check.answer is None:
+            self._under_way[field] = check
+            checking = self._check(field, credentials, address)
+            check.answer = Deferred.fromCoroutine(checking)
+            check.answer.addBoth(self._end, field, check)
+        return waiter
+
+    async def _check(
+        self, field: bytes, credentials: Credentials, address: str
+    ) -> Principal | None:
+        """Compare a password; once more if it was changed meanwhile: the new one decides."""
+        user, password_hash, is_equal = credentials.user, b"", False
+        lane = lane_of(address, user)
+        while self._hash_of(user) != password_hash:
+            password_hash = self._hash_of(user)
+            compare = partial(matches, credentials.password, password_hash)
+            is_equal = await self._checks.run(compare, lane)
+        right = is_equal and password_hash != self._unknown_user_hash
+        self._checks.record_result(lane, right=right)
+        (self._right if right else self._wrong).add(field, password_hash)
+        return Principal(user, self._date()) if right else None
+
+    def _end(
+        self, result: Principal | Failure | None, field: bytes, check: _Check
+    ) -> None:
+        self._under_way.pop(field, None)
+        waiters, check.waiters = check.waiters, []
+        for waiter in waiters:
+            if not waiter.called:
+                waiter.callback(result)
+
+
+def _hash(password: str, cost: int) -> str:
+    """Hash a password, if there is any; runs in a thread."""
+    return hash_password(password.encode("utf-8", "replace"), cost) if password else ""

@@ -1,0 +1,94 @@
+"""
+``/new``: makes tokens, so that a member can serve as a discovery service.
+
+Everything else of such a service is keys: founders register below the token, and watch.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.errors import ErrorCode, RequestError, invariant
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Answer, Handler, Request, Response, chainable
+from kvd.net.http.json_text import encode
+from kvd.net.http.query import form_fields
+
+SIZE_MAX: Final = 100
+"""
+Members that one token may be for; a founder that looks for others accepts no more.
+"""
+
+_FOLDER: Final = "/v2/keys/_etcd/registry"
+# Default number of members for a token, as at etcd's public discovery service.
+_SIZE: Final = b"3"
+_DIGITS: Final = re.compile(rb"[0-9]{1,3}")
+_SHOWN_MAX: Final = 40
+
+
+@attrs.frozen(kw_only=True)
+class Tokens:
+    """
+    Makes tokens, each for one new cluster.
+
+    The size is written by an ordinary request to ``/v2/keys`` with the
+    client's credentials, so it needs the same rights.
+
+    :param keys: handler of such requests.
+    :param client_urls: client URLs of this member; the first is the one in the answer.
+    """
+
+    _keys: Handler
+    _client_urls: Sequence[str]
+    _randbelow: Callable[[int], int]
+
+    def answer(self, request: Request) -> Response | Deferred[Response]:
+        """Make a token; answers with its URL as text."""
+        try:
+            size = _size(request)
+        except RequestError as error:
+            return common_responses.plain_error(400, error.cause)
+        token = f"{self._randbelow(1 << 128):032x}"
+        write = Request(
+            "PUT",
+            f"{_FOLDER}/{token}/_config/size",
+            f"prevExist=false&value={size}",
+            request.block,
+            request.old,
+        )
+        write.client = request.client
+        written = chainable(self._keys(write))
+        url = f"{self._client_urls[0]}{_FOLDER}/{token}"
+        if isinstance(written, Deferred):
+            return written.addCallback(_token_response, url)
+        return _token_response(written, url)
+
+
+def _token_response(written: Answer, url: str) -> Response:
+    invariant(isinstance(written, Response), "a write returned a streaming response")
+    assert isinstance(written, Response)  # noqa: S101 -- for the type checker
+    return (
+        common_responses.sniffed_text(encode(url)) if written.status == 201 else written
+    )
+
+
+def _size(request: Request) -> int:
+    """
+    Read the size of the new cluster.
+
+    :raises RequestError: why it is none.
+    """
+    text = form_fields(request).get(b"size") or _SIZE
+    size = int(text) if _DIGITS.fullmatch(text) else 0
+    if not 1 <= size <= SIZE_MAX:
+        shown = ascii(text[:_SHOWN_MAX].decode("utf-8", "replace"))[1:-1]
+        raise RequestError(
+            ErrorCode.INVALID_FORM,
+            f'size: expected a whole number from 1 to {SIZE_MAX}, got "{shown}"',
+        )
+    return size

@@ -1,0 +1,97 @@
+"""``/v2/import``, a kvd extension that stores a key with given indexes."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, cast
+
+from twisted.internet.defer import Deferred
+
+from kvd.errors import ErrorCode, RequestError, Unavailable, UnavailableReason
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.v2.authorization import Authorization
+from kvd.frontend.v2.key_json import event_json
+from kvd.frontend.v2.key_params import PathLimits, parse_uint64, read_params
+from kvd.frontend.v2.key_responses import (
+    error_headers,
+    error_response,
+    unavailable_response,
+)
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Answer, Request, Response
+from kvd.net.http.long_forms import LONG_BYTES, read_long_form
+from kvd.net.http.query import form_fields
+from kvd.net.http.slices import SliceQueue
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.events import Event
+from kvd.store.v2.expiry import expiration_from_ttl
+
+PREFIX: Final = "/v2/import"
+
+
+class Imports:
+    """Serves imports, which only root may make (``docs/design/import.rst``)."""
+
+    def __init__(
+        self, member: ServedMember, authorization: Authorization, slices: SliceQueue
+    ) -> None:
+        self._member = member
+        self._authorization = authorization
+        self._slices = slices
+        self._cluster_id = f"{member.node.cluster_id:x}"
+        self._paths = PathLimits(
+            depth_max=member.config.path_depth_max,
+            bytes_max=member.config.path_bytes_max,
+        )
+
+    def answer(self, request: Request) -> Answer | Deferred[Answer]:
+        """Handle a PUT request for a path below :data:`PREFIX`."""
+        reply = self._authorization.as_root(request, partial(self._start, request))
+        return cast("Answer | Deferred[Answer]", reply)
+
+    def _start(self, request: Request, by: Principal) -> Deferred[Response]:
+        return Deferred.fromCoroutine(self._import(request, by))
+
+    async def _import(self, request: Request, by: Principal) -> Response:
+        if len(request.body) > LONG_BYTES:
+            request = await read_long_form(self._slices, request)
+        try:
+            body = encode_command(self._command(request, by))
+            observer = request.apply_observer()
+            result = (await self._member.node.propose("v2", body, observer)).value
+        except RequestError as error:
+            result = error
+        except Unavailable as error:
+            if error.reason is UnavailableReason.FEATURE_LEVEL:
+                # Respond like the older members of this cluster do.
+                return common_responses.message(404, error.reason.value)
+            return unavailable_response(error, self._cluster_id)
+        if isinstance(result, RequestError):
+            return error_response(result, self._cluster_id)
+        event = cast(Event, result)
+        headers = error_headers(event.etcd_index, self._cluster_id)
+        return Response(200, headers, event_json(event, now_ns=event.time_ns))
+
+    def _command(self, request: Request, by: Principal) -> Command:
+        """:raises RequestError: the key or a form field is invalid."""
+        path = request.path.removeprefix(PREFIX).removesuffix("/") or "/"
+        self._paths.check(path)
+        params, fields = read_params(request), form_fields(request)
+        created = parse_uint64(fields.get(b"createdIndex", b""))
+        modified = parse_uint64(fields.get(b"modifiedIndex", b""))
+        if created is None or modified is None:
+            raise RequestError(
+                ErrorCode.INDEX_NOT_A_NUMBER,
+                '"createdIndex" and "modifiedIndex" are required',
+            )
+        now_ns, ttl = self._member.wall_time_ns(), params.ttl
+        return Command(
+            Op.IMPORT,
+            path,
+            params.value,
+            params.dir,
+            None if ttl is None else expiration_from_ttl(now_ns, ttl),
+            prev_value=created.to_bytes(8, "big"),
+            prev_index=modified,
+            by=by if self._member.auth.enabled else None,
+        )

@@ -1,0 +1,170 @@
+"""JSON of events and errors of the keys API, as Go writes it for etcd."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kvd.errors import Cause
+from kvd.net.http.json_text import (
+    encode,
+    escaped_pieces,
+    quoted,
+    rfc3339_nano,
+    text_pieces,
+)
+from kvd.net.http.slices import SLICE_BYTES
+from kvd.store.v2.events import Event, NodeView
+
+_SECOND = 1_000_000_000
+_INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1
+
+
+def event_json(event: Event, *, now_ns: int) -> bytes:
+    """
+    JSON of an event with its line end.
+
+    A change shows the ttl of its own time, also when it is replayed much later, as
+    etcd does; a get that of ``now_ns``.
+    """
+    now_ns = event.time_ns or now_ns
+    prev = event.prev
+    node = _node(event.node, now_ns)
+    if prev is None:
+        return encode(f'{{"action":"{event.action}","node":{node}}}\n')
+    return encode(
+        f'{{"action":"{event.action}","node":{node},'
+        f'"prevNode":{_node(prev, now_ns)}}}\n'
+    )
+
+
+def event_pieces(event: Event, *, now_ns: int) -> Iterator[bytes]:
+    """
+    Make the bytes of :func:`event_json` in pieces, each in a bounded time.
+
+    A piece may be empty: the time was needed to look for something to show.
+    """
+    return text_pieces(_event_texts(event, event.time_ns or now_ns))
+
+
+def error_json(code: int, message: str, cause: str, index: int) -> bytes:
+    """JSON of an error with its line end."""
+    middle = f',"cause":{quoted(cause)}' if cause else ""
+    return encode(
+        f'{{"errorCode":{code},"message":{quoted(message)}{middle},"index":{index}}}\n'
+    )
+
+
+def error_pieces(
+    code: int, message: str, cause: str | Cause, index: int
+) -> Iterator[bytes]:
+    """Make the bytes of :func:`error_json` in pieces, for a long cause."""
+    return text_pieces(_error_texts(code, message, cause, index))
+
+
+def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
+    """Remaining time to live, rounded up; may be negative."""
+    left = max(_INT64_MIN, min(_INT64_MAX, expiration_ns - now_ns))
+    return -(-left // _SECOND)
+
+
+def _event_texts(event: Event, now_ns: int) -> Iterator[str]:
+    yield f'{{"action":"{event.action}","node":'
+    yield from _node_texts(event.node, now_ns)
+    if event.prev is not None:
+        yield ',"prevNode":'
+        yield from _node_texts(event.prev, now_ns)
+    yield "}\n"
+
+
+def _error_texts(
+    code: int, message: str, cause: str | Cause, index: int
+) -> Iterator[str]:
+    yield f'{{"errorCode":{code},"message":{quoted(message)},"cause":"'
+    yield from escaped_pieces(cause)
+    yield f'","index":{index}}}\n'
+
+
+def _node(node: NodeView, now_ns: int) -> str:
+    data = node.data
+    if data is not None and node.expiration_ns is None:  # as most are
+        if isinstance(data, bytes):
+            value = data.decode("utf-8", "surrogateescape")
+        else:
+            value = str(data, "utf-8", "surrogateescape")
+        return (
+            f'{{"key":{quoted(node.key)},"value":{quoted(value)},'
+            f'"modifiedIndex":{node.modified_index},'
+            f'"createdIndex":{node.created_index}}}'
+        )
+    return "".join(_node_texts(node, now_ns))
+
+
+def _node_texts(root: NodeView, now_ns: int) -> Iterator[str]:
+    """JSON of any node; deep trees are walked with a list, not by recursion."""
+    # For each directory on the way down: its children not yet seen, and its closing text.
+    above: list[tuple[Iterator[NodeView | None], str]] = []
+    children: Iterator[NodeView | None] = iter((root,))
+    ending = ""
+    before = ""  # the separator before the next child
+    while True:
+        for node in children:
+            if node is None:
+                yield ""
+                continue
+            data = node.data
+            if data is not None and len(data) > SLICE_BYTES:
+                yield f'{before}{{"key":{quoted(node.key)},"value":"'
+                yield from escaped_pieces(data)
+                fields = ['"', *_fields_behind_value(node, now_ns), *_indexes(node)]
+                yield ",".join(fields) + "}"
+            elif data is not None and node.expiration_ns is None:
+                yield before + _node(node, now_ns)
+            else:
+                fields = _fields_before_nodes(node, now_ns)
+                if node.nodes is not None:
+                    yield f"{before}{{{','.join(fields)}"
+                    above.append((children, ending))
+                    children = iter(node.nodes)
+                    ending = "".join([f",{field}" for field in _indexes(node)]) + "}"
+                    before = ',"nodes":['
+                    break
+                fields += _indexes(node)
+                yield f"{before}{{{','.join(fields)}}}"
+            before = ","
+        else:
+            if not above:
+                return
+            yield f"]{ending}" if before == "," else ending
+            children, ending = above.pop()
+            before = ","
+
+
+def _fields_before_nodes(node: NodeView, now_ns: int) -> list[str]:
+    fields = []
+    if node.key and node.key != "/":
+        fields.append(f'"key":{quoted(node.key)}')
+    value = node.value
+    if value is not None:
+        fields.append(f'"value":{quoted(value)}')
+    return fields + _fields_behind_value(node, now_ns)
+
+
+def _fields_behind_value(node: NodeView, now_ns: int) -> list[str]:
+    fields = []
+    if node.dir:
+        fields.append('"dir":true')
+    if node.expiration_ns is not None:
+        fields.append(f'"expiration":"{rfc3339_nano(node.expiration_ns)}"')
+        ttl = ttl_seconds(node.expiration_ns, now_ns=now_ns)
+        if ttl:
+            fields.append(f'"ttl":{ttl}')
+    return fields
+
+
+def _indexes(node: NodeView) -> list[str]:
+    fields = []
+    if node.modified_index:
+        fields.append(f'"modifiedIndex":{node.modified_index}')
+    if node.created_index:
+        fields.append(f'"createdIndex":{node.created_index}')
+    return fields

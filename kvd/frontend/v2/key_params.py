@@ -1,0 +1,215 @@
+"""Parameters and paths of keys requests: checked as etcd does, and for our own limits."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvd.base.value_class import ValueClass
+from kvd.errors import ErrorCode, RequestError
+from kvd.net.http.exchange import Request
+from kvd.net.http.query import add_query, form_fields
+
+_TRUE = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
+_FALSE = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
+
+_UINT64_MAX = 2**64 - 1
+_CHARACTER_BYTES_MAX: Final = 4
+
+
+class KeyParams(ValueClass):
+    """
+    The checked parameters of a keys request.
+
+    :ivar value: value in bytes, as it goes into the log.
+    :ivar prev_index: 0: absent.
+    :ivar ttl: seconds, None: absent.
+    :ivar prev_exist: None: absent.
+    """
+
+    __slots__ = (
+        "value",
+        "prev_value",
+        "prev_index",
+        "prev_exist",
+        "ttl",
+        "dir",
+        "recursive",
+        "sorted",
+        "quorum",
+        "wait",
+        "wait_index",
+        "stream",
+        "refresh",
+        "no_value_on_success",
+    )
+
+    def __init__(
+        self,
+        value: bytes = b"",
+        prev_value: bytes | None = None,
+        prev_index: int = 0,
+        prev_exist: bool | None = None,
+        ttl: int | None = None,
+        dir: bool = False,
+        recursive: bool = False,
+        sorted: bool = False,
+        quorum: bool = False,
+        wait: bool = False,
+        wait_index: int = 0,
+        stream: bool = False,
+        refresh: bool = False,
+        no_value_on_success: bool = False,
+    ) -> None:
+        self.value: Final = value
+        self.prev_value: Final = prev_value
+        self.prev_index: Final = prev_index
+        self.prev_exist: Final = prev_exist
+        self.ttl: Final = ttl
+        self.dir: Final = dir
+        self.recursive: Final = recursive
+        self.sorted: Final = sorted
+        self.quorum: Final = quorum
+        self.wait: Final = wait
+        self.wait_index: Final = wait_index
+        self.stream: Final = stream
+        self.refresh: Final = refresh
+        self.no_value_on_success: Final = no_value_on_success
+
+
+NOTHING: Final = KeyParams()
+
+
+def read_params(request: Request) -> KeyParams:
+    """
+    Read the parameters from query and form.
+
+    :raises RequestError: for the first check that fails, in etcd's order.
+    """
+    method = request.method
+    if method in {"PUT", "POST"}:
+        fields = form_fields(request)
+    elif request.query:
+        fields = {}
+        problem = add_query(fields, request.query)
+        if problem:
+            raise RequestError(ErrorCode.INVALID_FORM, problem)
+    else:
+        return NOTHING
+    if len(fields) == 1:
+        value = fields.get(b"value")
+        if value is not None:
+            return KeyParams(value)
+    return _checked(fields, method) if fields else NOTHING
+
+
+def _checked(fields: dict[bytes, bytes], method: str) -> KeyParams:
+    """Check the parameters in etcd's order: the first bad one is the error that is told."""
+    get = fields.get
+    prev_index = _number(fields, b"prevIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
+    wait_index = _number(fields, b"waitIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
+    recursive = _boolean(get(b"recursive"), '"recursive"')
+    in_order = _boolean(get(b"sorted"), '"sorted"')
+    wait = _boolean(get(b"wait"), '"wait"')
+    directory = _boolean(get(b"dir"), '"dir"')
+    quorum = _boolean(get(b"quorum"), '"quorum"')
+    stream = _boolean(get(b"stream"), '"stream"')
+    if wait and method != "GET":
+        raise RequestError(
+            ErrorCode.INVALID_FIELD, '"wait" can only be used with GET requests'
+        )
+    prev_value = get(b"prevValue")
+    if prev_value == b"":
+        raise RequestError(ErrorCode.PREV_VALUE_REQUIRED, '"prevValue" cannot be empty')
+    no_value = _boolean(get(b"noValueOnSuccess"), '"noValueOnSuccess"')
+    ttl = _number(fields, b"ttl", ErrorCode.TTL_NOT_A_NUMBER) if get(b"ttl") else None
+    prev_exist_text = get(b"prevExist")
+    prev_exist = _boolean(prev_exist_text, "prevExist")
+    refresh = _boolean(get(b"refresh"), "refresh")
+    value = get(b"value", b"")
+    if refresh:
+        if value:
+            raise RequestError(
+                ErrorCode.REFRESH_VALUE, "A value was provided on a refresh"
+            )
+        if ttl is None:
+            raise RequestError(ErrorCode.REFRESH_TTL_REQUIRED, "No TTL value set")
+    return KeyParams(
+        value,
+        prev_value,
+        prev_index,
+        None if prev_exist_text is None else prev_exist,
+        ttl,
+        directory,
+        recursive,
+        in_order,
+        quorum,
+        wait,
+        wait_index,
+        stream,
+        refresh,
+        no_value,
+    )
+
+
+def parse_uint64(text: bytes) -> int | None:
+    """Parse a decimal number as Go's ParseUint does; None if it is none."""
+    if not text.isdigit():
+        return None
+    digits = text.lstrip(b"0")
+    if len(digits) > 20:
+        return None
+    number = int(digits or b"0")
+    return number if number <= _UINT64_MAX else None
+
+
+def _number(fields: dict[bytes, bytes], name: bytes, code: ErrorCode) -> int | None:
+    text = fields.get(name)
+    number = None if text is None else parse_uint64(text)
+    if text is not None and number is None:
+        raise RequestError(code, f'invalid value for "{name.decode()}"')
+    return number
+
+
+def _boolean(text: bytes | None, shown: str) -> bool:
+    if text is None or text in _FALSE:
+        return False
+    if text in _TRUE:
+        return True
+    raise RequestError(ErrorCode.INVALID_FIELD, f"invalid value for {shown}")
+
+
+class PathLimits:
+    """
+    Refuses keys that are too long or too deep.
+
+    etcd has no such limits, and a key of a hundred thousand names stops it for minutes:
+    each name of it is written out with all names before it when the tree is read. They are
+    looked at here, at the edge, and never when an entry of the log is applied.
+
+    :param depth_max: names of a path.
+    :param bytes_max: maximum size of a path, its slashes included.
+    """
+
+    def __init__(self, *, depth_max: int, bytes_max: int) -> None:
+        self._depth_max = depth_max
+        self._bytes_max = bytes_max
+        # A path of up to this many characters is within both limits, whatever its characters are.
+        self.usual = min(depth_max, bytes_max // _CHARACTER_BYTES_MAX)
+
+    def check(self, path: str) -> None:
+        """
+        Check a key.
+
+        :param path: the path, with surrogateescape.
+        :raises RequestError: 209; it is too long or too deep.
+        """
+        if path.count("/") > self._depth_max:
+            raise RequestError(
+                ErrorCode.INVALID_FIELD,
+                f"path has more components than path-depth-max={self._depth_max}",
+            )
+        if len(path.encode("utf-8", "surrogateescape")) > self._bytes_max:
+            raise RequestError(
+                ErrorCode.INVALID_FIELD,
+                f"path is longer than path-bytes-max={self._bytes_max}",
+            )

@@ -1,0 +1,146 @@
+"""
+Responses of the keys API, errors among them: whole if they are short,
+otherwise written in slices.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvd.errors import ErrorCode, RequestError, Unavailable
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.v2.key_json import error_json, error_pieces, event_json, event_pieces
+from kvd.net.http.exchange import Answer, Response
+from kvd.net.http.long_responses import any_answer, long_answer
+from kvd.net.http.slices import SHORT_BYTES, SliceQueue
+from kvd.store.v2.events import Event
+
+FROZEN_BYTES: Final = 1 << 20
+"""Memory counted for a long listing: an estimate of the nodes replaced while it is sent."""
+
+UNAUTHORISED = 110
+
+# code: HTTP status, message
+ERRORS = {
+    100: (404, "Key not found"),
+    101: (412, "Compare failed"),
+    102: (403, "Not a file"),
+    104: (400, "Not a directory"),
+    105: (412, "Key already exists"),
+    107: (400, "Root is read only"),
+    108: (403, "Directory not empty"),
+    UNAUTHORISED: (401, "The request requires user authentication"),
+    201: (400, "PrevValue is Required in POST form"),
+    202: (400, "The given TTL in POST form is not a number"),
+    203: (400, "The given index in POST form is not a number"),
+    209: (400, "Invalid field"),
+    210: (400, "Invalid POST form"),
+    211: (400, "Value provided on refresh"),
+    212: (400, "A TTL must be provided on refresh"),
+    ErrorCode.RAFT_INTERNAL_ERROR: (500, "Raft Internal Error"),
+    301: (500, "During Leader Election"),
+    400: (400, "watcher is cleared due to etcd recovery"),
+    401: (400, "The event in requested index is outdated and cleared"),
+}
+
+
+class KeyAnswers:
+    """Makes the responses of the keys API."""
+
+    def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
+        self._slices = slices
+        self._cluster_id = f"{member.node.cluster_id:x}"
+        # A long response is rendered in later turns, so its nodes must stay as they were read.
+        self._freeze = member.v2.freeze
+        self._wall_time_ns = member.wall_time_ns
+
+    def event(
+        self, status: int, headers: bytes, event: Event, *, bodiless: bool = False
+    ) -> Response | Deferred[Answer]:
+        """
+        Make the response that shows an event.
+
+        :param bodiless: the answer to HEAD.
+        """
+        now_ns = self._wall_time_ns()
+        if event.node.nodes is not None:
+            return any_answer(
+                self._slices,
+                status,
+                headers,
+                event_pieces(event, now_ns=now_ns),
+                held_bytes=FROZEN_BYTES,
+                bodiless=bodiless,
+                is_long=self._freeze,
+            )
+        value = event.node.data
+        if event.prev is None and value is not None and len(value) <= SHORT_BYTES:
+            return Response(status, headers, event_json(event, now_ns=now_ns))
+        size = event_bytes(event)
+        if self._slices.has_time(size):
+            return Response(status, headers, event_json(event, now_ns=now_ns))
+        return long_answer(
+            self._slices,
+            status,
+            headers,
+            event_pieces(event, now_ns=now_ns),
+            held_bytes=size,
+            bodiless=bodiless,
+        )
+
+    def error(self, error: RequestError) -> Response | Deferred[Answer]:
+        """
+        Make the response to a refused request; its cause may repeat what the client
+        sent.
+        """
+        code, cause, index = error.code, error.data, error.index
+        size = error.cause_size
+        if self._slices.has_time(size):
+            return error_response(error, self._cluster_id)
+        status, message = ERRORS[code]
+        headers = error_headers(index, self._cluster_id)
+        pieces = error_pieces(code, message, cause, index)
+        return long_answer(self._slices, status, headers, pieces, held_bytes=size)
+
+
+def event_bytes(event: Event) -> int:
+    """Estimate the size of an event in JSON, without the children of a directory."""
+    node, prev = event.node, event.prev
+    size = len(node.key) + len(node.data or b"")
+    return size if prev is None else size + len(prev.data or b"")
+
+
+def error_response(error: RequestError, cluster_id: str) -> Response:
+    """
+    Make the response for an error of the keys API.
+
+    :param cluster_id: id of the cluster in hexadecimal, as headers show it.
+    """
+    status, message = ERRORS[error.code]
+    return Response(
+        status,
+        error_headers(error.index, cluster_id),
+        error_json(error.code, message, error.cause, error.index),
+    )
+
+
+def error_headers(index: int, cluster_id: str) -> bytes:
+    """Headers of every error of the keys API."""
+    return (
+        b"Content-Type: application/json\r\n"
+        b"X-Etcd-Cluster-Id: %b\r\nX-Etcd-Index: %d\r\n"
+        % (cluster_id.encode("ascii"), index)
+    )
+
+
+def unavailable_response(error: Unavailable, cluster_id: str) -> Response:
+    """
+    Make the response for a request that has no outcome: always 5xx, as it may still
+    take effect.
+    """
+    cause = f"etcdserver: {error.reason.value}"
+    return error_response(
+        RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause), cluster_id
+    )

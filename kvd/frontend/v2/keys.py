@@ -1,0 +1,386 @@
+"""``/v2/keys``: reads, writes and watches keys."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.value_class import ValueClass
+from kvd.errors import KvdError, RequestError, Unavailable, invariant
+from kvd.frontend.admin.request_counts import RequestCounts
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.v2.authorization import ONLY_V3, Authorization
+from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
+from kvd.frontend.v2.key_responses import (
+    ERRORS,
+    UNAUTHORISED,
+    KeyAnswers,
+    error_response,
+    unavailable_response,
+)
+from kvd.frontend.v2.watches import Watches
+from kvd.net.http.common_responses import INTERNAL_ERROR, method_not_allowed
+from kvd.net.http.exchange import Answer, PendingAnswer, Request, Response, chainable
+from kvd.net.http.long_forms import LONG_BYTES, read_long_form
+from kvd.net.http.slices import SliceQueue
+from kvd.replica.node.interfaces import Applied
+from kvd.store.v2.auth import INSUFFICIENT
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.events import Event
+from kvd.store.v2.expiry import expiration_from_ttl
+
+_log: Final = Logger(__name__)
+Reply: TypeAlias = Answer | Deferred[Answer] | PendingAnswer
+PREFIX: Final = "/v2/keys"
+_ALLOWED: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
+_NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
+
+
+class _KeysRequest(ValueClass):
+    """A parsed keys request; ``began`` in the clock's seconds."""
+
+    __slots__ = ("method", "path", "params", "began")
+
+    def __init__(self, method: str, path: str, params: KeyParams, began: float) -> None:
+        self.method: Final = method
+        self.path: Final = path
+        self.params: Final = params
+        self.began: Final = began
+
+
+class Keys:
+    """The keys API of one member."""
+
+    def __init__(
+        self,
+        member: ServedMember,
+        *,
+        authorization: Authorization,
+        watches: Watches,
+        counts: RequestCounts,
+        slices: SliceQueue,
+    ) -> None:
+        config = member.config
+        self._member = member.node
+        self._counts = counts
+        self._received = counts.received
+        self._taken_seconds = counts.taken_seconds
+        self._seconds = member.clock.seconds
+        self._store = member.v2
+        self._auth = member.auth
+        self._authorization = authorization
+        self._watches = watches
+        self._paths = PathLimits(
+            depth_max=config.path_depth_max, bytes_max=config.path_bytes_max
+        )
+        self._wall_time_ns = member.wall_time_ns
+        self._slices = slices
+        self._cluster_id = f"{member.node.cluster_id:x}"
+        self._answers = KeyAnswers(member, slices)
+        self._first_headers = (
+            b"Content-Type: application/json\r\n"
+            b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
+        )
+        # The headers that were built last, and the indexes and the term that they show.
+        self._headers = b""
+        self._etcd_index = self._raft_index = self._raft_term = -1
+
+    def answer(self, request: Request) -> Reply:
+        """Handle any request for keys."""
+        method = request.method
+        if method not in _ALLOWED:
+            return method_not_allowed(_ALLOWED)
+        if len(request.body) > LONG_BYTES:
+            reading = read_long_form(self._slices, request)
+            return reading.addCallback(lambda read: chainable(self.answer(read)))
+        began = self._seconds()
+        try:
+            params = read_params(request)
+            path = request.path[len(PREFIX) :].removesuffix("/") or "/"
+            if len(path) > self._paths.usual:
+                self._paths.check(path)
+        except RequestError as error:
+            return self._answers.error(error)
+        auth = self._auth
+        # Every keys request looks at etcd's auth switch.
+        self._store.stats.count_get(ok=auth.written)
+        if method == "GET" and not (auth.enabled or params.quorum or params.wait):
+            self._received["GET"] += 1  # the usual request, without further ado
+            return self._read("GET", path, params, began)
+        parsed = _KeysRequest(method, path, params, began)
+        if params.quorum and method == "GET":
+            return self._quorum_get(request, parsed)
+        if auth.enabled:
+            return self._authenticate(request, parsed)
+        if method in {"GET", "HEAD"}:
+            return self._carry_out(request, parsed, None)
+        if self._authorization.protects_writes:
+            return self._authenticate(request, parsed)
+        self._received[method] += 1
+        return self._write(request, parsed, None)
+
+    def _write(
+        self, request: Request, parsed: _KeysRequest, principal: Principal | None
+    ) -> Reply:
+        """
+        Write, without a Deferred: that takes long.
+
+        :param principal: None if authentication is off.
+        """
+        method = parsed.method
+        try:
+            body = self._encode(parsed, principal, slash=request.path.endswith("/"))
+        except RequestError as error:
+            return self._refused(method, error)
+        write = _PendingWrite(self, parsed)
+        try:
+            proposal = self._member.propose_for(
+                write, "v2", body, request.apply_observer()
+            )
+        except (RequestError, Unavailable) as error:
+            return self._unanswered(error, method)
+        write.answer = PendingAnswer(partial(self._member.forget, proposal))
+        return write.answer
+
+    def _authenticate(
+        self, request: Request, parsed: _KeysRequest
+    ) -> Answer | Deferred[Answer]:
+        """Find the user of a request, which may take a while, then check its rights."""
+        principal = self._authorization.authenticate(request)
+        if not isinstance(principal, Deferred):
+            return self._authorize(principal, request, parsed)
+        answer: Deferred[Answer] = principal.addCallback(
+            self._authorize, request, parsed
+        )
+        return answer.addErrback(self._failed, parsed.method)
+
+    def _authorize(
+        self, principal: Principal | None, request: Request, parsed: _KeysRequest
+    ) -> Answer | Deferred[Answer]:
+        allowed = self._authorization.allows(
+            principal,
+            request.path[len(PREFIX) :],
+            write=parsed.method not in {"GET", "HEAD"},
+            recursive=parsed.params.recursive,
+        )
+        if principal is not None:
+            request.user = principal.user
+        is_on = self._auth.enabled
+        if allowed:
+            # The log knows users of v2 only.
+            return self._carry_out(request, parsed, principal if is_on else None)
+        refused = RequestError(UNAUTHORISED, INSUFFICIENT if is_on else ONLY_V3)
+        return error_response(refused, self._cluster_id)
+
+    def _carry_out(
+        self, request: Request, parsed: _KeysRequest, principal: Principal | None
+    ) -> Answer | Deferred[Answer]:
+        """
+        Read, watch or write.
+
+        :param principal: None if authentication is off.
+        """
+        method, path, params = parsed.method, parsed.path, parsed.params
+        if method == "GET":
+            if params.quorum:
+                if principal is not None and not params.wait:
+                    self._received["QGET"] += 1  # refused requests are not counted
+                return self._read("QGET", path, params, parsed.began)
+            if params.wait:
+                return self._watch(path, params)
+        self._received[method] += 1
+        if method in {"GET", "HEAD"}:
+            return self._read(method, path, params, parsed.began)
+        return chainable(self._write(request, parsed, principal))
+
+    def _read(
+        self, method: str, path: str, params: KeyParams, began: float
+    ) -> Answer | Deferred[Answer]:
+        try:
+            event = self._store.get(
+                path, recursive=params.recursive, sorted=params.sorted
+            )
+        except RequestError as error:
+            return self._refused(method, error)
+        answer = self._answers.event(
+            200,
+            self._raft_headers(event.etcd_index),
+            event,
+            bodiless=method == "HEAD",
+        )
+        self._taken_seconds[method].observe(self._seconds() - began)
+        return answer
+
+    def _quorum_get(self, request: Request, parsed: _KeysRequest) -> Deferred[Answer]:
+        """Read once the read index is confirmed; rights are checked then, too."""
+        if not (parsed.params.wait or self._auth.enabled):
+            self._received["QGET"] += 1
+
+        def confirmed(_index: int) -> Answer | Deferred[Answer]:
+            if self._auth.enabled:
+                return self._authenticate(request, parsed)
+            return self._carry_out(request, parsed, None)
+
+        answer: Deferred[Answer] = self._member.read_index().addCallback(confirmed)
+        return answer.addErrback(self._failed, "QGET")
+
+    def _watch(self, path: str, params: KeyParams) -> Answer | Deferred[Answer]:
+        try:
+            return self._watches.open(
+                path,
+                recursive=params.recursive,
+                stream=params.stream,
+                since=params.wait_index,
+                headers=self._raft_headers,
+            )
+        except RequestError as error:
+            return self._refused("GET", error)
+
+    def _encode(
+        self, parsed: _KeysRequest, principal: Principal | None, *, slash: bool
+    ) -> bytes:
+        """
+        Encode a write for the log.
+
+        :raises RequestError: it cannot be one.
+        """
+        params = parsed.params
+        ttl = params.ttl
+        command = Command(
+            _operation(parsed.method, params),
+            parsed.path,
+            params.value,
+            params.dir,
+            None if ttl is None else expiration_from_ttl(self._wall_time_ns(), ttl),
+            params.refresh,
+            params.prev_value,
+            params.prev_index,
+            params.recursive,
+            by=principal,
+            slash=slash,
+        )
+        return encode_command(command)
+
+    def applied(
+        self, applied: Applied, parsed: _KeysRequest
+    ) -> Answer | Deferred[Answer]:
+        """Answer a write that was applied."""
+        event = applied.value
+        method = parsed.method
+        if isinstance(event, Event):
+            self._taken_seconds[method].observe(self._seconds() - parsed.began)
+            action = event.action
+            created = action == "create" or (action == "set" and event.prev is None)
+            status = 201 if created else 200
+            headers = self._raft_headers(event.etcd_index)
+            if parsed.params.no_value_on_success and action in _NO_VALUE_ACTIONS:
+                body = b'{"action":"%b"}\n' % action.encode("ascii")
+                return Response(status, headers, body)
+            return self._answers.event(status, headers, event)
+        invariant(
+            isinstance(event, RequestError),
+            "a v2 write returned neither an event nor an error",
+        )
+        assert isinstance(event, RequestError)  # noqa: S101 -- for the type checker
+        return self._refused(method, event)
+
+    def _failed(self, failure: Failure, method: str) -> Answer:
+        error = failure.value
+        if isinstance(error, RequestError | Unavailable):
+            return self._unanswered(error, method)
+        return failure  # type: ignore[return-value]  # a failure goes on as such
+
+    def _unanswered(self, error: RequestError | Unavailable, method: str) -> Answer:
+        """Word the reason why a member has no answer."""
+        response = (
+            error_response(error, self._cluster_id)
+            if isinstance(error, RequestError)
+            else unavailable_response(error, self._cluster_id)
+        )
+        self._counts.count_failed(method, response.status)
+        return response
+
+    def failed(self, error: KvdError, method: str) -> Answer:
+        """Answer a write that the log did not answer."""
+        if isinstance(error, RequestError | Unavailable):
+            return self._unanswered(error, method)
+        _log.error("internal error while handling a v2 write: {error}", error=error)
+        return INTERNAL_ERROR
+
+    def _refused(self, method: str, error: RequestError) -> Answer | Deferred[Answer]:
+        self._counts.count_failed(method, ERRORS[error.code][0])
+        return self._answers.error(error)
+
+    def _raft_headers(self, etcd_index: int) -> bytes:
+        """Headers of an answer: those of the last one, unless something was written."""
+        member = self._member
+        index, term = member.commit_index, member.applied_term
+        if (
+            index != self._raft_index
+            or etcd_index != self._etcd_index
+            or term != self._raft_term
+        ):
+            self._etcd_index = etcd_index
+            self._raft_index = index
+            self._raft_term = term
+            self._headers = (
+                b"%bX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
+                % (self._first_headers, etcd_index, index, term)
+            )
+        return self._headers
+
+
+class _PendingWrite:
+    """A write on its way through the log, and back to its client."""
+
+    answer: PendingAnswer
+
+    def __init__(self, keys: Keys, parsed: _KeysRequest) -> None:
+        self._keys: Final = keys
+        self._parsed: Final = parsed
+
+    def applied(self, applied: Applied) -> None:
+        """See ``ProposalListener``."""
+        try:
+            answer = self._keys.applied(applied, self._parsed)
+        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+            _log.failure(
+                "internal error while handling a {method} request",
+                method=self._parsed.method,
+            )
+            answer = INTERNAL_ERROR
+        # Response is tested first: most answers are one, and the test for a Deferred is slow.
+        if isinstance(answer, Response) or not isinstance(answer, Deferred):
+            self.answer.give(answer)
+        else:
+            answer.addCallbacks(self.answer.give, self._not_rendered)
+
+    def _not_rendered(self, failure: Failure) -> None:
+        _log.failure(
+            "internal error while handling a {method} request",
+            failure,
+            method=self._parsed.method,
+        )
+        self.answer.give(INTERNAL_ERROR)
+
+    def failed(self, error: KvdError) -> None:
+        """See ``ProposalListener``."""
+        self.answer.give(self._keys.failed(error, self._parsed.method))
+
+
+def _operation(method: str, params: KeyParams) -> Op:
+    """Find the operation that a write asks for by its method and parameters."""
+    compares = params.prev_value is not None or params.prev_index > 0
+    if method == "PUT":
+        if params.prev_exist is False:
+            return Op.CREATE
+        if compares:
+            return Op.COMPARE_AND_SWAP
+        return Op.UPDATE if params.prev_exist else Op.SET
+    if method == "POST":
+        return Op.CREATE_IN_ORDER
+    return Op.COMPARE_AND_DELETE if compares else Op.DELETE

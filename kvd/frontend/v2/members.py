@@ -1,0 +1,245 @@
+"""
+``/v2/members`` and ``/v2/machines``: lists and changes the members of the cluster.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from klein import Klein
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web import server
+from twisted.web.resource import IResource
+from werkzeug.exceptions import MethodNotAllowed
+
+from kvd.base.gocompat import json_struct
+from kvd.base.gocompat.urls import BadUrlError, peer_urls
+from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.frontend.admin.membership import Membership
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.v2.authorization import Authorization
+from kvd.net.http import common_responses
+from kvd.net.http.chunked_body import TOO_LARGE
+from kvd.net.http.exchange import Reply, Request, Response
+from kvd.net.http.json_text import encode, quoted
+from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
+from kvd.store.membership.members import MemberRecord, RefusalReason, RefusedChange
+from kvd.store.v2.commands import Principal
+
+_JSON_TYPE = "application/json"
+_BODY: json_struct.Struct = {"peerURLs": list}
+_ID = re.compile(r"(?!\Z)0*+([0-9a-fA-F]{0,16})", re.ASCII)
+ALLOWED = ("GET", "POST", "DELETE", "PUT")
+_CONFLICTS = {
+    RefusalReason.ID_EXISTS: "membership: ID exists",
+    RefusalReason.PEER_URL_EXISTS: "membership: peerURL exists",
+}
+
+
+class MembersApi:
+    """
+    The Klein application mounted at ``/v2/members``.
+
+    As in etcd, the response to a failed change does not say why; the log does.
+    """
+
+    app = Klein()
+    _log = Logger()
+
+    def __init__(self, member: ServedMember, authorization: Authorization) -> None:
+        self._member = member
+        self._authorization = authorization
+        self._membership = Membership(
+            member=member.node,
+            wall_time_ns=member.wall_time_ns,
+            join_as_voter=member.config.join_as_voter,
+        )
+
+    @app.route("/", methods=["GET"])
+    @endpoint
+    def list_members(self, _request: server.Request) -> Response:
+        """List all members."""
+        shown = ",".join(map(_member_json, self._member.cluster.members()))
+        return self._json(200, f'{{"members":[{shown}]}}\n')
+
+    @app.route("/<path:name>", methods=["GET"])
+    @endpoint
+    def get_member(self, _request: server.Request, name: str) -> Response:
+        """Show the leader. As in etcd, other members cannot be read individually."""
+        if name != "leader":
+            return self._message(404, "Not found")
+        leader = self._member.cluster.member(self._member.node.status().leader)
+        if leader is None:
+            return self._message(503, "During election")
+        return self._json(200, f"{_member_json(leader)}\n")
+
+    @app.route("/", methods=["POST", "PUT", "DELETE"])
+    @app.route("/<path:member_id>", methods=["POST", "PUT", "DELETE"])
+    @endpoint
+    def change_member(self, request: server.Request, member_id: str = "") -> Reply:
+        """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
+        asked = parsed(request)
+
+        def change(by: Principal) -> Deferred[Response]:
+            who = f"{by.user or 'a client'} at {asked.client.address}"
+            return Deferred.fromCoroutine(self._change(asked, member_id, who))
+
+        return self._authorization.as_root(asked, change)
+
+    @app.handle_errors(MethodNotAllowed)
+    def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002 -- Klein's signature
+        """List the allowed methods in etcd's order."""
+        return ResponseResource(common_responses.method_not_allowed(ALLOWED))
+
+    app.handle_errors(default_errors)
+
+    def machines(self) -> Response:
+        """Handle ``/v2/machines``: all client URLs, for old clients."""
+        urls = sorted(
+            url
+            for member in self._member.cluster.members()
+            for url in member.client_urls
+        )
+        return common_responses.sniffed_text(encode(", ".join(urls)))
+
+    # -- changes ------------------------------------------------------------------------
+
+    async def _change(self, request: Request, rest: str, who: str) -> Response:
+        """
+        Answer once a change is applied, or has failed.
+
+        :param who: the client, in words for the log.
+        """
+        method = request.method
+        if not rest and method != "POST":
+            return common_responses.plain_error(
+                405, "Method Not Allowed", self._member.cluster_header
+            )
+        depth_max = self._member.config.json_depth_max
+        try:
+            member_id = 0 if method == "POST" else read_member_id(rest)
+            urls = () if method == "DELETE" else read_peer_urls(request, depth_max)
+        except BadFormError as error:
+            return self._message(error.status, error.text)
+        membership = self._membership.observed_by(request.apply_observer())
+        try:
+            if method == "POST":
+                what = f"request from {who} to add a member at {','.join(urls)}"
+                changed = await membership.add(urls)
+            elif method == "PUT":
+                what = (
+                    f"request from {who} to change the peer URLs of member "
+                    f"{member_id:x} to {','.join(urls)}"
+                )
+                changed = await membership.move(member_id, urls)
+            else:
+                what = f"request from {who} to remove member {member_id:x}"
+                changed = await membership.remove(member_id)
+        except (ReconfigurationRefused, Unavailable) as error:
+            return self._internal_error(what, _why(error))
+        if isinstance(changed, RefusedChange):
+            if method == "DELETE" and changed.reason is RefusalReason.REMOVED:
+                return self._message(410, f"Member permanently removed: {member_id:x}")
+            return self._refused(changed, what)
+        if method == "POST":
+            return self._json(201, f"{_member_json(changed)}\n")
+        return Response(204, self._member.cluster_header, b"", framed=False)
+
+    def _refused(self, refused: RefusedChange, what: str) -> Response:
+        """
+        Response to a change that every member refused alike, so that nothing was
+        changed.
+        """
+        if refused.reason in _CONFLICTS:
+            return self._message(409, _CONFLICTS[refused.reason])
+        if refused.reason is RefusalReason.NOT_FOUND:
+            return self._message(404, f"No such member: {refused.member_id:x}")
+        return self._internal_error(what, refused.reason.value)
+
+    def _internal_error(self, what: str, why: str) -> Response:
+        self._log.warn("{what} failed: {why}", what=what, why=why)
+        return self._message(500, "Internal Server Error")
+
+    def _message(self, status: int, text: str) -> Response:
+        return common_responses.message(status, text, self._member.cluster_header)
+
+    def _json(self, status: int, document: str) -> Response:
+        return Response(
+            status,
+            common_responses.JSON + self._member.cluster_header,
+            encode(document),
+        )
+
+
+def _why(error: BaseException) -> str:
+    may_be_done = isinstance(error, Unavailable) and error.may_take_effect
+    return (
+        f"{error}; "
+        f"{'it may still take effect' if may_be_done else 'nothing was changed'}"
+    )
+
+
+def _member_json(member: MemberRecord) -> str:
+    return (
+        f'{{"id":"{member.member_id:x}","name":{quoted(member.name)},'
+        f'"peerURLs":{_list_json(member.peer_urls)},'
+        f'"clientURLs":{_list_json(member.client_urls)}}}'
+    )
+
+
+def _list_json(texts: Iterable[str]) -> str:
+    return "[" + ",".join(quoted(text) for text in texts) + "]"
+
+
+# -- requests that add, move or remove members ----------------------------------------------
+
+
+class BadFormError(Exception):
+    """
+    Raised for a request that cannot be carried out as it stands; the text is for the
+    client.
+    """
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+        self.text = text
+
+
+def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
+    """
+    Read a member's peer URLs from the body, in order.
+
+    :raises BadFormError: for the first thing that is wrong.
+    """
+    shown = request.block.get(b"content-type").decode("utf-8", "surrogateescape")
+    kind = shown
+    if ";" in shown:
+        kind = shown.partition(";")[0].strip().lower()
+    if kind != _JSON_TYPE:
+        raise BadFormError(415, f"Bad Content-Type {kind}, accept {_JSON_TYPE}")
+    if request.form_problem == TOO_LARGE:
+        raise BadFormError(413, "request body too large")
+    if request.form_problem:
+        raise BadFormError(400, request.form_problem)
+    try:
+        document = json_struct.read(request.body, depth_max=depth_max)
+        given = json_struct.fields_of(document, _BODY).get("peerURLs")
+        return peer_urls(given or ())
+    except (json_struct.BadDocumentError, BadUrlError) as error:
+        raise BadFormError(400, str(error)) from error
+
+
+def read_member_id(text: str) -> int:
+    """
+    Parse the member id in a path.
+
+    :raises BadFormError: it is none, so no member has it.
+    """
+    found = _ID.fullmatch(text)
+    if found is None:
+        raise BadFormError(404, f"No such member: {text}")
+    return int(found[1] or "0", 16)

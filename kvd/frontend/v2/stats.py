@@ -1,0 +1,133 @@
+"""``/v2/stats``: counters of the member, its followers and its store."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import attrs
+from klein import Klein
+from twisted.web.server import Request
+
+from kvd.base.gocompat import strings
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Response
+from kvd.net.http.json_text import encode, quoted, rfc3339_nano
+from kvd.net.http.resources import default_errors, endpoint
+from kvd.replica.node.raft_traffic import Latency, Rate
+
+_SECOND_NS = 1_000_000_000
+_COUNTERS = (
+    "getsSuccess",
+    "getsFail",
+    "setsSuccess",
+    "setsFail",
+    "deleteSuccess",
+    "deleteFail",
+    "updateSuccess",
+    "updateFail",
+    "createSuccess",
+    "createFail",
+    "compareAndSwapSuccess",
+    "compareAndSwapFail",
+    "compareAndDeleteSuccess",
+    "compareAndDeleteFail",
+    "expireCount",
+    "watchers",
+)
+
+
+@attrs.frozen
+class StatsApi:
+    """The Klein application mounted at ``/v2/stats``."""
+
+    app = Klein()
+
+    _member: ServedMember
+    _started_ns: int
+
+    @app.route("/self", methods=["GET"])
+    @endpoint
+    def myself(self, _request: Request) -> Response:
+        """Handle ``/v2/stats/self``: this member's role and traffic."""
+        member = self._member
+        status, traffic = member.node.status(), member.node.traffic
+        uptime_ns = 0
+        if status.leader:
+            uptime_ns = round(
+                (member.clock.seconds() - status.leader_since) * _SECOND_NS
+            )
+        state = "StateLeader" if status.is_leader else "StateFollower"
+        leader = f"{status.leader:x}" if status.leader else ""
+        return _json(
+            f'{{"name":{quoted(member.config.name)},"id":"{member.node.member_id:x}",'
+            f'"state":"{state}",'
+            f'"startTime":"{_local(self._started_ns)}",'
+            f'"leaderInfo":{{"leader":"{leader}",'
+            f'"uptime":"{strings.duration(uptime_ns)}",'
+            f'"startTime":"{_local(member.wall_time_ns() - uptime_ns)}"}},'
+            f"{self._appends('recv', traffic.received_appends)},"
+            f"{self._appends('send', traffic.sent_appends)}}}"
+        )
+
+    @app.route("/leader", methods=["GET"])
+    @endpoint
+    def leader(self, _request: Request) -> Response:
+        """
+        Handle ``/v2/stats/leader``: latencies of the followers; 403 if this member does
+        not lead.
+        """
+        if not self._member.node.status().is_leader:
+            return common_responses.message(403, "not current leader")
+        followers = {
+            f"{member_id:x}": _latency(latency)
+            for member_id, latency in self._member.node.traffic.followers.items()
+        }
+        document = {
+            "leader": f"{self._member.node.member_id:x}",
+            "followers": dict(sorted(followers.items())),
+        }
+        return _json(json.dumps(document, separators=(",", ":")))
+
+    @app.route("/store", methods=["GET"])
+    @endpoint
+    def store(self, _request: Request) -> Response:
+        """Handle ``/v2/stats/store``: operations on the v2 store."""
+        counted = zip(_COUNTERS, self._member.v2.stats.values(), strict=True)
+        return _json("{" + ",".join(f'"{name}":{n}' for name, n in counted) + "}")
+
+    app.handle_errors(default_errors)
+
+    def _appends(self, way: str, rate: Rate) -> str:
+        """Count and, unless 0, the rates of appends in one direction."""
+        packages, size = rate.rates(now=self._member.clock.seconds())
+        shown = [f'"{way}AppendRequestCnt":{rate.count}']
+        if packages:
+            shown.append(f'"{way}PkgRate":{packages!r}')
+        if size:
+            shown.append(f'"{way}BandwidthRate":{size!r}')
+        return ",".join(shown)
+
+
+def _local(time_ns: int) -> str:
+    """A time in this machine's time zone; etcd shows all its other times in UTC."""
+    offset_seconds = time.localtime(time_ns // _SECOND_NS).tm_gmtoff
+    return rfc3339_nano(time_ns, offset_seconds=offset_seconds)
+
+
+def _latency(latency: Latency) -> dict[str, dict[str, float]]:
+    return {
+        "latency": {
+            "current": latency.current,
+            "average": latency.average,
+            "standardDeviation": latency.standard_deviation,
+            "minimum": latency.minimum,
+            "maximum": latency.maximum,
+        },
+        "counts": {"fail": latency.fail, "success": latency.success},
+    }
+
+
+def _json(document: str) -> Response:
+    return Response(200, common_responses.JSON, encode(document))

@@ -1,0 +1,214 @@
+"""The Auth service: users and roles of the v3 API, and the tokens of users."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+import attrs
+from twisted.logger import Logger
+
+from kvd.frontend.admin.password_checks import Lane, PasswordChecks, lane_of
+from kvd.frontend.admin.passwords import (
+    ComparedPasswords,
+    hash_password,
+    matches,
+    unmatched_hash,
+)
+from kvd.frontend.v3.authorization import Authorize, Tokens
+from kvd.frontend.v3.calls import Caller, Encoded
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.accounts import ROOT, Accounts, Principal, permissions_of
+from kvd.store.mvcc.refusals import Refused
+from kvd.store.v2.auth import Auth as AuthOfV2
+
+_log: Final = Logger(__name__)
+_ROOTS_SHOWN: Final = 20
+_ATTEMPTS: Final = 5  # to issue a token, while users change
+_WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
+# The fields of an entry in the log, by the requests that they hold.
+_FIELDS: Final = {
+    each.message_type.name: each.name for each in pb.Request.DESCRIPTOR.fields
+}
+
+
+@attrs.define(kw_only=True, eq=False)
+class Auth:
+    """
+    Answers the calls of the Auth service.
+
+    :param authorize: checks reads; changes are checked where they are applied.
+    :param v2: the users of the v2 API; None: it is not served.
+    """
+
+    _context: ServiceContext
+    _tokens: Tokens
+    _checks: PasswordChecks
+    _known: ComparedPasswords
+    _authorize: Authorize
+    _v2: AuthOfV2 | None = None
+
+    # -- tokens ---------------------------------------------------------------------------
+
+    async def authenticate(
+        self, caller: Caller, request: pb.AuthenticateRequest
+    ) -> Encoded:
+        """Issue a token; once more if anything of the user changed during the check."""
+        for attempt in range(1, _ATTEMPTS + 1):
+            principal = await self._check_password(caller, request)
+            try:
+                token = await self._tokens.issue(principal)
+            except Refused as refused:
+                if (
+                    refused.refusal != refusals.AUTH_OLD_REVISION
+                    or attempt == _ATTEMPTS
+                ):
+                    raise
+            else:
+                break
+        response = pb.AuthenticateResponse(token=token)
+        return self._context.respond(response)
+
+    async def _check_password(
+        self, caller: Caller, request: pb.AuthenticateRequest
+    ) -> Principal:
+        """:raises Refused: the password is wrong, or authentication is off."""
+        await self._context.member.read_index()
+        accounts = self._context.store.accounts
+        if not accounts.enabled:
+            raise Refused(refusals.AUTH_NOT_ENABLED)
+        name, revision = request.name, accounts.revision
+        user = accounts.users.get(name)
+        if user is None:
+            password_hash = unmatched_hash(self._context.config.bcrypt_cost)
+        elif user.password_hash:
+            password_hash = user.password_hash.encode()
+        else:
+            raise Refused(refusals.NO_PASSWORD_USER)
+        lane = lane_of(caller.client.address, name)
+        password = request.password.encode()
+        if not self._known.has(password, password_hash):
+            is_right = await self._checks.run(
+                partial(matches, password, password_hash), lane
+            )
+            self._checks.record_result(lane, right=is_right)
+            if not is_right:
+                raise Refused(refusals.AUTH_FAILED)
+            self._known.add(password, password_hash)
+        return Principal(name, revision)
+
+    # -- changes --------------------------------------------------------------------------
+
+    async def _change(self, caller: Caller, request: pb.Message) -> Encoded:
+        if isinstance(request, _WITH_PASSWORDS):
+            await self._hash_password(caller, request)
+        field: dict[str, Any] = {_FIELDS[request.DESCRIPTOR.name]: request}
+        entry = pb.Request(**field)
+        was_enabled = self._context.store.accounts.enabled
+        done = await propose(self._context.member, caller, entry)
+        self._log_switch(caller, was_enabled)
+        return self._context.headers.field(done.revision)  # there are no other fields
+
+    auth_enable = auth_disable = _change
+    user_add = user_delete = user_change_password = _change
+    user_grant_role = user_revoke_role = _change
+    role_add = role_delete = role_grant_permission = role_revoke_permission = _change
+
+    def _log_switch(self, caller: Caller, was_enabled: bool) -> None:
+        """Log that authentication was turned on or off, if it was."""
+        accounts = self._context.store.accounts
+        user = caller.principal.user if caller.principal else "a client"
+        if was_enabled and not accounts.enabled:
+            _log.info("{user} disabled v3 authentication", user=user)
+        if accounts.enabled and not was_enabled:
+            _log.info("{user} enabled v3 authentication", user=user)
+            roots = (
+                name for name, each in accounts.users.items() if ROOT in each.roles
+            )
+            shown = ", ".join(islice(roots, _ROOTS_SHOWN))
+            _log.info("users with full access to the v3 API: {roots}", roots=shown)
+            if self._v2 is not None and not self._v2.enabled:
+                _log.info(
+                    "only v3 root users can write through the v2 API until you enable "
+                    "v2 authentication too (kvctl --username root auth enable); to "
+                    "disable the v2 API, set enable-v2: false"
+                )
+            root = accounts.users.get(ROOT)
+            if root is not None and not root.password_hash:
+                _log.warn(
+                    "the v3 root user has no password, so only a client with a "
+                    "certificate for root can disable authentication again"
+                )
+
+    async def _hash_password(
+        self,
+        caller: Caller,
+        request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest,
+    ) -> None:
+        """Put a hash in the place of the password: that is in no log and on no disk."""
+        password, request.password = request.password.encode(), ""
+        request.hashedPassword = ""
+        has_none = (
+            isinstance(request, pb.AuthUserAddRequest) and request.options.no_password
+        )
+        if not has_none:
+            request.hashedPassword = await self._checks.run(
+                partial(hash_password, password, self._context.config.bcrypt_cost),
+                Lane(caller.client.address, ""),
+            )
+
+    # -- reads ----------------------------------------------------------------------------
+
+    async def _read(self, caller: Caller, request: pb.Message) -> Accounts:
+        """
+        Get the newest state of all accounts.
+
+        :raises Refused: the caller may not see what it asks for.
+        """
+        await self._context.member.read_index()
+        self._authorize(caller, request)
+        return self._context.store.accounts
+
+    async def auth_status(self, _: Caller, _request: pb.AuthStatusRequest) -> Encoded:
+        await self._context.member.read_index()
+        accounts = self._context.store.accounts
+        response = pb.AuthStatusResponse(
+            enabled=accounts.enabled, authRevision=accounts.revision
+        )
+        return self._context.respond(response)
+
+    async def user_get(self, caller: Caller, request: pb.AuthUserGetRequest) -> Encoded:
+        user = (await self._read(caller, request)).users.get(request.name)
+        if user is None:
+            raise Refused(refusals.USER_NOT_FOUND)
+        response = pb.AuthUserGetResponse(roles=list(user.roles))
+        return self._context.respond(response)
+
+    async def user_list(
+        self, caller: Caller, request: pb.AuthUserListRequest
+    ) -> Encoded:
+        names = sorted((await self._read(caller, request)).users)
+        response = pb.AuthUserListResponse(users=names)
+        return self._context.respond(response)
+
+    async def role_get(self, caller: Caller, request: pb.AuthRoleGetRequest) -> Encoded:
+        grants = (await self._read(caller, request)).roles.get(request.role)
+        if grants is None:
+            raise Refused(refusals.ROLE_NOT_FOUND)
+        if request.role == ROOT:
+            shown = [pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")]
+        else:
+            shown = permissions_of(grants)
+        response = pb.AuthRoleGetResponse(perm=shown)
+        return self._context.respond(response)
+
+    async def role_list(
+        self, caller: Caller, request: pb.AuthRoleListRequest
+    ) -> Encoded:
+        names = sorted((await self._read(caller, request)).roles)
+        response = pb.AuthRoleListResponse(roles=names)
+        return self._context.respond(response)

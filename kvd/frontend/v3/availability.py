@@ -1,0 +1,173 @@
+"""Refuses the calls that a member cannot serve: without a leader, or as a learner."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from kvd.frontend.v3.calls import (
+    AnswerCall,
+    Caller,
+    Encoded,
+    OpenCall,
+    Reply,
+    RequestStream,
+    ResponseOutlet,
+    Rpcs,
+    gated,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.store.mvcc.messages import Message, Method, RangeRequest
+from kvd.store.mvcc.refusals import (
+    NO_LEADER,
+    NOT_SUPPORTED_FOR_LEARNER,
+    Refusal,
+    Refused,
+)
+
+PATIENCE_ELECTIONS: Final = 3
+"""Election timeouts without a leader after which running streams end."""
+
+ENDED_MAX: Final = 500
+"""Streams that end in one turn."""
+
+
+class Availability:
+    """
+    Refuses calls with ``hasleader: true`` while this member knows no leader, and ends their
+    streams when there was none for three election timeouts in a row.
+
+    The client then goes to another member, which may be on the better side of a partition.
+
+    A member that stays a learner refuses all but its status, copies of its store, and ranges
+    that may be out of date.
+
+    :param stays_learner: returns whether this member is such a learner at the moment.
+    """
+
+    def __init__(
+        self, context: ServiceContext, stays_learner: Callable[[], bool]
+    ) -> None:
+        self._member = context.member
+        self._stays_learner = stays_learner
+        self._clock = context.clock
+        self._seconds = PATIENCE_ELECTIONS * context.config.election_timeout / 1000
+        self._has_leader = False
+        self._call: IDelayedCall | None = None
+        self._streams: dict[_Stream, None] = {}
+
+    def start(self) -> None:
+        """Follow the member's leader."""
+        self._member.on_leader_changed(self._leader_changed)
+        self._leader_changed(self._member.status().leader)
+
+    def stop(self) -> None:
+        """Wait for no leader any more."""
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    def protect(self, rpcs: Rpcs) -> Rpcs:
+        """Refuse the calls of these methods that this member cannot serve."""
+        return gated(rpcs, answer=self._answer, open_=self._open)
+
+    def _check(self, method: Method, caller: Caller, request: object = None) -> None:
+        """:raises Refused: this member cannot serve the call."""
+        if (
+            self._stays_learner()
+            and "learner" not in method.traits
+            and not (isinstance(request, RangeRequest) and request.serializable)
+        ):
+            raise Refused(NOT_SUPPORTED_FOR_LEARNER)
+        if not self._has_leader and _wants_leader(caller):
+            raise Refused(NO_LEADER)
+
+    def _answer(
+        self, method: Method, answer: AnswerCall, caller: Caller, request: Message
+    ) -> Reply:
+        self._check(method, caller, request)
+        return answer(caller, request)
+
+    def _open(
+        self, method: Method, open_: OpenCall, caller: Caller, outlet: ResponseOutlet
+    ) -> RequestStream:
+        self._check(method, caller)
+        if not _wants_leader(caller):
+            return open_(caller, outlet)
+        stream = _Stream(outlet, self._streams)
+        try:
+            stream.requests = open_(caller, stream)
+        except Exception:
+            self._streams.pop(stream, None)
+            raise
+        return stream
+
+    def _leader_changed(self, leader: int) -> None:
+        self._has_leader = leader != 0
+        if self._has_leader:
+            self.stop()
+        elif self._call is None:
+            self._call = self._clock.callLater(self._seconds, self._end_streams)
+
+    def _end_streams(self) -> None:
+        """End some of the streams, and the others in the next turns."""
+        self._call = None
+        for stream in list(self._streams)[:ENDED_MAX]:
+            stream.refuse()
+        if self._streams:
+            self._call = self._clock.callLater(0, self._end_streams)
+
+
+class _Stream:
+    """
+    A stream that ends without a leader; stands between its service and its client.
+
+    :ivar requests: the service's side.
+    """
+
+    requests: RequestStream
+
+    def __init__(self, outlet: ResponseOutlet, running: dict[_Stream, None]) -> None:
+        self._outlet = outlet
+        self._running = running
+        running[self] = None
+
+    def refuse(self) -> None:
+        """End the call, whatever its service does."""
+        self.requests.stop()
+        self.end(NO_LEADER)
+
+    # -- ResponseOutlet -------------------------------------------------------------
+
+    @property
+    def blocked(self) -> bool:
+        return self._outlet.blocked
+
+    def send(self, response: Encoded) -> None:
+        self._outlet.send(response)
+
+    def end(self, refusal: Refusal | None = None) -> None:
+        if self._running.pop(self, self) is None:
+            self._outlet.end(refusal)
+
+    # -- RequestStream --------------------------------------------------------------
+
+    def received(self, request: Message) -> Deferred[None] | None:
+        return self.requests.received(request)
+
+    def half_closed(self) -> None:
+        self.requests.half_closed()
+
+    def resume(self) -> None:
+        self.requests.resume()
+
+    def stop(self) -> None:
+        self._running.pop(self, None)
+        self.requests.stop()
+
+
+def _wants_leader(caller: Caller) -> bool:
+    return caller.metadata.get("hasleader") == b"true"

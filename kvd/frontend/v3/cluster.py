@@ -1,0 +1,124 @@
+"""The Cluster service: lists and changes the members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+from twisted.logger import Logger
+
+from kvd.base.gocompat import urls
+from kvd.frontend.admin.membership import Changed, Membership
+from kvd.frontend.v3.calls import Caller, Encoded
+from kvd.frontend.v3.context import ServiceContext
+from kvd.store.membership.feature_level import STAYING_LEARNERS
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord, RefusalReason
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refused
+
+_log: Final = Logger(__name__)
+_REFUSALS: Final = {
+    RefusalReason.ID_EXISTS: refusals.MEMBER_EXIST,
+    RefusalReason.PEER_URL_EXISTS: refusals.PEER_URL_EXIST,
+    RefusalReason.NOT_FOUND: refusals.MEMBER_NOT_FOUND,
+    RefusalReason.REMOVED: refusals.MEMBER_NOT_FOUND,
+    RefusalReason.LAST_VOTER: refusals.MEMBER_NOT_ENOUGH_STARTED,
+    RefusalReason.UNDECODABLE: refusals.MEMBER_BAD_URLS,
+    RefusalReason.TOO_MANY_LEARNERS: refusals.TOO_MANY_LEARNERS,
+}
+
+
+@attrs.define(eq=False)
+class Cluster:
+    """
+    Answers the calls of the Cluster service.
+
+    The store's revision is in none of its responses, as in etcd.
+    """
+
+    _context: ServiceContext
+    _cluster: ClusterMachine
+    _membership: Membership
+
+    async def member_add(self, caller: Caller, request: pb.MemberAddRequest) -> Encoded:
+        peer_urls = _peer_urls(request.peerURLs)
+        stays_learner = request.isLearner
+        if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
+            raise Refused(refusals.NOT_CAPABLE)
+        added = _checked(
+            await self._changes(caller).add(peer_urls, stays_learner=stays_learner)
+        )
+        if stays_learner:
+            _log.info(
+                "added member {member_id:x} as a learner, which replicates data but "
+                "does not vote; to promote it, run: etcdctl member promote "
+                "{member_id:x}",
+                member_id=added.member_id,
+            )
+        return self._respond(pb.MemberAddResponse, member=_shown(added))
+
+    async def member_remove(
+        self, caller: Caller, request: pb.MemberRemoveRequest
+    ) -> Encoded:
+        _checked(await self._changes(caller).remove(request.ID))
+        return self._respond(pb.MemberRemoveResponse)
+
+    async def member_update(
+        self, caller: Caller, request: pb.MemberUpdateRequest
+    ) -> Encoded:
+        peer_urls = _peer_urls(request.peerURLs)
+        _checked(await self._changes(caller).move(request.ID, peer_urls))
+        return self._respond(pb.MemberUpdateResponse)
+
+    async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
+        if request.linearizable:
+            await self._context.member.read_index()
+        return self._respond(pb.MemberListResponse)
+
+    async def member_promote(
+        self, caller: Caller, request: pb.MemberPromoteRequest
+    ) -> Encoded:
+        await self._context.member.read_index()
+        record = self._cluster.member(request.ID)
+        if record is None:
+            raise Refused(refusals.MEMBER_NOT_FOUND)
+        if not record.learner:
+            raise Refused(refusals.MEMBER_NOT_LEARNER)
+        _checked(await self._changes(caller).promote(request.ID))
+        return self._respond(pb.MemberPromoteResponse)
+
+    def _changes(self, caller: Caller) -> Membership:
+        return self._membership.observed_by(caller.apply_observer())
+
+    def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
+        """Encode a response, with all members beside its other fields."""
+        members = [_shown(record) for record in self._cluster.members()]
+        return self._context.headers.encode(0, kind(members=members, **others))
+
+
+def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
+    """:raises Refused: there is none, or one that no member can have."""
+    try:
+        return urls.peer_urls(given)
+    except urls.BadUrlError:
+        raise Refused(refusals.MEMBER_BAD_URLS) from None
+
+
+def _checked(changed: Changed) -> MemberRecord:
+    """:raises Refused: nothing was changed."""
+    if isinstance(changed, MemberRecord):
+        return changed
+    raise Refused(_REFUSALS[changed.reason])
+
+
+def _shown(record: MemberRecord) -> pb.Member:
+    return pb.Member(
+        ID=record.member_id,
+        name=record.name,
+        peerURLs=list(record.peer_urls),
+        clientURLs=list(record.client_urls),
+        isLearner=record.learner,
+    )

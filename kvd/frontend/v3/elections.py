@@ -1,0 +1,194 @@
+"""The Election service: clients elect one of them as their leader."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import lru_cache
+from typing import Final
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    LongMessage,
+    RequestStream,
+    ResponseOutlet,
+)
+from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.key_responses import in_a_row, nested
+from kvd.frontend.v3.service_client import ServiceClient
+from kvd.frontend.v3.waiting_line import WaitingLine, end_of, first_of, is_created_at
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refused
+
+_SHARED_RECORDS: Final = 4
+
+
+class Elections:
+    """Answers the calls of the Election service."""
+
+    def __init__(self, client: ServiceClient) -> None:
+        self._client: Final = client
+
+    def observe(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
+        return _Observation(self._client, caller, outlet)
+
+    async def campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
+        """Answer once the client leads."""
+        line = WaitingLine(self._client, caller, request.name)
+        place = await line.join(lease=request.lease, value=request.value)
+        leader = pb.LeaderKey(
+            name=request.name, key=place.key, rev=place.revision, lease=place.lease
+        )
+        if place.value != request.value:
+            await self._put(caller, leader, request.value)
+        header = await line.wait(place)
+        return pb.CampaignResponse(header=header, leader=leader).SerializeToString()
+
+    async def proclaim(self, caller: Caller, request: pb.ProclaimRequest) -> Encoded:
+        leader = _leader_of(request)
+        header = await self._put(caller, leader, request.value)
+        return pb.ProclaimResponse(header=header).SerializeToString()
+
+    async def _put(
+        self, caller: Caller, leader: pb.LeaderKey, value: bytes
+    ) -> pb.ResponseHeader:
+        """
+        Change the value of a candidate.
+
+        :raises Refused: it is none any more.
+        """
+        put = pb.PutRequest(key=leader.key, value=value, lease=leader.lease)
+        response = await self._client.transact(
+            caller,
+            pb.TxnRequest(
+                compare=[is_created_at(leader.key, leader.rev)],
+                success=[pb.RequestOp(request_put=put)],
+            ),
+        )
+        if not response.succeeded:
+            raise Refused(refusals.ELECTION_NOT_LEADER)
+        return response.header
+
+    async def leader(self, caller: Caller, request: pb.LeaderRequest) -> Encoded:
+        found = await self._client.find(caller, first_of(request.name))
+        if not found.kvs:
+            raise Refused(refusals.ELECTION_NO_LEADER)
+        response = pb.LeaderResponse(header=found.header, kv=found.kvs[0])
+        return response.SerializeToString()
+
+    async def resign(self, caller: Caller, request: pb.ResignRequest) -> Encoded:
+        leader = _leader_of(request)
+        line = WaitingLine(self._client, caller, leader.name)
+        header = await line.leave(key=leader.key, revision=leader.rev)
+        return pb.ResignResponse(header=header).SerializeToString()
+
+
+def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+    """:raises Refused: the request has none."""
+    if not request.HasField("leader"):
+        raise Refused(refusals.ELECTION_NO_KEY)
+    return request.leader
+
+
+@lru_cache(_SHARED_RECORDS)
+def _shared(record: bytes) -> bytes:
+    """Find the first of equal records, which all observers of an election are sent."""
+    return record
+
+
+class _Observation:
+    """Tells a client who leads, and each change of the leader or of its value."""
+
+    def __init__(
+        self, client: ServiceClient, caller: Caller, outlet: ResponseOutlet
+    ) -> None:
+        self._client: Final = client
+        self._caller: Final = caller
+        self._outlet: Final = outlet
+        self._running: Deferred[None] | None = None
+        self._room: Deferred[None] | None = None
+
+    # -- RequestStream ------------------------------------------------------------------
+
+    def received(self, request: pb.LeaderRequest) -> Deferred[None] | None:
+        self._running = Deferred.fromCoroutine(self._run(request.name))
+        self._running.addErrback(self._failed)
+        return None
+
+    def half_closed(self) -> None: ...
+
+    def resume(self) -> None:
+        room, self._room = self._room, None
+        if room is not None:
+            room.callback(None)
+
+    def stop(self) -> None:
+        running, self._running = self._running, None
+        if running is not None:
+            running.cancel()
+
+    # -- the leaders ----------------------------------------------------------------------
+
+    async def _run(self, name: bytes) -> None:
+        while True:
+            header, key = await self._find_leader(name)
+            await self._has_room()
+            after = header.revision + 1
+            if key:
+                await self._follow(header, key, after)
+            else:
+                await self._await_candidate(name, after)
+
+    async def _find_leader(self, name: bytes) -> tuple[pb.ResponseHeader, bytes]:
+        """Tell who leads; returns the key, which is empty if nobody does."""
+        found = await self._client.find(self._caller, first_of(name))
+        header = pb.ResponseHeader()
+        header.CopyFrom(found.header)  # which keeps the whole response in memory
+        if not found.kvs:
+            return header, b""
+        self._tell(header, found.kvs[0])
+        return header, found.kvs[0].key
+
+    async def _follow(self, header: pb.ResponseHeader, key: bytes, after: int) -> None:
+        """Tell each new value of a leader, until its key is gone."""
+        watch = pb.WatchCreateRequest(key=key, start_revision=after)
+        with closing(self._client.watch(self._caller, watch)) as events:
+            while (event := await events.next()) is not None:
+                if event.type == event.DELETE:
+                    return
+                header.revision = event.kv.mod_revision
+                self._tell(header, event.kv)
+                del event  # the client may take its time
+                await self._has_room()
+
+    async def _await_candidate(self, name: bytes, after: int) -> None:
+        watch = pb.WatchCreateRequest(
+            key=name + b"/",
+            range_end=end_of(name),
+            start_revision=after,
+            filters=[pb.WatchCreateRequest.NODELETE],
+        )
+        with closing(self._client.watch(self._caller, watch)) as events:
+            await events.next()
+
+    def _tell(self, header: pb.ResponseHeader, record: pb.KeyValue) -> None:
+        head = pb.LeaderResponse(header=header).SerializeToString()
+        shared = _shared(record.SerializeToString())
+        leader = nested(b"\x12", LongMessage(len(shared), iter((shared,))))
+        self._outlet.send(in_a_row([head, leader]))
+
+    async def _has_room(self) -> None:
+        """Wait until the client takes more."""
+        if self._outlet.blocked:
+            self._room = Deferred()
+            await self._room
+
+    def _failed(self, failure: Failure) -> None:
+        if self._running is None and isinstance(failure.value, CancelledError):
+            return
+        self._running = None
+        self._outlet.end(refusal_for(failure, "observing an election"))

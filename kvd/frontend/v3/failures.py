@@ -1,0 +1,90 @@
+"""Refusals for requests that the log, or the member, did not answer."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.internet.defer import CancelledError
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.errors import (
+    ErrorCode,
+    ReconfigurationRefused,
+    RequestError,
+    Unavailable,
+    UnavailableReason,
+)
+from kvd.raft.messages import ChangeRefusal
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+_log: Final = Logger(__name__)
+_UNAVAILABLE: Final = {
+    UnavailableReason.TIMED_OUT: refusals.TIMEOUT,
+    UnavailableReason.LEADER_FAILURE: refusals.TIMEOUT_DUE_TO_LEADER_FAIL,
+    UnavailableReason.CONNECTION_LOST: refusals.TIMEOUT_DUE_TO_CONNECTION_LOST,
+    UnavailableReason.STOPPED: refusals.STOPPED,
+    UnavailableReason.NO_LEADER: refusals.NO_LEADER,
+    UnavailableReason.NO_SPACE: refusals.NO_SPACE,
+    UnavailableReason.DISK_FULL: refusals.DISK_FULL,
+    UnavailableReason.TOO_MANY_REQUESTS: refusals.TOO_MANY_REQUESTS,
+    UnavailableReason.FEATURE_LEVEL: refusals.NOT_CAPABLE,
+}
+
+# etcd's refusals for refused changes of members. The other reasons pass in a moment, and etcd has
+# no message for them.
+_RECONFIGURATION: Final = {
+    ChangeRefusal.NO_LEADER.value: refusals.NO_LEADER,
+    ChangeRefusal.LAST_VOTER.value: refusals.MEMBER_NOT_ENOUGH_STARTED,
+    ChangeRefusal.NOT_CAUGHT_UP.value: refusals.LEARNER_NOT_READY,
+    ChangeRefusal.UNHEALTHY.value: refusals.UNHEALTHY,
+    ChangeRefusal.NO_SPACE.value: refusals.DISK_FULL,
+}
+
+
+def refusal_of(error: BaseException | None) -> Refusal | None:
+    """
+    Word an error of a request for clients of v3; None: it is a fault of ours.
+
+    A fault belongs in the log, and its client gets the status ``INTERNAL``.
+    """
+    if isinstance(error, Refused):
+        return error.refusal
+    if isinstance(error, Unavailable):
+        return _UNAVAILABLE[error.reason]
+    if isinstance(error, ReconfigurationRefused):
+        known = _RECONFIGURATION.get(str(error))
+        return known or Refusal(Status.UNAVAILABLE, f"etcdserver: {error}")
+    if isinstance(error, RequestError):
+        if error.code == ErrorCode.INVALID_FORM:
+            return refusals.REQUEST_TOO_LARGE
+        # A request of a newer release: the machine does not take it yet.
+        return refusals.NOT_CAPABLE
+    if isinstance(error, CancelledError):
+        return refusals.CANCELED
+    return None
+
+
+def refusal_for(failure: Failure, doing: str) -> Refusal:
+    """
+    Word whatever a call has failed with; a fault of ours is logged.
+
+    :param doing: words for the log on what has failed, behind ``while``.
+    """
+    refusal = refusal_of(failure.value)
+    if refusal is None:
+        _log.failure("internal error while {doing}", failure, doing=doing)
+    return refusal or refusals.INTERNAL_ERROR
+
+
+def refuse(failure: Failure) -> Failure:
+    """
+    Make a failure the :class:`Refused` that transports expect; for ``addErrback``.
+
+    A fault of ours stays what it is.
+    """
+    refusal = refusal_of(failure.value)
+    if refusal is None:
+        return failure
+    raise Refused(refusal) from failure.value

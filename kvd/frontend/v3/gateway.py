@@ -1,0 +1,290 @@
+"""
+The JSON gateway: methods of the v3 API as paths of HTTP.
+
+A request is read into the message of its method, and the response is written as JSON; the
+services are those that gRPC calls.
+"""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from binascii import Error as BadBase64Error
+from binascii import a2b_base64
+from collections.abc import Generator
+from functools import partial
+from typing import Final, cast
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import (
+    HARMLESS,
+    BadBodyError,
+    Caller,
+    Encoded,
+    OpenCall,
+    Rpc,
+    Rpcs,
+    read_timeout,
+)
+from kvd.frontend.v3.gateway_errors import error_response, refusal_for
+from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream
+from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, long_body
+from kvd.frontend.v3.message_json import response_json, response_pieces
+from kvd.net.http import common_responses
+from kvd.net.http.chunked_body import TOO_LARGE
+from kvd.net.http.exchange import Answer, Client, Request, Response
+from kvd.net.http.long_responses import any_answer
+from kvd.net.http.port import HttpPort
+from kvd.net.http.slices import SliceQueue, run_in_slices
+from kvd.store.mvcc.messages import METHODS, Message, Method
+from kvd.store.mvcc.refusals import Refusal, Refused, Status, after_write
+
+PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
+"""Beginnings of all paths; clients of older releases have the other two."""
+
+NESTED_BYTES_MAX: Final = 4 << 20
+"""
+Maximum size of a response that has to be read as a whole before any of it is written, in
+one turn: a transaction with long ranges in it. So many small records take 20 ms.
+"""
+
+_TOO_LONG: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED,
+    "the response is too large for the JSON gateway; request fewer keys at a time, or "
+    "use gRPC",
+)
+_HEADERS: Final = common_responses.JSON + (
+    b"Grpc-Metadata-Content-Type: application/grpc\r\n"
+)
+_METADATA: Final = b"grpc-metadata-"
+_AUTHORIZATION: Final = b"authorization"
+
+# Each service is followed by its paths; ``path=Method`` where the method has another name.
+_TABLE: Final = """
+etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
+etcdserverpb.Watch watch
+etcdserverpb.Lease lease/grant=LeaseGrant lease/revoke=LeaseRevoke
+  lease/keepalive=LeaseKeepAlive lease/timetolive=LeaseTimeToLive
+  lease/leases=LeaseLeases kv/lease/revoke=LeaseRevoke
+  kv/lease/timetolive=LeaseTimeToLive kv/lease/leases=LeaseLeases
+etcdserverpb.Cluster cluster/member/add=MemberAdd cluster/member/remove=MemberRemove
+  cluster/member/update=MemberUpdate cluster/member/list=MemberList
+  cluster/member/promote=MemberPromote
+etcdserverpb.Maintenance maintenance/alarm maintenance/status maintenance/defragment
+  maintenance/hash maintenance/hashkv=HashKV maintenance/snapshot
+  maintenance/transfer-leadership=MoveLeader maintenance/downgrade
+etcdserverpb.Auth auth/enable=AuthEnable auth/disable=AuthDisable auth/status=AuthStatus
+  auth/authenticate auth/user/add=UserAdd auth/user/get=UserGet auth/user/list=UserList
+  auth/user/delete=UserDelete auth/user/changepw=UserChangePassword
+  auth/user/grant=UserGrantRole auth/user/revoke=UserRevokeRole auth/role/add=RoleAdd
+  auth/role/get=RoleGet auth/role/list=RoleList auth/role/delete=RoleDelete
+  auth/role/grant=RoleGrantPermission auth/role/revoke=RoleRevokePermission
+v3lockpb.Lock lock/lock lock/unlock
+v3electionpb.Election election/campaign election/proclaim election/leader
+  election/observe election/resign
+kvdpb.Migration kvd/import=ImportKeys
+"""
+
+
+def _read_table() -> dict[str, Method]:
+    methods = {}
+    service = ""
+    for word in _TABLE.split():
+        if "/" not in word and word != "watch":
+            service = word
+            continue
+        path, _, name = word.partition("=")
+        name = name or path.rpartition("/")[2].capitalize()
+        methods[path] = METHODS[f"/{service}/{name}"]
+    return methods
+
+
+_METHODS: Final = _read_table()
+
+
+@attrs.define(eq=False)
+class Gateway:
+    """Answers requests for all paths that begin with one of :data:`PREFIXES`."""
+
+    _rpcs: Rpcs
+    _port: HttpPort
+
+    def body_bytes_max(self, method: str, path: str) -> int:
+        """Bytes of a body that the route of a path takes; 0: none."""
+        called = _METHODS.get(_rest(path))
+        if method != "POST" or called is None:
+            return 0
+        # The requests of a stream are short, and read one by one.
+        if called.client_streams:
+            return LONG_BYTES
+        return 2 * self._port.settings.max_request_bytes  # it is base64
+
+    def may_write(self, path: str) -> bool:
+        """True if the method of a path may change something."""
+        called = _METHODS.get(_rest(path))
+        return called is not None and not called.traits & HARMLESS
+
+    def answer(self, request: Request) -> Answer | Deferred[Answer]:
+        """Handle a request."""
+        method = _METHODS.get(_rest(request.path))
+        if method is None:
+            return common_responses.plain_error(404, "Not Found")
+        if request.method != "POST":
+            return common_responses.plain_error(405, "Method Not Allowed")
+        try:
+            rpc = self._rpc(method)
+            # A certificate proves no name here, as in etcd.
+            caller = Caller(Client(request.client.address), _metadata(request))
+            seconds = _timeout_seconds(request)
+            _check_body(request)
+            call = self._answer if rpc.open is None else self._open
+            return call(rpc, caller, request, seconds)
+        except Refused as error:
+            return error_response(error.refusal)
+
+    def _rpc(self, method: Method) -> Rpc:
+        rpc = self._rpcs.get(method.path)
+        if rpc is None:
+            service, _, name = method.path[1:].partition("/")
+            text = f"unknown method {name} for service {service}"
+            raise Refused(Refusal(Status.UNIMPLEMENTED, text))
+        return rpc
+
+    # -- one request, one response ------------------------------------------------------
+
+    def _answer(
+        self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
+    ) -> Answer | Deferred[Answer]:
+        """:raises Refused: at once."""
+        method = rpc.method
+        body, request.body = request.body, b""
+        slices, kind = self._port.slices, method.request
+        if slices.has_time(len(body)):
+            message = JsonBody(body).next(kind) or kind()
+            answering = rpc.ask(caller, message)
+        else:
+            reading = run_in_slices(slices, _read_later(slices, kind, body))
+            answering = reading.addCallback(partial(rpc.ask, caller))
+        request.is_open_ended = "patient" in method.traits
+        if seconds is not None:
+            answering.addTimeout(seconds, self._port.clock, _timed_out)
+        written: Deferred[Answer] = answering.addCallback(partial(self._write, method))
+        return written.addErrback(partial(_failed, method.path))
+
+    def _write(self, method: Method, response: Encoded) -> Answer | Deferred[Answer]:
+        kind = method.response
+        if isinstance(response, bytes):
+            size = len(response)
+            if size <= SHORT_BYTES and self._port.slices.has_time(size):
+                return Response(200, _HEADERS, response_json(kind, response))
+        else:
+            size = response.size
+            if response.is_nested and size > NESTED_BYTES_MAX:
+                raise Refused(after_write(response.written_revision, _TOO_LONG))
+        pieces = response_pieces(kind, response)
+        return any_answer(self._port.slices, 200, _HEADERS, pieces, held_bytes=size)
+
+    # -- streams ------------------------------------------------------------------------
+
+    def _open(
+        self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
+    ) -> Deferred[Answer]:
+        """:raises Refused: the first request cannot be read."""
+        body, method = JsonBody(request.body), rpc.method
+        request.body = b""  # the connection keeps the request until the stream ends
+        stream = GatewayStream(method, _HEADERS, self._port.slices)
+        if method.client_streams:
+            first = _read_first(body, method)
+        else:
+            first = body.next(method.request) or method.request()
+            body = JsonBody(b"")
+        request.is_open_ended = True
+        if seconds is not None:
+            stream.deadline = self._port.clock.callLater(seconds, stream.expire)
+        stream.open(cast(OpenCall, rpc.open), caller, first, body)
+        return stream.answer
+
+
+def _rest(path: str) -> str:
+    """The path behind its prefix."""
+    return path[path.find("/", 1) + 1 :]
+
+
+def _metadata(request: Request) -> dict[str, bytes]:
+    """
+    Collect the metadata of a call from the header.
+
+    :raises Refused: a binary value is no base64.
+    """
+    metadata = {}
+    for field, value in request.block.fields:
+        if field == _AUTHORIZATION:
+            metadata["authorization"] = value
+        elif field.startswith(_METADATA):
+            name = field[len(_METADATA) :].decode("latin-1")
+            metadata[name] = _binary(name, value) if name.endswith("-bin") else value
+    return metadata
+
+
+def _binary(name: str, value: bytes) -> bytes:
+    try:
+        return a2b_base64(value + b"=" * (-len(value) % 4), strict_mode=True)
+    except BadBase64Error:
+        text = f"invalid binary header {name}: illegal base64 data"
+        raise Refused(Refusal(Status.INVALID_ARGUMENT, text)) from None
+
+
+def _timeout_seconds(request: Request) -> float | None:
+    """:raises Refused: the client's deadline is not written as gRPC wants it."""
+    given = request.block.get(b"grpc-timeout")
+    seconds = read_timeout(given)
+    if given and seconds is None:
+        text = f"invalid grpc-timeout: {given.decode('utf-8', 'replace')}"
+        raise Refused(Refusal(Status.INVALID_ARGUMENT, text))
+    return seconds
+
+
+def _check_body(request: Request) -> None:
+    """:raises Refused: it did not arrive."""
+    problem = request.form_problem
+    if problem == TOO_LARGE:
+        text = "the request body is too large"
+        raise Refused(Refusal(Status.RESOURCE_EXHAUSTED, text))
+    if problem:
+        raise Refused(Refusal(Status.INVALID_ARGUMENT, problem))
+
+
+def _read_first(body: JsonBody, method: Method) -> Message | None:
+    """
+    Read the first request of a stream; None: there is none.
+
+    :raises Refused: it is none. etcd has another status for it here.
+    """
+    try:
+        return body.next(method.request)
+    except BadBodyError as error:
+        raise Refused(Refusal(Status.UNKNOWN, str(error))) from None
+
+
+def _read_later(
+    slices: SliceQueue, kind: type[Message], data: bytes
+) -> Generator[None, None, Message]:
+    """Read a request that is long, or has come together with many others."""
+    body = JsonBody(data) if len(data) <= LONG_BYTES else (yield from long_body(data))
+    # The body, except for its long values, is parsed in one step.
+    slices.spend(len(data))
+    return (yield from body.next_in_steps(kind)) or kind()
+
+
+def _timed_out(result: object, _seconds: float) -> object:
+    """Word a cancelled call by its reason, its client's deadline, whatever it says itself."""
+    return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result
+
+
+def _failed(path: str, failure: Failure) -> Response:
+    return error_response(refusal_for(failure, path))

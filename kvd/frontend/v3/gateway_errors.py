@@ -1,0 +1,79 @@
+"""Errors of the JSON gateway, as etcd's gateway writes them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.failures import refusal_of
+from kvd.net.http.common_responses import JSON
+from kvd.net.http.exchange import Response
+from kvd.net.http.json_text import encode, quoted
+from kvd.net.http.response_framing import REASONS
+from kvd.store.mvcc.refusals import Refusal, Status
+
+_log: Final = Logger(__name__)
+
+DEADLINE_EXCEEDED: Final = Refusal(
+    Status.DEADLINE_EXCEEDED, "context deadline exceeded"
+)
+_INTERNAL: Final = Refusal(
+    Status.INTERNAL, "internal error; see the server log for details"
+)
+_HTTP: Final = {
+    Status.OK: 200,
+    Status.CANCELLED: 408,
+    Status.UNKNOWN: 500,
+    Status.INVALID_ARGUMENT: 400,
+    Status.DEADLINE_EXCEEDED: 504,
+    Status.NOT_FOUND: 404,
+    Status.ALREADY_EXISTS: 409,
+    Status.PERMISSION_DENIED: 403,
+    Status.RESOURCE_EXHAUSTED: 429,
+    Status.FAILED_PRECONDITION: 400,
+    Status.ABORTED: 409,
+    Status.OUT_OF_RANGE: 400,
+    Status.UNIMPLEMENTED: 501,
+    Status.INTERNAL: 500,
+    Status.UNAVAILABLE: 503,
+    Status.DATA_LOSS: 500,
+    Status.UNAUTHENTICATED: 401,
+}
+
+
+def error_response(refusal: Refusal) -> Response:
+    """Make the response of a call that was refused; clients read all three fields."""
+    text = quoted(refusal.text)
+    document = f'{{"error":{text},"message":{text},"code":{refusal.status:d}}}'
+    return Response(_HTTP[Status(refusal.status)], JSON, encode(document))
+
+
+def stream_error(refusal: Refusal) -> bytes:
+    """Make the last line of a stream that was refused; it has no line end."""
+    status = _HTTP[Status(refusal.status)]
+    return encode(
+        f'{{"error":{{"grpc_code":{refusal.status:d},"http_code":{status},'
+        f'"message":{quoted(refusal.text)},"http_status":"{REASONS[status]}"}}}}'
+    )
+
+
+def stream_error_response(refusal: Refusal) -> Response:
+    """Make the response of a stream that was refused before it had sent anything."""
+    return Response(_HTTP[Status(refusal.status)], JSON, stream_error(refusal))
+
+
+def refusal_for(failure: Failure, path: str) -> Refusal:
+    """Word whatever a call failed with; a fault of ours is logged."""
+    error = failure.value
+    if isinstance(error, DeferredTimeoutError):
+        return DEADLINE_EXCEEDED
+    refusal = refusal_of(error)
+    if refusal is None:
+        _log.failure(
+            "internal error while handling a request for {path}", failure, path=path
+        )
+        return _INTERNAL
+    return refusal

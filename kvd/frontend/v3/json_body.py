@@ -1,0 +1,390 @@
+"""
+Bodies of requests to the JSON gateway, read into messages.
+
+Long values are cut out of a long body before the rest is read, so that no turn of the
+reactor takes long::
+
+    {"key":"a2V5","value":"AAAA..."}  -->  {"key":"a2V5","value":-0e0}   and  AAAA...
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import Error as BadBase64Error
+from binascii import a2b_base64
+from collections.abc import Callable, Generator, Mapping
+from functools import cache
+from json import JSONDecoder
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from google.protobuf.descriptor import FieldDescriptor
+
+from kvd.frontend.v3.calls import BadBodyError
+from kvd.net.http.slices import SLICE_BYTES
+from kvd.store.mvcc.messages import Message
+
+LONG_BYTES: Final = 4 * SLICE_BYTES
+"""Maximum size of a body that is parsed at once; a longer one is parsed in steps."""
+
+MESSAGES_MAX: Final = 10_000
+"""Maximum number of messages in one request, nested or side by side."""
+
+DEPTH_MAX: Final = 60
+"""Messages inside of each other; protobuf itself reads a hundred."""
+
+# Length above which a value is cut out of a long body, to be decoded in steps.
+_CUT_OUT_BYTES: Final = 1 << 10
+_REST_BYTES_MAX: Final = 2 << 20  # of a long body without its long values
+_STRINGS_MAX: Final = 100_000  # in a long body
+_VALUES_MAX: Final = 100_000  # likewise, counted by commas and brackets
+_BLANKS: Final = re.compile(r"[ \t\r\n]*")
+_INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
+_NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
+_NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
+_ESCAPE_BYTES: Final = 6  # length of JSON's longest escape
+_BACKSLASHES_MAX: Final = 1000  # in a row, before a quote in a long body
+_FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
+
+
+class _Number(str):
+    """A number with a fraction or an exponent, as it was written."""
+
+    __slots__ = ()
+
+
+class _LongText(NamedTuple):
+    """The inside of a string that was cut out of a long body."""
+
+    data: bytes
+
+
+def _no_constant(name: str) -> None:
+    raise ValueError(name)
+
+
+_DECODER: Final = JSONDecoder(parse_float=_Number, parse_constant=_no_constant)
+_Later: TypeAlias = list[tuple[Message, str, bytes]]
+
+
+class JsonBody:
+    """
+    Reads the objects of a body one after the other.
+
+    :param long_texts: long texts that were cut out, by the text in their place.
+    """
+
+    def __init__(
+        self, data: bytes, long_texts: Mapping[str, _LongText] | None = None
+    ) -> None:
+        self._text = data.decode("utf-8", "replace")
+        self._at = 0
+        self._decoder = _DECODER
+        if long_texts:
+
+            def number(text: str) -> _LongText | _Number:
+                return long_texts.get(text) or _Number(text)
+
+            self._decoder = JSONDecoder(parse_float=number, parse_constant=_no_constant)
+
+    def next(self, kind: type[Message]) -> Message | None:
+        """
+        Read the next message; None at the end.
+
+        :raises BadBodyError: it is none.
+        """
+        message, later = self._next(kind)
+        for owner, name, data in later:
+            setattr(owner, name, _from_base64(data))
+        return message
+
+    def next_in_steps(
+        self, kind: type[Message]
+    ) -> Generator[None, None, Message | None]:
+        """Do what :meth:`next` does, in steps that take a short time each."""
+        message, later = self._next(kind)
+        left = SLICE_BYTES
+        for owner, name, data in later:
+            if len(data) > SLICE_BYTES:
+                setattr(owner, name, (yield from _long_value(data)))
+                continue
+            setattr(owner, name, _from_base64(data))
+            left -= len(data)
+            if left <= 0:
+                left = SLICE_BYTES
+                yield
+        return message
+
+    def _next(self, kind: type[Message]) -> tuple[Message | None, _Later]:
+        """Read a message without the values that were cut out, and list these."""
+        text = self._text
+        blanks = _BLANKS.match(text, self._at)
+        at = blanks.end() if blanks else self._at
+        if at == len(text):
+            return None, []
+        try:
+            document, self._at = self._decoder.raw_decode(text, at)
+        except RecursionError:
+            raise BadBodyError("the JSON document is nested too deeply") from None
+        except ValueError as error:
+            raise BadBodyError(f"invalid JSON: {error}") from None
+        message = kind()
+        reading = _Reading()
+        try:
+            if document is not None:
+                reading.fill(message, document, 0)
+        except ValueError as error:  # of protobuf: a number is too large for its field
+            raise BadBodyError(f"invalid JSON: {error}") from None
+        return message, reading.later
+
+
+def long_body(data: bytes) -> Generator[None, None, JsonBody]:
+    """
+    Cut the long values out of a long body, in steps that take a short time each.
+
+    :raises BadBodyError: what is left is too much for one turn.
+    """
+    long_texts: dict[str, _LongText] = {}
+    parts: list[bytes] = []
+    at = kept = left = rest = 0
+    for _ in range(_STRINGS_MAX):
+        start = data.find(b'"', at)
+        end = -1 if start < 0 else _string_end(data, start)
+        if end < 0:
+            break
+        at = end + 1
+        if end - start > _CUT_OUT_BYTES and data[at : at + 1] != b":":  # not a name
+            place = f"-0e{len(long_texts)}"
+            long_texts[place] = _LongText(data[start + 1 : end])
+            parts += data[kept:start], place.encode("ascii")
+            rest += start - kept
+            kept = at
+        left -= 100 + end - start
+        if left <= 0:
+            left = 8 * SLICE_BYTES
+            yield
+    else:
+        raise BadBodyError("the JSON document has too many values")
+    if rest + len(data) - kept > _REST_BYTES_MAX:
+        raise BadBodyError("the JSON document has too many values")
+    parts.append(data[kept:])
+    text = b"".join(parts)
+    if sum(map(text.count, (b",", b"[", b"{"))) > _VALUES_MAX:
+        raise BadBodyError("the JSON document has too many values")
+    return JsonBody(text, long_texts)
+
+
+def _string_end(data: bytes, start: int) -> int:
+    """Find the quote that ends a string; -1 if there is none."""
+    end = start
+    for _ in range(1000):
+        end = data.find(b'"', end + 1)
+        if end < 0:
+            return end
+        before = data[max(end - _BACKSLASHES_MAX, start) : end]
+        backslashes = len(before) - len(before.rstrip(b"\\"))
+        if backslashes == _BACKSLASHES_MAX:
+            break
+        if not backslashes % 2:
+            return end
+    raise BadBodyError("a string is not valid base64")
+
+
+def _from_base64(data: str | bytes) -> bytes:
+    """:raises BadBodyError: it is no base64, of any kind."""
+    try:
+        return a2b_base64(data, strict_mode=True)
+    except ValueError:  # also of a text that is not ASCII
+        pass
+    given = data.encode("utf-8", "replace") if isinstance(data, str) else data
+    plain = _plain_base64(given)
+    try:
+        return a2b_base64(plain + b"=" * (-len(plain) % 4), strict_mode=True)
+    except BadBase64Error:
+        bad = _NOT_BASE64.search(plain)
+        at = bad.start() if bad else len(plain) // 4 * 4
+        raise BadBodyError(f"illegal base64 data at input byte {at}") from None
+
+
+def _plain_base64(data: bytes) -> bytes:
+    """Go ignores line ends; newer releases of etcd also take the kind for URLs."""
+    return data.translate(_FROM_URL_SAFE, b"\r\n")
+
+
+def _long_value(data: bytes) -> Generator[None, None, bytes]:
+    """Decode a long text in base64, a slice at a time."""
+    values = []
+    at, rest = 0, b""
+    while at < len(data):
+        cut = at + SLICE_BYTES
+        if cut < len(data):
+            # No escape is cut into two.
+            escape = data.find(b"\\", cut - _ESCAPE_BYTES, cut)
+            cut = cut if escape < 0 else escape
+        piece = data[at:cut]
+        if b"\\" in piece:
+            piece = _unescaped(piece)
+        piece = rest + _plain_base64(piece)
+        whole = len(piece) // 4 * 4
+        if b"=" in piece[:whole] and cut < len(data):
+            raise BadBodyError("illegal base64 data")
+        values.append(_from_base64(piece[:whole]))
+        at, rest = cut, piece[whole:]
+        yield
+    values.append(_from_base64(rest))
+    return b"".join(values)
+
+
+def _unescaped(piece: bytes) -> bytes:
+    try:
+        text = _DECODER.decode(f'"{piece.decode("utf-8", "replace")}"')
+    except ValueError:
+        raise BadBodyError("invalid character in string escape code") from None
+    return str(text).encode("utf-8", "replace")
+
+
+class _Field(NamedTuple):
+    """
+    A field of a message.
+
+    :ivar json_name: its other name, which counts if both are given.
+    :ivar read: makes its value of a JSON value; None: it is a message.
+    """
+
+    name: str
+    json_name: str
+    is_repeated: bool
+    read: Callable[[object], object] | None
+
+
+class _Reading:
+    """
+    Fills one message from a JSON value.
+
+    :ivar later: the fields whose values were cut out, and these.
+    """
+
+    def __init__(self) -> None:
+        self.later: _Later = []
+        self._messages = 0
+
+    def fill(self, message: Message, document: object, depth: int) -> None:
+        """Set the fields of a message; unknown names and ``null`` are left out."""
+        self._messages += 1
+        if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
+            raise BadBodyError("the JSON document has too many values")
+        if not isinstance(document, dict):
+            raise _expected("an object")
+        fields = _fields(message.DESCRIPTOR)
+        for given, value in document.items():
+            field = fields.get(given)
+            if field is None or value is None:
+                continue
+            name = field.name
+            if given != field.json_name and field.json_name in document:
+                continue
+            if field.is_repeated:
+                if not isinstance(value, list):
+                    raise _expected("a list")
+                self._extend(getattr(message, name), field, value, depth)
+            elif field.read is None:
+                inner = getattr(message, name)
+                inner.SetInParent()
+                self.fill(inner, value, depth + 1)
+            elif field.read is _read_bytes and isinstance(value, _LongText):
+                setattr(message, name, b"")
+                self.later.append((message, name, value.data))
+            else:
+                setattr(message, name, field.read(value))
+
+    def _extend(
+        self,
+        values: Any,  # noqa: ANN401 -- protobuf has no type for it
+        field: _Field,
+        given: list[object],
+        depth: int,
+    ) -> None:
+        if field.read is not None:
+            if len(given) > MESSAGES_MAX:
+                raise BadBodyError("the JSON document has too many values")
+            values.extend([field.read(each) for each in given])
+            return
+        for each in given:
+            self.fill(values.add(), each, depth + 1)
+
+
+def _expected(kind: str) -> BadBodyError:
+    return BadBodyError(f"invalid JSON: expected {kind}")
+
+
+def _text(value: object) -> str:
+    if isinstance(value, _Number) or not isinstance(value, str):
+        raise _expected("a string")
+    return value
+
+
+def _read_bytes(value: object) -> bytes:
+    return _from_base64(_text(value))
+
+
+def _read_text(value: object) -> str:
+    return _NO_CHARACTER.sub("\ufffd", _text(value))
+
+
+def _read_bool(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise _expected("true or false")
+    return value
+
+
+def _read_integer(value: object) -> int:
+    """Read an integer, which may stand in a string; protobuf knows its limits."""
+    if isinstance(value, str) and not isinstance(value, _Number):
+        value = int(value) if _INTEGER.fullmatch(value) else value
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise _expected("a whole number")
+    return value
+
+
+def _enumeration(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- protobuf has no types
+    """Make a reader of an enumeration's names and numbers."""
+    numbers = {name: value.number for name, value in enum.values_by_name.items()}
+    package = enum.file.package
+    # Go joins the names of types inside of each other.
+    kind = enum.full_name.removeprefix(f"{package}.").replace(".", "_")
+
+    def read(value: object) -> int:
+        if isinstance(value, str) and not isinstance(value, _Number):
+            if value not in numbers:
+                shown = f'"{value[:100]}" for enum {package}.{kind}'
+                raise BadBodyError(f"unknown value {shown}")
+            return int(numbers[value])
+        return _read_integer(value)
+
+    return read
+
+
+_READERS: Final[dict[int, Callable[[object], object] | None]] = {
+    FieldDescriptor.TYPE_BYTES: _read_bytes,
+    FieldDescriptor.TYPE_STRING: _read_text,
+    FieldDescriptor.TYPE_BOOL: _read_bool,
+    FieldDescriptor.TYPE_INT64: _read_integer,
+    FieldDescriptor.TYPE_UINT64: _read_integer,
+    FieldDescriptor.TYPE_UINT32: _read_integer,
+    FieldDescriptor.TYPE_MESSAGE: None,
+}
+
+
+@cache
+def _fields(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401 -- protobuf has no types
+    """Make the table of a message's fields, by both names of each."""
+    fields = {}
+    for each in descriptor.fields:
+        is_enum = each.type == FieldDescriptor.TYPE_ENUM
+        field = _Field(
+            each.name,
+            each.json_name,
+            each.default_value == [],
+            _enumeration(each.enum_type) if is_enum else _READERS[each.type],
+        )
+        fields[each.name] = fields[each.json_name] = field
+    return fields

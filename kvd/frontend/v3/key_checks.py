@@ -1,0 +1,221 @@
+"""Checks requests for keys before they go into the log."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from itertools import zip_longest
+from typing import Final
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.intervals import interval
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+ALL_OPERATIONS_MAX: Final = 4096
+"""
+Maximum number of operations of a transaction with all that are in it. Each list may be as
+long as ``max-txn-ops`` allows; but with lists in lists, some hundred kilobytes would keep all
+members busy for a second.
+"""
+
+DEPTH_MAX: Final = 40
+"""
+Transactions that may be one in the other: whatever release of protobuf a member has, it can
+read the entry in the log. Some read 100 messages in each other, others any number.
+"""
+
+_SORT_ORDERS: Final = 3
+_SORT_TARGETS: Final = 5
+_COMPARE_RESULTS: Final = 4
+_COMPARE_TARGETS: Final = 5
+_UNKNOWN_COMPARE: Final = Refusal(
+    Status.INVALID_ARGUMENT, "etcdserver: invalid compare result or target"
+)
+
+
+def check_range(request: pb.RangeRequest) -> None:
+    """:raises Refused: no range can be asked for like this."""
+    if not request.key:
+        raise Refused(refusals.EMPTY_KEY)
+    if not (
+        0 <= request.sort_order < _SORT_ORDERS
+        and 0 <= request.sort_target < _SORT_TARGETS
+    ):
+        raise Refused(refusals.INVALID_SORT_OPTION)
+
+
+def check_put(request: pb.PutRequest) -> None:
+    """:raises Refused: nothing can be put like this."""
+    if not request.key:
+        raise Refused(refusals.EMPTY_KEY)
+    if request.ignore_value and request.value:
+        raise Refused(refusals.VALUE_PROVIDED)
+    if request.ignore_lease and request.lease:
+        raise Refused(refusals.LEASE_PROVIDED)
+
+
+def check_delete(request: pb.DeleteRangeRequest) -> None:
+    """:raises Refused: nothing can be deleted like this."""
+    if not request.key:
+        raise Refused(refusals.EMPTY_KEY)
+
+
+def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
+    """
+    Check a transaction with all that are in it.
+
+    :param operations_max: maximum number in each of its lists; inner ones have what is left.
+    :raises Refused: it is none, or changes a key twice.
+    """
+    left = max(3 * operations_max, ALL_OPERATIONS_MAX)
+    _check_txn(request, operations_max, left, DEPTH_MAX)
+    for branch in (request.success[:], request.failure[:]):
+        # Most branches have one operation, which cannot be in conflict with itself.
+        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
+            _changes_of(branch)
+
+
+def _check_txn(
+    request: pb.TxnRequest, operations_max: int, left: int, depth: int
+) -> int:
+    """
+    Check a transaction, but for keys that are changed twice.
+
+    :param left: comparisons and operations that it may have with all transactions in it;
+        returns what is left of them.
+    :param depth: number of transactions that may be one in the other, this one included.
+    """
+    compares, success, failure = request.compare, request.success, request.failure
+    longest = max(len(compares), len(success), len(failure))
+    left -= len(compares) + len(success) + len(failure)
+    if longest > operations_max or left < 0 or not depth:
+        raise Refused(refusals.TOO_MANY_OPS)
+    for compare in compares[:]:
+        _check_compare(compare)
+    for operation in success[:] + failure[:]:
+        kind = operation.WhichOneof("request")
+        if kind == "request_range":
+            check_range(operation.request_range)
+        elif kind == "request_put":
+            check_put(operation.request_put)
+        elif kind == "request_delete_range":
+            check_delete(operation.request_delete_range)
+        elif kind == "request_txn":
+            inner = operation.request_txn
+            left = _check_txn(inner, operations_max - longest, left, depth - 1)
+        else:
+            raise Refused(refusals.KEY_NOT_FOUND)
+    return left
+
+
+def _check_compare(compare: pb.Compare) -> None:
+    if not compare.key:
+        raise Refused(refusals.EMPTY_KEY)
+    if not (
+        0 <= compare.result < _COMPARE_RESULTS
+        and 0 <= compare.target < _COMPARE_TARGETS
+    ):
+        raise Refused(_UNKNOWN_COMPARE)
+
+
+class _ChangedKeys:
+    """
+    The keys that some operations put, and those that they delete; all lists ascend.
+
+    :ivar puts: no key twice.
+    :ivar borders: beginnings and ends of the deleted intervals, in turn; the last one may
+        have no end. They neither overlap nor touch.
+    """
+
+    def __init__(self, puts: list[bytes]) -> None:
+        self.puts: Final = puts
+        self.borders: Final[list[bytes]] = []
+
+    def size(self) -> int:
+        """Return the number of keys and intervals, about."""
+        return len(self.puts) + len(self.borders)
+
+    def delete(self, least: bytes, end: bytes | None) -> None:
+        """Add an interval that is deleted."""
+        if end is not None and end <= least:
+            return
+        borders = self.borders
+        first = bisect_left(borders, least)
+        last = len(borders) if end is None else bisect_right(borders, end)
+        joined = [] if first % 2 else [least]
+        if end is not None and not last % 2:
+            joined.append(end)
+        borders[first:last] = joined
+
+    def deletions(self) -> Iterable[tuple[bytes, bytes | None]]:
+        """Return the deleted intervals."""
+        return zip_longest(self.borders[::2], self.borders[1::2])
+
+    def conflicts_with(self, others: _ChangedKeys) -> bool:
+        """True if one side puts a key that the other one changes; looks at all ``others``."""
+        puts, borders = self.puts, self.borders
+        for key in others.puts:
+            at = bisect_left(puts, key)
+            if (at < len(puts) and puts[at] == key) or bisect_right(borders, key) % 2:
+                return True
+        for least, end in others.deletions():
+            at = bisect_left(puts, least)
+            if at < len(puts) and (end is None or puts[at] < end):
+                return True
+        return False
+
+    def add(self, others: _ChangedKeys) -> None:
+        """Add what other operations change; takes as long as they are many."""
+        puts = self.puts
+        for key in others.puts:
+            at = bisect_left(puts, key)
+            if at == len(puts) or puts[at] != key:
+                puts.insert(at, key)
+        for least, end in others.deletions():
+            self.delete(least, end)
+
+
+def _changes_of(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
+    """
+    Find the keys that a list of operations changes.
+
+    The smaller side is always added to the larger one. So no key is looked at more often
+    than the logarithm of their number, however deep its transaction lies in others.
+
+    :raises Refused: one operation puts what another one puts or deletes.
+    """
+    keys: list[bytes] = []
+    deleted = _ChangedKeys([])
+    inner: list[_ChangedKeys] = []
+    for operation in operations:
+        kind = operation.WhichOneof("request")
+        if kind == "request_put":
+            keys.append(operation.request_put.key)
+        elif kind == "request_delete_range":
+            deletion = operation.request_delete_range
+            deleted.delete(*interval(deletion.key, deletion.range_end))
+        elif kind == "request_txn":
+            txn = operation.request_txn
+            found, others = _by_size(_changes_of(txn.success), _changes_of(txn.failure))
+            found.add(others)  # only one of both branches runs
+            inner.append(found)
+    if len(set(keys)) < len(keys):
+        raise Refused(refusals.DUPLICATE_KEY)
+    keys.sort()
+    found = _ChangedKeys(keys)
+    if deleted.borders:
+        inner.append(deleted)
+    for each in inner:
+        found, others = _by_size(found, each)
+        if found.conflicts_with(others):
+            raise Refused(refusals.DUPLICATE_KEY)
+        found.add(others)
+    return found
+
+
+def _by_size(
+    one: _ChangedKeys, other: _ChangedKeys
+) -> tuple[_ChangedKeys, _ChangedKeys]:
+    """Return the larger one first."""
+    return (other, one) if one.size() < other.size() else (one, other)

@@ -1,0 +1,130 @@
+"""Questions to the leader that have a number for an answer, many of them in one message."""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
+
+from kvd.errors import PeerError, Unavailable, UnavailableReason
+from kvd.frontend.v3.context import ServiceContext
+
+IDS_MAX: Final = 1000
+"""Maximum number of leases in one question; the leader needs some milliseconds for them."""
+
+BUSY_COUNT: Final = 10_000
+"""Number of waiting leases from which on their clients should be patient."""
+
+WAITING_MAX: Final = 250_000
+"""Number of waiting leases from which on others are refused: more than all streams have."""
+
+_NUMBER_BYTES: Final = 8
+
+
+def encode_numbers(numbers: Sequence[int]) -> bytes:
+    """Encode signed numbers of 64 bits."""
+    return struct.pack(f">{len(numbers)}q", *numbers)
+
+
+def decode_numbers(data: bytes) -> list[int]:
+    """
+    Decode what :func:`encode_numbers` makes, at most ``IDS_MAX`` numbers.
+
+    :raises PeerError: other bytes.
+    """
+    count, rest = divmod(len(data), _NUMBER_BYTES)
+    if rest or count > IDS_MAX:
+        raise PeerError(
+            "a list of lease IDs or TTLs from a peer has an invalid length: "
+            f"{len(data)} bytes"
+        )
+    return list(struct.unpack(f">{count}q", data))
+
+
+class LeaderNumbers:
+    """
+    Asks the leader for a number for each of many leases.
+
+    What comes in one turn, or while a question is under way, travels together: a client
+    keeps all its leases alive at once.
+
+    :param kind: kind of the questions, see ``Node.ask_leader``.
+    :ivar asked: clock time at which the last question was sent.
+    """
+
+    def __init__(self, context: ServiceContext, kind: str) -> None:
+        self._member = context.member
+        self._clock = context.clock
+        self._after_reading = context.after_reading
+        self._kind = kind
+        self._waiting: deque[tuple[int, Deferred[int]]] = deque()
+        self._is_asking = False
+        self.asked = 0.0
+
+    def answer_with(
+        self, numbers_of: Callable[[list[int]], Coroutine[Any, Any, list[int]]]
+    ) -> None:
+        """Answer such questions with this function while this member leads."""
+
+        async def answer(body: bytes) -> bytes:
+            return encode_numbers(await numbers_of(decode_numbers(body)))
+
+        self._member.answer_as_leader(
+            self._kind, lambda body: Deferred.fromCoroutine(answer(body))
+        )
+
+    @property
+    def is_busy(self) -> bool:
+        """True if whoever waits for an answer should ask nothing more."""
+        return len(self._waiting) >= BUSY_COUNT
+
+    def ask(self, lease_id: int) -> Deferred[int]:
+        """
+        Ask for the number of one lease.
+
+        :raises Unavailable: see ``Node.ask_leader``.
+        """
+        if len(self._waiting) >= WAITING_MAX:
+            too_many = UnavailableReason.TOO_MANY_REQUESTS
+            return fail(Unavailable(too_many, may_take_effect=False))
+        answer: Deferred[int] = Deferred()
+        self._waiting.append((lease_id, answer))
+        if not self._is_asking:
+            self._is_asking = True
+            self._after_reading.call(self._ask_next)
+        return answer
+
+    def _ask_next(self) -> None:
+        waiting = self._waiting
+        batch = [waiting.popleft() for _ in range(min(len(waiting), IDS_MAX))]
+        body = encode_numbers([lease_id for lease_id, _ in batch])
+        self.asked = self._clock.seconds()
+        asked = self._member.ask_leader(self._kind, body)
+        asked.addCallback(_numbers_for, len(batch)).addBoth(self._answered, batch)
+
+    def _answered(
+        self, numbers: list[int] | Failure, batch: list[tuple[int, Deferred[int]]]
+    ) -> None:
+        """
+        Answer, and ask in the next turn for those that have come meanwhile.
+
+        A client may have sent thousands, and its next one comes with the answer before.
+        """
+        for place, (_, answer) in enumerate(batch):
+            answer.callback(numbers if isinstance(numbers, Failure) else numbers[place])
+        self._is_asking = bool(self._waiting)
+        if self._is_asking:
+            self._clock.callLater(0, self._ask_next)
+
+
+def _numbers_for(body: bytes, count: int) -> list[int]:
+    numbers = decode_numbers(body)
+    if len(numbers) != count:
+        raise PeerError(
+            f"the leader returned {len(numbers)} results for {count} leases"
+        )
+    return numbers

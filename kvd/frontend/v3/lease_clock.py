@@ -1,0 +1,510 @@
+"""The clock of all leases, which only the leader runs; ``docs/design/leases.rst``."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from math import ceil
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.timers import Timers
+from kvd.errors import PeerError, Unavailable
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.lease_deadlines import LeaseDeadlines, Spread
+from kvd.frontend.v3.lease_handover import (
+    HANDOVER_KIND,
+    FinalDeadlines,
+    fetch_seconds_left,
+)
+from kvd.frontend.v3.unapplied_leases import UnappliedLeases
+from kvd.replica.node.interfaces import Applied
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.leases import Lease
+
+_log: Final = Logger(__name__)
+GONE: Final = 0
+"""The answer to a renewal: there is no such lease."""
+
+LATER: Final = -1
+"""
+The result of a renewal that must be retried shortly. The lease has expired and its keys
+are about to be deleted; or a grant or revocation of it has not been applied here yet;
+or it still has a checkpoint, from which another leader would expire it too early.
+"""
+
+UNKNOWN: Final = -1
+"""The remaining time of a lease that does not exist."""
+
+TICK_SECONDS: Final = 0.1
+TICKS_A_SECOND: Final = 10
+REVOKES_MAX: Final = 500
+"""Maximum number of leases that are revoked in one tick."""
+
+REVOKES_A_SECOND_MAX: Final = 1000
+"""Maximum number of leases that are revoked in ten ticks in a row; etcd's limit."""
+
+REVOKE_RETRY_SECONDS: Final = 3.0
+STILL_SECONDS: Final = 1.5
+"""Time without a tick after which the process has stood still; it does not count."""
+
+PLACED_MAX: Final = 1000
+"""Leases whose deadlines a new leader computes in one tick; some milliseconds."""
+
+SPREAD_FROM: Final = 1000
+"""Number of leases from which on their ends are spread over time after an election."""
+
+CHECKPOINT_SECONDS: Final = 300.0
+"""Time between two checkpoints, and the time that a lease must have left to get one."""
+
+CHECKPOINTS_MAX: Final = 1000
+"""Maximum number of leases in one entry with checkpoints."""
+
+TICKS_A_CHECKPOINT: Final = 5
+"""Least number of ticks between two such entries."""
+
+
+class LeaseClock:
+    """
+    Tracks lease deadlines while this member leads, and revokes expired leases.
+
+    ::
+
+        another leads -- elected --> placing deadlines, a part each tick --> all placed
+              ^                               |                                  |
+              +-- deposed, or another term ---+----------------------------------+
+
+    A renewal or revocation waits until a quorum has confirmed, after the request
+    arrived, that this member still leads. Only a renewal ever waits for this member's
+    disk or state machine, and only if its batch has a lease with a checkpoint to clear,
+    or with an unapplied grant or revocation. The next leader restarts every lease at
+    its full TTL, or fetches our deadlines, so a renewal holds there too.
+
+    :ivar renewed, expired: number of such leases while this member led.
+    """
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._member = context.member
+        self._machine = context.store
+        self._clock = context.clock
+        self._election_seconds = context.config.election_timeout / 1000
+        self._makes_checkpoints = context.config.lease_checkpoints
+        self._timers = Timers(context.clock, self._failed)
+        self.renewed = self.expired = 0
+        self._ticks = 0  # since the last entry with checkpoints
+        self._ticked_at = 0.0
+        self._still_seconds = 0.0
+        self._arrivals: list[float] = []  # of the renewals in flight, oldest first
+        self._is_checking = False
+        self._freed: list[LeaseDeadlines] = []
+        self._final: FinalDeadlines | None = None  # for our successor
+        self._former_leader = 0  # 0 if it has no deadlines for us
+        # Leases whose deadlines are being fetched, and that we have not renewed since.
+        self._inheriting: set[int] = set()
+        # The term in which the deadlines were set; 0: another member leads.
+        self._term = 0
+        self._began = 0.0
+        self._deadlines = LeaseDeadlines()
+        self._unplaced: Iterator[int] | None = None
+        self._spread: Spread | None = None
+        self._revoking: set[int] = set()
+        # Numbers of the leases that were revoked in each of the last ticks, this one last.
+        self._revoked = deque([0], TICKS_A_SECOND)
+        self._checkpoint_at = 0.0
+        self._cursor = 0  # of a round of checkpoints that is under way
+        self._unapplied = UnappliedLeases(self._member, self._machine)
+
+    def start(self) -> None:
+        """Begin to count whenever this member leads."""
+        self._ticked_at = self._clock.seconds()
+        self._member.on_leader_changed(self._leader_changed)
+        self._member.answer_members(HANDOVER_KIND, self._hand_over)
+        self._leader_changed(self._member.leader_id)
+        self._run()
+
+    def _run(self) -> None:
+        self._timers.every(TICK_SECONDS, self._tick)
+
+    def _failed(self, failure: Failure) -> None:
+        """Log a fault of ours, and go on: leases must end all the same."""
+        _log.failure("internal error in the lease timer", failure)
+        self._run()
+
+    def stop(self) -> None:
+        """Count no more."""
+        self._timers.stop()
+        self._end()
+
+    # -- answers, at the leader alone -----------------------------------------------
+
+    async def renew(self, lease_ids: Sequence[int]) -> list[int]:
+        """
+        Restart leases at their full TTL.
+
+        :returns: for each lease, its TTL in seconds, ``GONE`` or ``LATER``.
+        :raises PeerError: this member is not the leader.
+        :raises Unavailable: no quorum.
+        """
+        arrived = self._now()
+        self._arrivals.append(arrived)
+        try:
+            index = await self._confirm_leadership()
+            applied = self._apply_changes(lease_ids, index)
+            if applied is not None:
+                # Wait only briefly, because the other leases of the batch wait too.
+                with suppress(Unavailable, DeferredTimeoutError):
+                    await applied.addTimeout(self._election_seconds / 4, self._clock)
+                await self._confirm_leadership()
+            now = self._now()
+            return [
+                self._renew(lease_id, index=index, arrived=arrived, now=now)
+                for lease_id in lease_ids
+            ]
+        finally:
+            self._arrivals.remove(arrived)
+
+    async def remaining(self, lease_ids: Sequence[int]) -> list[int]:
+        """
+        Whole seconds that leases have left, or ``UNKNOWN``; raises as :meth:`renew`.
+        """
+        index = await self._confirm_leadership()
+        if self._any_undecided(lease_ids, index):
+            await self._member.read_index()
+            await self._confirm_leadership()
+        now, leases = self._now(), self._machine.leases
+        return [
+            max(0, int(self._deadline(lease_id, leases[lease_id]) - now))
+            if lease_id in leases
+            else UNKNOWN
+            for lease_id in lease_ids
+        ]
+
+    def soonest_first(self) -> list[int]:
+        """
+        All leases of this member's state; in the order of their ends if it counts.
+
+        There may be a million: :func:`kvd.frontend.v3.lease_deadlines.id_at` gives the id of each.
+        """
+        if not self._counts() or self._unplaced is not None:
+            return list(self._machine.leases)
+        self._take_changes()
+        return self._deadlines.places()
+
+    def _any_undecided(self, lease_ids: Sequence[int], index: int) -> bool:
+        unapplied = self._unapplied
+        return len(unapplied) > 0 and any(
+            unapplied.is_undecided(lease_id, index) for lease_id in lease_ids
+        )
+
+    def _apply_changes(
+        self, lease_ids: Sequence[int], index: int
+    ) -> Deferred[Applied] | Deferred[int] | None:
+        """
+        Clear the checkpoints of leases, and wait for their entries up to ``index``.
+
+        :returns: a Deferred that fires when all of that is applied, or None if there is
+            nothing to wait for, which is the usual case.
+        """
+        cleared = {
+            lease_id: 0
+            for lease_id in lease_ids
+            if self._unapplied.checkpoint(lease_id)[0]
+        }
+        if cleared:
+            return self._member.propose("v3", _checkpoint(cleared))
+        if self._any_undecided(lease_ids, index):
+            return self._member.read_index()
+        return None
+
+    def _renew(self, lease_id: int, *, index: int, arrived: float, now: float) -> int:
+        """:param index: the commit index that a quorum confirmed for this renewal."""
+        is_undecided = self._unapplied.is_undecided(lease_id, index)
+        lease = self._machine.leases.get(lease_id)
+        if lease is None:
+            return LATER if is_undecided else GONE
+        if lease_id in self._revoking or self._deadline(lease_id, lease) <= arrived:
+            return LATER
+        # The deadline moves even if the client has to retry.
+        self._deadlines.set(lease_id, now + lease.ttl)
+        self._inheriting.discard(lease_id)
+        checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
+        if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
+            return LATER
+        self.renewed += 1
+        return lease.ttl
+
+    def _deadline(self, lease_id: int, lease: Lease) -> float:
+        if lease_id in self._revoking:
+            return 0.0
+        deadline = self._deadlines.get(lease_id)
+        return self._first_deadline(lease_id, lease) if deadline is None else deadline
+
+    def _first_deadline(self, lease_id: int, lease: Lease) -> float:
+        """The deadline of a lease that was granted before this member led."""
+        checkpoint, _ = self._unapplied.checkpoint(lease_id)
+        return self._began + (checkpoint or lease.ttl) + self._election_seconds
+
+    # -- leadership -----------------------------------------------------------------
+
+    def _counts(self) -> bool:
+        member = self._member
+        return self._term != 0 and member.is_leader and member.term == self._term
+
+    def _leader_changed(self, leader: int) -> None:
+        if leader and leader != self._member.member_id:
+            self._former_leader = leader
+        self._follow_leadership()
+
+    def _follow_leadership(self) -> None:
+        if self._counts():
+            return
+        self._end()
+        if self._member.is_leader:
+            self._begin()
+
+    def _begin(self) -> None:
+        now, leases = self._now(), self._machine.leases
+        self._term = self._member.term
+        self._began = now
+        self._checkpoint_at = now + CHECKPOINT_SECONDS
+        self._machine.lease_changes = []
+        self._unapplied.update()
+        self._unplaced = iter(list(leases))
+        self._spread = Spread() if len(leases) >= SPREAD_FROM else None
+
+    def _end(self) -> None:
+        if not self._term:
+            return
+        self._discard_final()
+        if self._member.is_transferring_leadership:
+            self._take_changes()
+            self._final = FinalDeadlines(
+                self._term, self._deadlines, self._unapplied, self._now
+            )
+        else:
+            # After an outage, clients need a full TTL to find the next leader.
+            self._freed.append(self._deadlines)
+        self._term = 0
+        self._machine.lease_changes = None
+        self._inheriting = set()
+        self._deadlines = LeaseDeadlines()
+        self._unplaced = self._spread = None
+        self._revoking = set()
+        self._unapplied = UnappliedLeases(self._member, self._machine)
+        self._cursor = 0
+
+    def _discard_final(self) -> None:
+        if self._final is not None:
+            self._freed.append(self._final.deadlines)
+            self._final = None
+
+    def _hand_over(self, body: bytes) -> Deferred[bytes]:
+        if self._final is None:
+            raise PeerError("this member has no lease deadlines to hand over")
+        return self._final.respond(body)
+
+    async def _inherit(self, lease_ids: list[int]) -> None:
+        """Shorten restarted leases to the time they had left at the former leader."""
+        term, inheriting = self._term, self._inheriting
+        inheriting.update(lease_ids)
+        left: dict[int, float] = {}
+        try:
+            # Only the term right before ours: any other leader may have renewed leases.
+            left = await fetch_seconds_left(
+                self._member,
+                lease_ids,
+                former_leader=self._former_leader,
+                term=term - 1,
+            )
+        except PeerError:
+            if term == self._term:
+                self._former_leader = 0
+        if term != self._term:
+            return
+        self._take_changes()
+        start = self._now() + self._election_seconds
+        for lease_id, seconds in left.items():
+            restarted = self._deadlines.get(lease_id)
+            if lease_id in inheriting and restarted is not None:
+                self._deadlines.set(lease_id, min(restarted, start + seconds))
+        inheriting.difference_update(lease_ids)
+
+    async def _confirm_leadership(self) -> int:
+        """
+        Wait until a quorum confirms that no other member led when this was called.
+
+        A confirmation cannot be reused for a later request: another member may lead a
+        moment later, after a leadership transfer or the restart of a follower.
+
+        :returns: a commit index that covers every grant and revocation acknowledged
+            before the call.
+        """
+        term = self._term
+        if not self._counts():
+            raise PeerError("this member is not the leader")
+        index = await self._member.confirm_leadership()
+        if self._term != term or not self._counts():
+            raise PeerError("this member is no longer the leader")
+        self._take_changes()
+        return index
+
+    # -- time -----------------------------------------------------------------------
+
+    def _now(self) -> float:
+        """
+        Seconds of the clock, without the time during which this process stood still.
+
+        Keep-alives waited meanwhile, and their leases get the chance to be renewed.
+        """
+        now = self._clock.seconds()
+        passed = now - self._ticked_at
+        if passed > STILL_SECONDS:
+            self._still_seconds += passed - TICK_SECONDS
+            self._ticked_at = now
+        return now - self._still_seconds
+
+    def _tick(self) -> None:
+        self._now()  # notices a pause since the last tick
+        self._ticked_at = self._clock.seconds()
+        if self._final is not None and self._now() > self._final.retain_until:
+            self._discard_final()
+        if self._freed and not self._freed[-1].free(PLACED_MAX):
+            self._freed.pop()
+        if not self._counts():
+            self._follow_leadership()
+            return
+        self._take_changes()
+        self._place_some()
+        self._ticks += 1
+        self._revoked.append(0)
+        if not self._is_checking and (self._due(1) or self._may_checkpoint()):
+            self._is_checking = True
+            checking = Deferred.fromCoroutine(self._check())
+            checking.addErrback(
+                partial(
+                    _log.failure, "internal error while checking for expired leases"
+                )
+            )
+
+    def _take_changes(self) -> None:
+        """Take note of leases that were granted, or have ended, since the last time."""
+        self._unapplied.update()
+        changes = self._machine.lease_changes
+        if not changes:
+            return
+        self._machine.lease_changes = []
+        now, leases = self._now(), self._machine.leases
+        for lease_id in changes:
+            self._revoking.discard(lease_id)
+            self._inheriting.discard(lease_id)
+            lease = leases.get(lease_id)
+            if lease is None:
+                self._deadlines.forget(lease_id)
+            else:
+                self._deadlines.set(lease_id, now + lease.ttl)
+
+    def _place_some(self) -> None:
+        """Compute some deadlines of leases that were granted before this member led."""
+        if self._unplaced is None:
+            return
+        some = list(islice(self._unplaced, PLACED_MAX))
+        deadlines, spread = self._deadlines, self._spread
+        placed: list[int] = []
+        for lease_id in some:
+            lease = self._machine.leases.get(lease_id)
+            if lease is not None and lease_id not in deadlines:
+                deadline = self._first_deadline(lease_id, lease)
+                if spread is not None:
+                    deadline = spread.place(deadline)
+                deadlines.set(lease_id, deadline)
+                placed.append(lease_id)
+        if placed and self._former_leader:
+            inheriting = Deferred.fromCoroutine(self._inherit(placed))
+            inheriting.addErrback(partial(_log.failure, "fetching lease deadlines"))
+        if len(some) < PLACED_MAX:
+            self._unplaced = self._spread = None
+
+    # -- what is due ----------------------------------------------------------------
+
+    def _due(self, most: int) -> list[int]:
+        """The first leases that have expired, as many as may be revoked in this tick."""
+        most = min(most, REVOKES_A_SECOND_MAX - sum(self._revoked))
+        # A renewal that arrived in time must not lose to the expiry while it waits.
+        now = self._arrivals[0] if self._arrivals else self._now()
+        return self._deadlines.due(now, most)
+
+    async def _check(self) -> None:
+        try:
+            await self._confirm_leadership()
+            self._revoke_due()
+            self._checkpoint_some()
+        except (PeerError, Unavailable):
+            # Another member leads, or soon will; if this one still leads, it checks again.
+            pass
+        finally:
+            self._is_checking = False
+
+    def _revoke_due(self) -> None:
+        now, due = self._now(), self._due(REVOKES_MAX)
+        # A second revocation could hit a new lease that is granted with the same ID.
+        expired = [
+            lease_id
+            for lease_id in due
+            if not self._unapplied.is_being_revoked(lease_id)
+        ]
+        bodies = [
+            member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
+            for lease_id in expired
+        ]
+        if due and self._member.submit_as_leader("v3", bodies):
+            self.expired += len(set(expired) - self._revoking)
+            self._revoked[-1] += len(expired)
+            self._revoking.update(due)
+            for lease_id in due:
+                self._deadlines.set(lease_id, now + REVOKE_RETRY_SECONDS)
+
+    # -- checkpoints ----------------------------------------------------------------
+
+    def _may_checkpoint(self) -> bool:
+        return (
+            self._makes_checkpoints
+            and self._ticks >= TICKS_A_CHECKPOINT
+            and (self._cursor > 0 or self._now() >= self._checkpoint_at)
+        )
+
+    def _checkpoint_some(self) -> None:
+        """Log how much time leases have left, those with the least first."""
+        if not self._may_checkpoint():
+            return
+        self._ticks = 0
+        now = self._now()
+        if not self._cursor:
+            self._checkpoint_at = now + CHECKPOINT_SECONDS
+            self._cursor = LeaseDeadlines.cursor(now + CHECKPOINT_SECONDS)
+        page, cursor = self._deadlines.page(self._cursor, CHECKPOINTS_MAX)
+        leases, last_index = self._machine.leases, self._member.last_index
+        # After an unapplied revocation or grant, the ID may belong to a newer lease.
+        left = {
+            lease_id: min(ceil(end - now), leases[lease_id].ttl)
+            for lease_id, end in page
+            if not self._unapplied.is_undecided(lease_id, last_index)
+        }
+        if not left or self._member.submit_as_leader("v3", [_checkpoint(left)]):
+            self._cursor = cursor
+
+
+def _checkpoint(seconds_left: Mapping[int, int]) -> bytes:
+    checkpoints = [
+        pb.LeaseCheckpoint(ID=lease_id, remaining_TTL=seconds)
+        for lease_id, seconds in seconds_left.items()
+    ]
+    request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
+    return member_request(pb.Request(lease_checkpoint=request))

@@ -1,0 +1,329 @@
+"""The Lease service: leases, at whose end their keys go (``docs/design/leases.rst``)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Generator
+from functools import partial
+from itertools import chain
+from math import ceil
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.sorted_map import SortedMap
+from kvd.frontend.v3.authorization import Authorize
+from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.key_responses import list_response
+from kvd.frontend.v3.leader_numbers import LeaderNumbers
+from kvd.frontend.v3.lease_clock import LATER, UNKNOWN, LeaseClock
+from kvd.frontend.v3.lease_deadlines import id_at
+from kvd.frontend.v3.quota import Quota
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.records import varint
+from kvd.store.mvcc.refusals import Refusal, Refused
+
+_log: Final = Logger(__name__)
+
+TTL_MAX: Final = 9_000_000_000
+_IDS: Final = (1 << 63) - 1
+PENDING_MAX: Final = 200
+"""Keep-alives of one stream without a response."""
+
+LATER_SECONDS: Final = 0.1
+"""Time after which a keep-alive asks again that the leader could not answer; see ``LATER``."""
+
+WARNING_SECONDS: Final = 10.0
+"""Minimum time between two warnings about failed keep-alives."""
+
+
+class Leases:
+    """
+    Answers the calls of the Lease service, at any member.
+
+    :param authorize: checks reads; writes are checked where they are applied.
+    :ivar later_seconds_max: longest time for which a keep-alive waits for the leader.
+    :ivar grace_seconds: delay of a keep-alive response that is not deducted from its
+        TTL. It must not exceed the election timeout, which a new leader adds to leases.
+    :ivar clock: the clock of all leases, which counts while this member leads.
+    :ivar renewals: questions to the leader, answered as by :meth:`LeaseClock.renew`.
+    """
+
+    def __init__(
+        self, context: ServiceContext, quota: Quota, authorize: Authorize
+    ) -> None:
+        self._member = context.member
+        self.machine = context.store
+        self.headers = context.headers
+        self.later_seconds_max = context.member.request_timeout_seconds
+        self._clock = context.clock
+        # A lease outlives an election.
+        self._ttl_min = ceil(1.5 * context.config.election_timeout / 1000)
+        self.grace_seconds = min(context.config.election_timeout / 1000, 1.0)
+        self._failed_keep_alives = 0
+        self._next_warning = 0.0
+        self._responses = context.responses
+        self._randbelow = context.randbelow
+        self._quota = quota
+        self._authorize = authorize
+        self.clock = LeaseClock(context)
+        self.renewals = LeaderNumbers(context, "lease-renew")
+        self._times = LeaderNumbers(context, "lease-remaining")
+
+    def start(self) -> None:
+        """Answer the questions of other members, and count while this one leads."""
+        self.renewals.answer_with(self.clock.renew)
+        self._times.answer_with(self.clock.remaining)
+        self.clock.start()
+
+    def stop(self) -> None:
+        """Count no more."""
+        self.clock.stop()
+
+    def seconds_left(self, lease_id: int) -> Deferred[int]:
+        """
+        Ask the leader for the whole seconds that a lease has left; ``UNKNOWN``: there is none.
+
+        :raises Unavailable: see ``Node.ask_leader``.
+        """
+        return self._times.ask(lease_id)
+
+    # -- through the log ------------------------------------------------------------
+
+    async def lease_grant(
+        self, caller: Caller, request: pb.LeaseGrantRequest
+    ) -> Encoded:
+        self._quota.check_lease()
+        if request.TTL > TTL_MAX:
+            raise Refused(refusals.LEASE_TTL_TOO_LARGE)
+        lease_id = request.ID
+        while not lease_id or (not request.ID and lease_id in self.machine.leases):
+            lease_id = 1 + self._randbelow(_IDS)
+        ttl = max(request.TTL, self._ttl_min)
+        grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        if caller.notes is not None:
+            caller.notes.describe(grant)
+        done = await propose(self._member, caller, pb.Request(lease_grant=grant))
+        response = pb.LeaseGrantResponse(ID=lease_id, TTL=ttl)
+        return self.headers.encode(done.revision, response)
+
+    async def lease_revoke(
+        self, caller: Caller, request: pb.LeaseRevokeRequest
+    ) -> Encoded:
+        revoke = pb.LeaseRevokeRequest(ID=request.ID)
+        done = await propose(self._member, caller, pb.Request(lease_revoke=revoke))
+        return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
+
+    # -- local, or the leader's -----------------------------------------------------
+
+    async def lease_time_to_live(
+        self, caller: Caller, request: pb.LeaseTimeToLiveRequest
+    ) -> Encoded:
+        """
+        Answer with the leader's time, and with this member's keys.
+
+        They are those of a moment behind the request, and the lease may end in between.
+        """
+        lease_id = request.ID
+        left = await self.seconds_left(lease_id)
+        lease: Lease | None = None
+        if left != UNKNOWN:
+            if request.keys or lease_id not in self.machine.leases:
+                await self._member.read_index()
+            self._authorize(caller, request)
+            lease = self.machine.leases.get(lease_id)
+        header = self.headers.field(self.machine.revision)
+        if lease is None:
+            gone = pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
+            return header + gone.SerializeToString()
+        response = pb.LeaseTimeToLiveResponse(
+            ID=lease_id, TTL=left, grantedTTL=lease.ttl
+        )
+        head = header + response.SerializeToString()
+        if not request.keys:
+            return head
+        begin = partial(_keys_response, head, lease.keys)
+        made = self._responses.make(caller, len(lease.keys), begin)
+        return await made if isinstance(made, Deferred) else made
+
+    async def lease_leases(self, caller: Caller, _: pb.LeaseLeasesRequest) -> Encoded:
+        begin = partial(self._list, caller.principal)
+        made = self._responses.make(caller, len(self.machine.leases), begin)
+        return await made if isinstance(made, Deferred) else made
+
+    def _list(self, principal: Principal | None) -> Generator[None, None, Encoded]:
+        """List all leases, for a user who may read their keys."""
+        if principal is not None:
+            yield from self.machine.check_leases(principal)
+        head = self.headers.field(self.machine.revision)
+        leases = self.clock.soonest_first()
+        return (yield from list_response(head, b"\x12", leases, content=_lease_status))
+
+    # -- keep-alives ----------------------------------------------------------------
+
+    def lease_keep_alive(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
+        return KeepAliveStream(self, outlet, self._clock)
+
+    def keep_alive_failed(self, refusal: Refusal) -> None:
+        """Count a failed keep-alive stream, and log repeated failures."""
+        self._failed_keep_alives += 1
+        now = self._clock.seconds()
+        if self._failed_keep_alives > 1 and now >= self._next_warning:
+            _log.warn(
+                "{count} lease keep-alives failed, most recently with: {error}; leases "
+                "may expire unless this member can reach a leader that has a quorum",
+                count=self._failed_keep_alives,
+                error=refusal.text,
+            )
+            self._failed_keep_alives = 0
+            self._next_warning = now + WARNING_SECONDS
+
+
+class _KeepAlive:
+    """
+    A keep-alive on its way.
+
+    :ivar revision: the store's revision before the lease was renewed: it lived then.
+    :ivar ttl: None until there is an answer.
+    :ivar asked: the moment from which on it counts.
+    """
+
+    def __init__(self, lease_id: int, *, revision: int, began: float) -> None:
+        self.lease_id: Final = lease_id
+        self.revision: Final = revision
+        self.began: Final = began
+        self.ttl: int | None = None
+        self.asked = began
+
+
+class KeepAliveStream:
+    """
+    Keeps leases alive; provides ``RequestStream``.
+
+    Requests are passed on as they come, and responses keep their order. While the service's
+    renewals are busy, each stream has one request there: so a client that sends very many does
+    not keep others from renewing their leases.
+    """
+
+    def __init__(
+        self, service: Leases, outlet: ResponseOutlet, clock: IReactorTime
+    ) -> None:
+        self._service = service
+        self._outlet = outlet
+        self._renewals = service.renewals
+        self._clock = clock
+        self._pending: deque[_KeepAlive] = deque()
+        self._room: Deferred[None] | None = None
+        self._is_half_closed = False
+        self._has_ended = False
+
+    def received(self, request: pb.LeaseKeepAliveRequest) -> Deferred[None] | None:
+        """See ``RequestStream``."""
+        pending = _KeepAlive(
+            request.ID,
+            revision=self._service.machine.revision,
+            began=self._clock.seconds(),
+        )
+        self._pending.append(pending)
+        self._ask(pending)
+        if self._has_room():
+            return None
+        self._room = Deferred()
+        return self._room
+
+    def half_closed(self) -> None:
+        """See ``RequestStream``."""
+        self._is_half_closed = True
+        self._go_on()
+
+    def resume(self) -> None:
+        """See ``RequestStream``."""
+        self._go_on()
+
+    def stop(self) -> None:
+        """See ``RequestStream``."""
+        self._has_ended = True
+        self._pending.clear()
+
+    def _has_room(self) -> bool:
+        pending = len(self._pending)
+        most = 1 if self._renewals.is_busy else PENDING_MAX
+        return pending < most and not self._outlet.blocked
+
+    def _ask(self, pending: _KeepAlive) -> None:
+        if not self._has_ended:
+            self._renewals.ask(pending.lease_id).addCallbacks(
+                partial(self._answered, pending), self._failed
+            )
+
+    def _answered(self, pending: _KeepAlive, ttl: int) -> None:
+        if self._has_ended:
+            return
+        if ttl != LATER:
+            pending.ttl, pending.asked = ttl, self._renewals.asked
+            self._go_on()
+        elif self._clock.seconds() - pending.began < self._service.later_seconds_max:
+            self._clock.callLater(LATER_SECONDS, self._ask, pending)
+        else:
+            self._end(refusals.TIMEOUT)
+
+    def _failed(self, failure: Failure) -> None:
+        if not self._has_ended:
+            self._end(refusal_for(failure, "keeping a lease alive"))
+
+    def _end(self, refusal: Refusal | None = None) -> None:
+        self.stop()
+        if refusal is not None:
+            self._service.keep_alive_failed(refusal)
+        self._outlet.end(refusal)
+
+    def _go_on(self) -> None:
+        """
+        Send the responses whose turn it is, and take more requests.
+
+        One may have waited for those before it, or while this process stood still: a client
+        counts from when it hears. So the seconds since then are taken off, and if none are
+        left the leader is asked again.
+        """
+        if self._has_ended:
+            return
+        pending, now = self._pending, self._clock.seconds()
+        while pending and (ttl := pending[0].ttl) is not None:
+            first = pending[0]
+            if ttl:
+                ttl -= max(0, ceil(now - first.asked - self._service.grace_seconds))
+                if ttl <= 0:
+                    pending[0] = again = _KeepAlive(
+                        first.lease_id, revision=first.revision, began=now
+                    )
+                    self._ask(again)
+                    return
+            pending.popleft()
+            response = pb.LeaseKeepAliveResponse(ID=first.lease_id, TTL=ttl)
+            self._outlet.send(self._service.headers.encode(first.revision, response))
+        if self._is_half_closed and not pending:
+            self._end()
+        elif self._room is not None and self._has_room():
+            room, self._room = self._room, None
+            room.callback(None)
+
+
+def _keys_response(
+    head: bytes, keys: SortedMap[bytes, None]
+) -> Generator[None, None, Encoded]:
+    """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""
+    return list_response(head, b"\x2a", list(chain.from_iterable(keys.runs())))
+
+
+def _lease_status(place: int) -> bytes:
+    """Encode a LeaseStatus, which has nothing but the id of the lease."""
+    return b"\x08" + varint(id_at(place))

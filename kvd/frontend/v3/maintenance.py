@@ -1,0 +1,159 @@
+"""The Maintenance service: alarms, status, hashes and snapshots of members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final, cast
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.admin.status import ALARMS
+from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.frontend.v3.permits import Permits
+from kvd.frontend.v3.pinned_reads import PinnedReads
+from kvd.frontend.v3.snapshot_stream import SnapshotStream
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.slices import run_in_slices
+from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+SNAPSHOTS_MAX: Final = 4
+"""Copies under way; each keeps the history of its moment from being forgotten."""
+
+_SNAPSHOT_ABORTED: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED,
+    "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
+    "space below quota-backend-bytes; request it again",
+)
+_UNKNOWN_ALARM: Final = Refusal(
+    Status.INVALID_ARGUMENT, "etcdserver: unknown alarm type"
+)
+
+
+@attrs.define(eq=False, slots=False)
+class Maintenance:
+    """
+    Answers the calls of the Maintenance service.
+
+    :param database: begins a copy of the present state for etcd's tools.
+    """
+
+    _context: ServiceContext
+    _database: Callable[[], BoltFile]
+
+    def __attrs_post_init__(self) -> None:
+        self._hashes = Permits(self._context.clock, 1)  # each looks at all keys
+        self._snapshots = ClientShares(SNAPSHOTS_MAX)
+        self._pinned = PinnedReads(self._context)
+
+    async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
+        if request.action == request.GET:
+            # Of any member: etcd's answer does not depend on ``memberID``.
+            await self._context.member.read_index()
+            alarms = self._context.store.alarms
+            if request.alarm:
+                alarms = [each for each in alarms if each[1] == request.alarm]
+            return self._alarms(self._context.store.revision, alarms)
+        if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
+            raise Refused(refusals.UNKNOWN_METHOD)
+        if request.action == request.ACTIVATE and request.alarm not in {0, *ALARMS}:
+            raise Refused(_UNKNOWN_ALARM)
+        done = await propose(self._context.member, caller, pb.Request(alarm=request))
+        return self._alarms(done.revision, cast("list[tuple[int, int]]", done.value))
+
+    def _alarms(self, revision: int, alarms: list[tuple[int, int]]) -> Encoded:
+        shown = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in alarms]
+        return self._context.headers.encode(revision, pb.AlarmResponse(alarms=shown))
+
+    async def status(self, _: Caller, _request: pb.StatusRequest) -> Encoded:
+        member, machine = self._context.member, self._context.store
+        status = member.status()
+        errors = [] if status.leader else [refusals.NO_LEADER.text]
+        errors += [
+            f"memberID:{id_} alarm:{ALARMS.get(kind, kind)} "
+            for id_, kind in machine.alarms
+        ]
+        response = pb.StatusResponse(
+            version=self._context.config.reported_etcd_version,
+            dbSize=machine.size,
+            dbSizeInUse=machine.live_size,
+            leader=status.leader,
+            raftIndex=member.commit_index,
+            raftAppliedIndex=member.applied_index,
+            raftTerm=member.term,
+            errors=errors,
+            isLearner=member.member_id in status.raft.configuration.learners,
+            downgradeInfo=pb.DowngradeInfo(),
+        )
+        return self._context.respond(response)
+
+    async def defragment(self, _: Caller, _request: pb.DefragmentRequest) -> Encoded:
+        """Answer at once: what was compacted is freed without being asked for."""
+        return b""
+
+    async def hash(self, caller: Caller, _: pb.HashRequest) -> Encoded:
+        """Answer with the checksum of the keys; etcd's is that of its file."""
+        response = cast(bytes, await self.hash_kv(caller, pb.HashKVRequest()))
+        found = pb.HashKVResponse.FromString(response)
+        return self._context.respond(pb.HashResponse(hash=found.hash))
+
+    async def hash_kv(self, caller: Caller, request: pb.HashKVRequest) -> Encoded:
+        machine = self._context.store
+        with await self._hashes.ask(caller.client.address, 1):
+            revision = max(request.revision, 0)
+            hashed = revision or machine.revision
+            steps = machine.hash_kv(revision)
+            checksum, compacted = await run_in_slices(self._context.slices, steps)
+        response = pb.HashKVResponse(
+            hash=checksum, compact_revision=compacted, hash_revision=hashed
+        )
+        return self._context.respond(response)
+
+    async def move_leader(self, _: Caller, request: pb.MoveLeaderRequest) -> Encoded:
+        member = self._context.member
+        status = member.status()
+        target = request.targetID
+        if not status.is_leader:
+            raise Refused(refusals.NOT_LEADER)
+        if target not in status.raft.configuration.voters:
+            raise Refused(refusals.BAD_LEADER_TRANSFEREE)
+        if target != member.member_id and not await member.transfer_leadership(target):
+            raise Refused(refusals.TRANSFER_TIMEOUT)
+        return b""
+
+    async def downgrade(self, _: Caller, request: pb.DowngradeRequest) -> Encoded:
+        if request.action == request.CANCEL:
+            raise Refused(refusals.NO_INFLIGHT_DOWNGRADE)
+        if request.action in {request.VALIDATE, request.ENABLE}:
+            raise Refused(refusals.INVALID_DOWNGRADE_TARGET_VERSION)
+        raise Refused(refusals.UNKNOWN_METHOD)
+
+    def snapshot(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
+        address = caller.client.address
+
+        def begin() -> BoltFile:
+            """:raises Refused: too many copies are under way."""
+            if not self._snapshots.take(address, 1):
+                raise Refused(refusals.TOO_MANY_REQUESTS)
+            return self._database()
+
+        return SnapshotStream(
+            outlet,
+            database=begin,
+            slices=self._context.slices,
+            clock=self._context.clock,
+            ended=partial(self._snapshots.give_back, address, 1),
+            track=self._track_snapshot,
+        )
+
+    def _track_snapshot(self, finished: Deferred[None]) -> Deferred[None]:
+        """Abort a snapshot only if the history that it pins threatens the quota."""
+        oldest = self._context.store.compacted_revision
+        return self._pinned.track(finished, oldest, _SNAPSHOT_ABORTED, inf)

@@ -1,0 +1,149 @@
+"""
+Messages as JSON, the way that etcd's gateway writes them.
+
+``google.protobuf.json_format`` takes more than twice as long, and a long message in one turn.
+"""
+
+from __future__ import annotations
+
+from binascii import b2a_base64
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from typing import Any, Final, TypeAlias
+
+from google.protobuf.descriptor import FieldDescriptor
+
+from kvd.frontend.v3.calls import Encoded
+from kvd.net.http.json_text import encode, escaped_pieces, quoted, text_pieces
+from kvd.net.http.slices import SLICE_BYTES
+from kvd.store.mvcc.messages import Message
+
+_BASE64_BYTES: Final = SLICE_BYTES // 4 * 3  # of a long value, written at one time
+
+_Write: TypeAlias = Callable[[Any], str]  # of a field's value, which has any type
+
+
+def message_json(message: Message) -> str:
+    """Write a message in one turn; fields that are zero are left out."""
+    written = []
+    for field, value in message.ListFields():
+        prefix, write, is_repeated = _form(field)
+        if is_repeated:
+            written.append(f"{prefix}[{','.join([write(each) for each in value])}]")
+        else:
+            written.append(prefix + write(value))
+    return f"{{{','.join(written)}}}"
+
+
+def response_pieces(kind: type[Message], response: Encoded) -> Iterator[bytes]:
+    """
+    Write an encoded response in pieces of about ``SLICE_BYTES``.
+
+    :param kind: the class of the response.
+    """
+    encoded: Iterable[bytes]
+    if isinstance(response, bytes):
+        encoded = (response,)
+    elif response.is_nested:
+        encoded = (b"".join(response.pieces),)
+    else:
+        encoded = response.pieces
+    return text_pieces(_texts(map(kind.FromString, encoded)))
+
+
+def response_json(kind: type[Message], response: bytes) -> bytes:
+    """Write a short encoded response at once."""
+    return encode(message_json(kind.FromString(response)))
+
+
+def _texts(messages: Iterable[Message]) -> Iterator[str]:
+    """
+    Write a message that comes in several, each with the next of its fields.
+
+    A repeated field may go on in the next one.
+    """
+    yield "{"
+    before: object = None  # the field whose list is open
+    comma = ""
+    for message in messages:
+        for field, value in message.ListFields():
+            prefix, write, is_repeated = _form(field)
+            if before is not None and field is not before:
+                yield "]"
+                before = None
+            if not is_repeated:
+                yield comma + prefix
+                yield from _value_texts(write, value)
+            for each in value if is_repeated else ():
+                yield "," if field is before else f"{comma}{prefix}["
+                before = field
+                yield from _value_texts(write, each)
+            comma = ","
+    yield "}" if before is None else "]}"
+
+
+def _value_texts(write: _Write, value: object) -> Iterator[str]:
+    """Write a value, and what is long in several texts."""
+    if isinstance(value, bytes) and len(value) > _BASE64_BYTES:
+        yield '"'
+        for at in range(0, len(value), _BASE64_BYTES):
+            yield write(value[at : at + _BASE64_BYTES])[1:-1]
+        yield '"'
+    elif isinstance(value, str) and len(value) > SLICE_BYTES:
+        yield '"'
+        yield from escaped_pieces(value)
+        yield '"'
+    elif write is message_json and _may_be_long(value):
+        yield from _texts((value,))  # type: ignore[arg-type]  # the same
+    else:
+        yield write(value)
+
+
+def _may_be_long(message: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
+    """
+    True if a message should be written in parts.
+
+    One with others in it always is: to find out its size takes as long as to read it.
+    """
+    return _has_messages(message.DESCRIPTOR) or message.ByteSize() > SLICE_BYTES
+
+
+@cache
+def _has_messages(descriptor: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
+    return any(field.message_type for field in descriptor.fields)
+
+
+def _write_bytes(value: bytes) -> str:
+    return f'"{b2a_base64(value, newline=False).decode("ascii")}"'
+
+
+def _write_long(value: int) -> str:
+    return f'"{value}"'
+
+
+_WRITERS: Final[dict[int, _Write]] = {
+    FieldDescriptor.TYPE_BYTES: _write_bytes,
+    FieldDescriptor.TYPE_STRING: quoted,
+    FieldDescriptor.TYPE_BOOL: lambda value: "true" if value else "false",
+    FieldDescriptor.TYPE_INT64: _write_long,
+    FieldDescriptor.TYPE_UINT64: _write_long,
+    FieldDescriptor.TYPE_UINT32: str,
+    FieldDescriptor.TYPE_MESSAGE: message_json,
+}
+
+
+@cache
+def _form(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- protobuf has no types
+    """Find the form of a field: its name with the colon, how it is written, repeated."""
+    write = _WRITERS.get(field.type)
+    if write is None:  # an enumeration
+        names = {
+            number: f'"{value.name}"'
+            for number, value in field.enum_type.values_by_number.items()
+        }
+
+        def write(value: int) -> str:
+            return names.get(value) or str(value)
+
+    # ``is_repeated`` is not there in older releases, ``label`` not in newer ones.
+    return f'"{field.name}":', write, field.default_value == []

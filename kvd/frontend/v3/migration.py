@@ -1,0 +1,43 @@
+"""The Migration service, a kvd extension (``docs/design/import.rst``)."""
+
+from __future__ import annotations
+
+import attrs
+
+from kvd.frontend.v3.calls import Caller, Encoded
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.frontend.v3.quota import Quota, plain_puts_cost
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.importing import KEYS_MAX, check_import
+from kvd.store.mvcc.refusals import Refused
+
+
+@attrs.frozen
+class Migration:
+    """Serves imports. Like every request without an RBAC rule, they need root."""
+
+    _context: ServiceContext
+    _quota: Quota
+
+    async def import_keys(
+        self, caller: Caller, request: pb.ImportKeysRequest
+    ) -> Encoded:
+        """
+        Store keys with their revisions, and discard the store's history.
+
+        :raises Refused: the request is invalid or exceeds the quota.
+        """
+        kvs = request.kvs[: KEYS_MAX + 1]
+        refusal = check_import(kvs)
+        if refusal is not None:
+            raise Refused(refusal)
+        cost = plain_puts_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
+        self._quota.check(cost)
+        self._quota.reserve(cost)
+        try:
+            entry = pb.Request(import_keys=request)
+            done = await propose(self._context.member, caller, entry)
+        finally:
+            self._quota.release(cost)
+        return self._context.headers.encode(done.revision, pb.ImportKeysResponse())

@@ -1,0 +1,112 @@
+"""Aborts client reads that keep a compaction from freeing memory."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.quota import DEFAULT_BYTES
+from kvd.store.mvcc.refusals import Refusal, Refused
+
+T = TypeVar("T")
+
+CHECK_SECONDS: Final = 0.1
+
+GRACE_SECONDS: Final = 10.0
+"""Time that a read may continue after its revision was compacted."""
+
+_ABORTS_MAX: Final = 200  # in one check
+
+
+@attrs.define
+class _Read:
+    """
+    A read in flight.
+
+    :ivar compacted_at: clock time at which its revision was first seen compacted.
+    """
+
+    revision: int
+    grace_seconds: float
+    compacted_at: float | None = None
+    is_aborted: bool = False
+
+
+class PinnedReads:
+    """
+    Tracks the reads that pin a revision.
+
+    The store keeps all history after a pinned revision, even if it is compacted. The
+    client controls how long that lasts, so a read whose revision was compacted is
+    aborted after a grace period, or immediately if history takes more of the quota
+    than is still free.
+    """
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._store = context.store
+        self._clock = context.clock
+        # Negative if there is no quota.
+        self._quota_bytes = context.config.quota_backend_bytes or DEFAULT_BYTES
+        # The results differ in type, and are not looked at here.
+        self._reads: dict[Deferred[Any], _Read] = {}
+        self._timer: IDelayedCall | None = None
+
+    def track(
+        self,
+        result: Deferred[T],
+        revision: int,
+        error: Refusal,
+        grace_seconds: float = GRACE_SECONDS,
+    ) -> Deferred[T]:
+        """
+        Track a read until its result fires.
+
+        :param result: cancelling it must release the revision.
+        :param revision: the oldest revision that the read needs.
+        :param error: what the result fails with if the read is aborted.
+        """
+        read = self._reads[result] = _Read(revision, grace_seconds)
+
+        def finished(outcome: T | Failure) -> T | Failure:
+            del self._reads[result]
+            if not self._reads and self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+            is_cancelled = isinstance(outcome, Failure) and isinstance(
+                outcome.value, CancelledError
+            )
+            if read.is_aborted and is_cancelled:
+                raise Refused(error)
+            return outcome
+
+        result.addBoth(finished)
+        self._schedule()
+        return result
+
+    def _schedule(self) -> None:
+        if self._reads and self._timer is None:
+            self._timer = self._clock.callLater(CHECK_SECONDS, self._check)
+
+    def _check(self) -> None:
+        self._timer = None
+        store, now = self._store, self._clock.seconds()
+        history_bytes = store.size - store.live_size
+        is_urgent = 0 <= self._quota_bytes <= store.size + history_bytes
+        compacted = store.compacted_revision
+        overdue = []
+        for result, read in self._reads.items():
+            if read.revision < compacted:
+                if read.compacted_at is None:
+                    read.compacted_at = now
+                if is_urgent or now - read.compacted_at >= read.grace_seconds:
+                    overdue.append((result, read))
+        for result, read in islice(overdue, _ABORTS_MAX):
+            read.is_aborted = True
+            result.cancel()
+        self._schedule()

@@ -1,0 +1,130 @@
+"""The quota of the v3 store: how many bytes it may take."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.logger import Logger
+
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.failures import refusal_for
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.intervals import interval
+from kvd.store.mvcc.leases import LEASE_BYTES
+from kvd.store.mvcc.machine import NO_SPACE, UNTAKEN_BYTES_MAX, V3
+from kvd.store.mvcc.messages import AlarmRequest, PutRequest, Request, TxnRequest
+from kvd.store.mvcc.plain_puts import PlainPut
+from kvd.store.mvcc.refusals import Refused
+
+_log: Final = Logger(__name__)
+DEFAULT_BYTES: Final = 2 << 30
+_PUT_BYTES: Final = 256
+_LEASES_SHARE: Final = 4  # leases may take one part in so many
+
+
+def untaken_bytes_max(quota_bytes: int) -> int:
+    """Bytes of compacted history that may wait for clients of watchers: an eighth of a small quota."""
+    eighth = (quota_bytes or DEFAULT_BYTES) // 8
+    return UNTAKEN_BYTES_MAX if eighth < 0 else min(eighth, UNTAKEN_BYTES_MAX)
+
+
+class Quota:
+    """
+    Refuses requests that would let this member's store grow beyond its quota.
+
+    The first one raises an alarm, through the log: from then on no member takes puts until
+    an operator disarms it.
+
+    :ivar bytes_max: the quota that is in force; negative: there is none.
+    """
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._member: Final = context.member
+        self._store: Final = context.store
+        self.bytes_max: Final = context.config.quota_backend_bytes or DEFAULT_BYTES
+        self._reserved = 0  # bytes of requests that are not applied here yet
+        self._is_raising = False
+
+    def check(self, cost: int) -> None:
+        """:raises Refused: there is no room for so many bytes more."""
+        if not cost or self.bytes_max < 0:
+            return
+        if self._store.size + self._reserved + cost >= self.bytes_max:
+            if self._store.size + cost >= self.bytes_max:
+                self._raise_alarm()  # else room comes back if what is under way fails
+            raise Refused(refusals.NO_SPACE)
+
+    def reserve(self, cost: int) -> None:
+        """Count the bytes of a request that has gone into the log, until :meth:`release`."""
+        self._reserved += cost
+
+    def release(self, cost: int) -> None:
+        """Stop counting the bytes of a request that was applied, or has failed."""
+        self._reserved -= cost
+
+    def check_lease(self) -> None:
+        """
+        Check that there is room for a lease.
+
+        Every user may grant leases: with a part of their own they raise no alarm that stops the
+        puts of others.
+
+        :raises Refused: there is none.
+        """
+        leases = self._store.lease_size + LEASE_BYTES
+        if 0 <= self.bytes_max < leases * _LEASES_SHARE:
+            raise Refused(refusals.NO_SPACE)
+        self.check(LEASE_BYTES)
+
+    def _raise_alarm(self) -> None:
+        alarm = self._member.member_id, NO_SPACE
+        if self._is_raising or alarm in self._store.alarms:
+            return
+        self._is_raising = True
+        _log.error(
+            "the v3 store has reached quota-backend-bytes ({size} of {quota} bytes), "
+            "so all members reject puts. To recover, delete keys if necessary, "
+            "compact the history (etcdctl compact), then run etcdctl alarm disarm",
+            size=self._store.size,
+            quota=self.bytes_max,
+        )
+        request = AlarmRequest(
+            action=AlarmRequest.ACTIVATE, memberID=alarm[0], alarm=alarm[1]
+        )
+        body = member_request(Request(alarm=request))
+        raising = self._member.propose("v3", body)
+        raising.addErrback(refusal_for, "raising an alarm").addBoth(self._raised)
+
+    def _raised(self, _: object) -> None:
+        """Try again with the next request that is too much, if it is not raised."""
+        self._is_raising = False
+
+
+def put_cost(request: PutRequest, store: V3) -> int:
+    """Bytes that a put counts for; one that leaves the value has it stored once more."""
+    size = len(request.key) + len(request.value)
+    if request.ignore_value:
+        _, records = store.some(interval(request.key, b""), 1)
+        size += sum(map(len, records))
+    return _PUT_BYTES + size
+
+
+def plain_puts_cost(puts: list[PlainPut]) -> int:
+    """Bytes that a transaction of such puts counts for."""
+    return sum([_PUT_BYTES + len(key) + len(value) for key, value, _ in puts])
+
+
+def txn_cost(request: TxnRequest, store: V3) -> int:
+    """Bytes that a transaction counts for: those of its dearer branch."""
+    costs = []
+    for branch in (request.success, request.failure):
+        cost = 0
+        for operation in branch[:]:
+            kind = operation.WhichOneof("request")
+            if kind == "request_put":
+                cost += put_cost(operation.request_put, store)
+            elif kind == "request_txn":
+                cost += txn_cost(operation.request_txn, store)
+        costs.append(cost)
+    return max(costs)

@@ -1,0 +1,85 @@
+"""A range whose response comes in chunks: the method RangeStream of etcd 3.7."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.v3.key_checks import check_range
+from kvd.frontend.v3.key_responses import field, short_range_response
+from kvd.frontend.v3.permits import Permit
+from kvd.frontend.v3.step_stream import StepStream
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.messages import RangeRequest
+from kvd.store.mvcc.ranges import Found, is_filtered, is_sorted
+from kvd.store.mvcc.refusals import Refused
+
+FIRST_RECORDS: Final = 10
+"""
+Number of records in the first chunk; the next ones have twice or half as many, as their
+size allows.
+"""
+
+
+def check_stream(request: RangeRequest) -> None:
+    """:raises Refused: the range cannot be sent in chunks."""
+    check_range(request)
+    if is_sorted(request):
+        raise Refused(refusals.STREAM_SORT)
+    if is_filtered(request):
+        raise Refused(refusals.STREAM_FILTER)
+
+
+@attrs.define(eq=False, slots=False)
+class RangeStream(StepStream):
+    """
+    Sends the records of one range in chunks.
+
+    :param find: finds them, with the header of the last chunk and a permit to keep them.
+    :param chunk_bytes: approximate size of a chunk, which has one record at least.
+    """
+
+    _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, Found], Permit]]]
+    _chunk_bytes: int
+
+    def begin(self, request: RangeRequest) -> Deferred[Iterator[None]]:
+        """See ``StepStream``."""
+        check_stream(request)
+        return self._find(request).addCallback(partial(self._send_chunks, request))
+
+    def _send_chunks(
+        self, request: RangeRequest, result: tuple[tuple[bytes, Found], Permit]
+    ) -> Iterator[None]:
+        """Send a chunk in each step; the permit ends with them, as nothing else has it."""
+        (header, found), _permit = result
+        at, count = 0, FIRST_RECORDS
+        while True:
+            some = self._some(found.records, at, count)
+            at += len(some)
+            if at == len(found.records):
+                break
+            response = short_range_response(b"", request, Found(some, 0, False))
+            self._outlet.send(field(b"\x0a", response))
+            if len(some) == count and 2 * len(response) <= self._chunk_bytes:
+                count *= 2
+            elif len(response) > self._chunk_bytes:
+                count = max(count // 2, 1)
+            yield
+        last = Found(some, found.count, found.more)
+        response = short_range_response(header, request, last)
+        self._outlet.send(field(b"\x0a", response))
+
+    def _some(self, records: list[bytes], at: int, count: int) -> list[bytes]:
+        """Some records from a place on, up to a number and the size of a chunk."""
+        some: list[bytes] = []
+        size = 0
+        for record in records[at : at + count]:
+            size += len(record)
+            if some and size > self._chunk_bytes:
+                break
+            some.append(record)
+        return some

@@ -1,0 +1,158 @@
+"""
+Client of this member's own services, for those that are made of others: locks and
+elections.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, joined
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import STOPPED, Refusal, Refused, Status
+
+T = TypeVar("T", bound=pb.Message)
+
+
+class ServiceClient:
+    """
+    Calls services with the identity of the client whose call is being answered.
+
+    A refusal keeps its text and loses its status, as in etcd.
+
+    :param rpcs: methods, those of KV, Lease and Watch among them; may be filled later.
+    """
+
+    def __init__(self, rpcs: Rpcs, clock: IReactorTime) -> None:
+        self._rpcs: Final = rpcs
+        self._clock: Final = clock
+
+    async def find(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
+        """Read keys."""
+        return await self._call("KV/Range", caller, request, pb.RangeResponse)
+
+    async def delete(
+        self, caller: Caller, request: pb.DeleteRangeRequest
+    ) -> pb.DeleteRangeResponse:
+        """Delete keys."""
+        kind = pb.DeleteRangeResponse
+        return await self._call("KV/DeleteRange", caller, request, kind)
+
+    async def transact(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
+        """Carry out a transaction."""
+        return await self._call("KV/Txn", caller, request, pb.TxnResponse)
+
+    async def grant_lease(self, caller: Caller, ttl: int) -> int:
+        """Grant a lease of so many seconds; returns its id."""
+        request = pb.LeaseGrantRequest(TTL=ttl)
+        kind = pb.LeaseGrantResponse
+        return (await self._call("Lease/LeaseGrant", caller, request, kind)).ID
+
+    def watch(self, caller: Caller, request: pb.WatchCreateRequest) -> Events:
+        """
+        Begin to watch.
+
+        :raises Refused: see above.
+        """
+        rpc = self._rpcs["/etcdserverpb.Watch/Watch"]
+        assert rpc.open is not None  # noqa: S101 -- it is a stream
+        events = Events(self._clock)
+        try:
+            events.begin(rpc.open(caller, events), request)
+        except Refused as refused:
+            raise _unknown(refused.refusal) from refused
+        return events
+
+    async def _call(
+        self, method: str, caller: Caller, request: pb.Message, kind: type[T]
+    ) -> T:
+        rpc = self._rpcs[f"/etcdserverpb.{method}"]
+        try:
+            answer = await rpc.ask(caller, request)
+        except Refused as refused:
+            raise _unknown(refused.refusal) from refused
+        return kind.FromString(joined(answer))
+
+
+class Events:
+    """
+    The events of one watcher, one after the other; the outlet of its stream.
+
+    Whoever waits for one goes on in a later turn: the store may be amid telling others.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock: Final = clock
+        self._requests: RequestStream | None = None
+        self._events: deque[pb.Event | None] = deque()
+        self._refusal: Refusal | None = None
+        self._waiting: Deferred[None] | None = None
+
+    def begin(self, requests: RequestStream, request: pb.WatchCreateRequest) -> None:
+        """Send the request for the watcher."""
+        self._requests = requests
+        requests.received(pb.WatchRequest(create_request=request))
+
+    async def next(self) -> pb.Event | None:
+        """
+        Wait for the next event; None: it was compacted, and no other will come.
+
+        :raises Refused: the watch has ended.
+        """
+        while not self._events:
+            if self._refusal is not None:
+                raise _unknown(self._refusal)
+            if self._requests is not None:
+                self._requests.resume()
+            if not self._events:
+                self._waiting = Deferred()
+                await self._waiting
+        return self._events.popleft()
+
+    def close(self) -> None:
+        """End the watch."""
+        requests, self._requests = self._requests, None
+        if requests is not None:
+            requests.stop()
+
+    # -- ResponseOutlet -----------------------------------------------------------------
+
+    @property
+    def blocked(self) -> bool:
+        """See ``ResponseOutlet.blocked``."""
+        return bool(self._events)
+
+    def send(self, response: Encoded) -> None:
+        """See ``ResponseOutlet.send``."""
+        told = pb.WatchResponse.FromString(joined(response))
+        self._events += told.events
+        if told.compact_revision:
+            self._events.append(None)
+        elif told.canceled:
+            self._refusal = Refusal(Status.UNKNOWN, told.cancel_reason)
+        self._wake()
+
+    def end(self, refusal: Refusal | None = None) -> None:
+        """See ``ResponseOutlet.end``."""
+        self._requests = None
+        self._refusal = refusal or STOPPED
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._events or self._refusal is not None:
+            waiting, self._waiting = self._waiting, None
+            if waiting is not None:
+                self._clock.callLater(0, _fire, waiting)
+
+
+def _fire(waiting: Deferred[None]) -> None:
+    if not waiting.called:  # or it was cancelled
+        waiting.callback(None)
+
+
+def _unknown(refusal: Refusal) -> Refused:
+    return Refused(Refusal(Status.UNKNOWN, refusal.text))

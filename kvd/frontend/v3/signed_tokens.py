@@ -1,0 +1,123 @@
+"""Signed tokens (JWT): they say whose they are, and no member keeps them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from kvd.config import TokenSigning
+from kvd.errors import ConfigError
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+
+_REVISIONS: Final = 1 << 63
+# Claims that the library must not verify: the expiry is checked by our own clock, and the other
+# claims mean nothing to etcd.
+_UNCHECKED: Final = {
+    f"verify_{claim}": False
+    for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")
+}
+_VERIFY_ONLY: Final = Refusal(
+    Status.UNKNOWN,
+    "auth: this member has no private key to sign tokens; set priv-key in auth-token",
+)
+
+
+class SignedTokens:
+    """
+    Issues and checks signed tokens, without the log.
+
+    A token ends at its time, or once its user has another password.
+
+    :param wall_time_ns: against which the end of a token is checked.
+    :raises ConfigError: a key cannot be read.
+    """
+
+    def __init__(
+        self, settings: TokenSigning, *, wall_time_ns: Callable[[], int]
+    ) -> None:
+        import jwt  # noqa: PLC0415 -- few need it
+
+        self._settings: Final = settings
+        self._wall_time_ns: Final = wall_time_ns
+        self._jwt: Final = jwt.PyJWT()
+        self._failure: Final = jwt.PyJWTError
+        self._private = _read_key(settings.method, settings.private_key)
+        public = _read_key(settings.method, settings.public_key) or self._private
+        # A private key has its public part; the secret of an HS method has none.
+        self._public = public.public_key() if hasattr(public, "public_key") else public
+        if self._private is not None:
+            self._check_keys()
+
+    def _check_keys(self) -> None:
+        """:raises ConfigError: tokens that this member issues would be no good."""
+        settings = self._settings
+        try:
+            token = self._sign(Principal("", 0))
+        except (AttributeError, TypeError, ValueError, self._failure):
+            raise _no_key(
+                settings.private_key, f"private key for {settings.method}"
+            ) from None
+        if self.find(token) is None:
+            raise _no_key(
+                settings.public_key, f"public key that matches {settings.private_key}"
+            )
+
+    async def issue(self, principal: Principal) -> str:
+        """See ``Tokens``."""
+        if self._private is None:
+            raise Refused(_VERIFY_ONLY)
+        return self._sign(principal)
+
+    def _sign(self, principal: Principal) -> str:
+        now = self._wall_time_ns() // 10**9
+        claims = {
+            "username": principal.user,
+            "revision": principal.revision,
+            "exp": now + round(self._settings.ttl_seconds),
+        }
+        return self._jwt.encode(claims, self._private, self._settings.method)
+
+    def find(self, token: str) -> Principal | None:
+        """See ``Tokens``."""
+        try:
+            claims = self._jwt.decode(
+                token,
+                self._public,
+                algorithms=[self._settings.method],
+                options=_UNCHECKED,  # type: ignore[arg-type]  # the names are right
+            )
+        except self._failure:
+            return None
+        return self._principal(claims)
+
+    def _principal(self, claims: Mapping[str, object]) -> Principal | None:
+        user, revision, end = map(claims.get, ("username", "revision", "exp"))
+        if (
+            not isinstance(user, str)
+            or not isinstance(revision, int | float)
+            or not 0 <= revision < _REVISIONS
+            or not isinstance(end, int | float)
+            or end * 10**9 <= self._wall_time_ns()
+        ):
+            return None
+        return Principal(user, int(revision))
+
+
+def _read_key(method: str, path: str) -> Any:  # noqa: ANN401 -- what the algorithm takes for a key
+    import jwt  # noqa: PLC0415 -- as above
+
+    if not path:
+        return None
+    algorithm = jwt.get_algorithm_by_name(method)
+    try:
+        return algorithm.prepare_key(Path(path).read_bytes())
+    except OSError as error:
+        raise ConfigError([f"auth-token: {path}: {error.strerror}"]) from None
+    except (TypeError, ValueError, jwt.PyJWTError):
+        raise _no_key(path, f"key for {method}") from None
+
+
+def _no_key(path: str, wanted: str) -> ConfigError:
+    return ConfigError([f"auth-token: {path} contains no PEM {wanted}"])

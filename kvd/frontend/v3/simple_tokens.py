@@ -1,0 +1,100 @@
+"""Simple tokens: they are issued through the log, and every member keeps them."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from math import inf
+from typing import Final, cast
+
+import attrs
+
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.coroutine_calls import propose
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.messages import IssueTokenRequest, Request
+
+TOKENS_MAX: Final = 100_000
+"""
+Maximum number of tokens; the least recently used make way, and their clients get new ones.
+"""
+
+# Number of checks, in a token's time to live, that this member is up to date.
+_LOOKS: Final = 3
+_LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+_SECRET_LETTERS: Final = 16
+
+
+@attrs.define(eq=False, slots=False)
+class SimpleTokens:
+    """
+    The tokens that were issued lately.
+
+    Each member counts by itself for how long one was not used. A token of before its user's
+    password was changed, or of before authentication was turned off, proves nothing.
+
+    A member also reads old entries: after its start, a pause, or a partition. Then a token is
+    as old as the wall clocks say, but committed after all that this member is known to have
+    applied: so a wrong clock ends no token at a member that is up to date.
+
+    """
+
+    _context: ServiceContext
+
+    def __attrs_post_init__(self) -> None:
+        self._ttl_seconds = self._context.config.auth_token_ttl
+        # Each token with its user and the time of its last use; the least recently used first.
+        self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
+        # Times of the last request for a read index, and of the last one that succeeded: all that
+        # was committed before ``_current_at`` has been applied.
+        self._asked_at = self._current_at = -inf
+        self._context.store.token_issued = self._add
+
+    async def issue(self, principal: Principal) -> str:
+        """See ``Tokens``."""
+        numbers = map(self._context.randbelow, [len(_LETTERS)] * _SECRET_LETTERS)
+        secret = "".join([_LETTERS[number] for number in numbers])
+        issue = IssueTokenRequest(user=principal.user, secret=secret)
+        caller = Caller()
+        caller.principal = principal
+        done = await propose(self._context.member, caller, Request(issue_token=issue))
+        return cast(str, done.value)
+
+    def find(self, token: str) -> Principal | None:
+        """See ``Tokens``."""
+        now = self._context.clock.seconds()
+        if now - self._asked_at > self._ttl_seconds / _LOOKS:
+            self._ask_whether_current(now)
+        known = self._tokens.pop(token, None)
+        if known is None:
+            return None
+        principal, used = known
+        if (
+            now - used > self._ttl_seconds
+            or not self._context.store.accounts.is_current(principal)
+        ):
+            return None
+        self._tokens[token] = principal, now
+        return principal
+
+    def _ask_whether_current(self, now: float) -> None:
+        self._asked_at = now
+
+        def confirm(_: int) -> None:
+            self._current_at = now
+
+        self._context.member.read_index().addCallbacks(confirm, lambda _: None)
+
+    def _add(self, token: str, principal: Principal, time_ns: int) -> None:
+        """Keep a token; for each one that comes, two that are over may go."""
+        now = self._context.clock.seconds()
+        age = (self._context.wall_time_ns() - time_ns) / 1e9
+        issued = min(now, max(now - age, self._current_at))
+        for _ in range(2):
+            oldest = next(iter(self._tokens.values()), None)
+            if oldest is None or (
+                now - oldest[1] <= self._ttl_seconds and len(self._tokens) < TOKENS_MAX
+            ):
+                break
+            self._tokens.popitem(last=False)
+        self._tokens[token] = principal, issued

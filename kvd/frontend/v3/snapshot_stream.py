@@ -1,0 +1,86 @@
+"""The method Snapshot: a copy of the store for etcd's tools."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from kvd.frontend.v3.step_stream import StepStream
+from kvd.net.http.slices import run_in_slices
+from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.store.mvcc.messages import SnapshotRequest, SnapshotResponse
+from kvd.store.mvcc.refusals import Refusal, Status
+
+_TOO_SLOW: Final = Refusal(
+    Status.DEADLINE_EXCEEDED, "etcdserver: the snapshot took more than an hour"
+)
+BLOB_BYTES: Final = 32 << 10
+SECONDS_MAX: Final = 3600
+"""
+Time limit for a copy: as long as one is under way, the member keeps all that is compacted.
+"""
+
+
+@attrs.define(eq=False, slots=False)
+class SnapshotStream(StepStream):
+    """
+    Sends a database in pieces, and its checksum behind it.
+
+    :param database: begins it, or raises :class:`Refused`.
+    :param ended: called once after that, when nothing more is sent.
+    :param track: receives a Deferred that fires when the call ends. If the Deferred
+        that it returns fails, the call is aborted.
+    """
+
+    _database: Callable[[], BoltFile]
+    _clock: IReactorTime
+    _ended: Callable[[], None]
+    _track: Callable[[Deferred[None]], Deferred[None]]
+    _finished: Deferred[None] = attrs.field(factory=Deferred, init=False)
+    # The timer that ends a slow copy; None unless a copy is under way.
+    _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
+
+    def begin(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields
+        """See ``StepStream``."""
+        file = self._database()
+        self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
+        self._track(self._finished).addErrback(self._failed)
+        measured = run_in_slices(self._slices, file.measure())
+        return measured.addCallback(lambda _: self._send_file(file))
+
+    def stop(self) -> None:
+        """See ``RequestStream``."""
+        super().stop()
+        limit, self._time_limit = self._time_limit, None
+        if limit is not None:
+            if limit.active():
+                limit.cancel()
+            self._ended()
+        if not self._finished.called:
+            self._finished.callback(None)
+
+    def _send_file(self, file: BoltFile) -> Iterator[None]:
+        """Send what some more pages make in each step; the last piece may be shorter."""
+        left, unsent, checksum = file.size, b"", hashlib.sha256()
+        for pages in file.pages():
+            data = unsent + pages
+            whole = len(data) - len(data) % BLOB_BYTES
+            for at in range(0, whole, BLOB_BYTES):
+                blob = data[at : at + BLOB_BYTES]
+                left -= BLOB_BYTES
+                checksum.update(blob)
+                self._send(SnapshotResponse(remaining_bytes=left, blob=blob))
+            unsent = data[whole:]
+            yield
+        if unsent:
+            checksum.update(unsent)
+            self._send(SnapshotResponse(blob=unsent))
+        self._send(SnapshotResponse(blob=checksum.digest()))
+
+    def _send(self, response: SnapshotResponse) -> None:
+        self._outlet.send(response.SerializeToString())

@@ -1,0 +1,93 @@
+"""Streaming calls with one request, whose responses are sent in steps."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import ResponseOutlet
+from kvd.frontend.v3.failures import refusal_for
+from kvd.net.http.slices import SliceQueue
+from kvd.store.mvcc.refusals import Refusal
+
+
+@attrs.define(eq=False, slots=False)
+class StepStream:
+    """
+    Answers one request as fast as its client takes the responses; see ``RequestStream``.
+
+    ::
+
+        received --> begin() --> a step --> a step --> ... --> the end of the call
+                                   `--------> each in a slice, once the client takes more
+    """
+
+    _outlet: ResponseOutlet
+    _slices: SliceQueue
+
+    def __attrs_post_init__(self) -> None:
+        self._beginning: Deferred[None] | None = None
+        self._steps: Iterator[None] | None = None
+        self._is_called = False  # a slice of ours waits for its turn
+        self._is_over = False
+
+    def begin(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401 -- a message of the method's class
+        """
+        Prepare the answer; fires with its steps, each of which sends some of it.
+
+        :raises Refused: also in the Deferred.
+        """
+        raise NotImplementedError
+
+    def received(self, request: Any) -> None:  # noqa: ANN401 -- as above
+        """See ``RequestStream``; there is one request."""
+        self._beginning = self.begin(request).addCallbacks(self._go_on, self._failed)
+
+    def half_closed(self) -> None:
+        """See ``RequestStream``; the client listens on."""
+
+    def resume(self) -> None:
+        """See ``RequestStream``."""
+        if self._steps is not None and not self._is_called and not self._outlet.blocked:
+            self._is_called = True
+            self._slices.later(self._take_step)
+
+    def stop(self) -> None:
+        """See ``RequestStream``."""
+        self._is_over = True
+        self._steps = None
+        if self._beginning is not None:
+            self._beginning.cancel()
+
+    def end(self, refusal: Refusal | None = None) -> None:
+        """End the call, whatever was sent."""
+        self.stop()
+        self._outlet.end(refusal)
+
+    def _go_on(self, steps: Iterator[None]) -> None:
+        self._steps = steps
+        self.resume()
+
+    def _take_step(self) -> None:
+        self._is_called = False
+        if self._steps is None:
+            return
+        try:
+            next(self._steps)
+        except StopIteration:
+            self.end()
+        except Exception:  # noqa: BLE001 -- whatever it is, the answer is none
+            self._failed(Failure())
+        else:
+            self.resume()
+
+    def _failed(self, failure: Failure) -> None:
+        if not self._is_over:
+            self.end(refusal_for(failure, "streaming a response"))

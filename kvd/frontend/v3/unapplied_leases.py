@@ -1,0 +1,126 @@
+"""Lease requests that are in the leader's Raft log but have not been applied yet."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from kvd.replica.node.node import Node
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+
+# The first byte of a kvdpb.Request with lease_grant, lease_revoke or lease_checkpoint.
+_LEASE_REQUEST_TAGS: Final = b"\x2a\x32\x3a"
+
+
+class _Change:
+    """
+    The part of one log entry that concerns one lease.
+
+    :ivar checkpoint: the remaining TTL in seconds that the entry records (0 clears the
+        checkpoint), or None if the entry is a grant or a revocation.
+    """
+
+    __slots__ = ("checkpoint", "index", "request")
+
+    def __init__(self, index: int, request: pb.Request, checkpoint: int | None) -> None:
+        self.index: Final = index
+        self.request: Final = request
+        self.checkpoint: Final = checkpoint
+
+
+class UnappliedLeases:
+    """
+    Reads ahead of the state machine, to find the leases that it is out of date about.
+
+    The applied state of every other lease is current however far apply lags, so the
+    leader can renew and expire those leases without waiting.
+
+    An instance is valid for one term as leader, during which the log only grows.
+    """
+
+    def __init__(self, member: Node, machine: V3) -> None:
+        self._member = member
+        self._machine = machine
+        self._scanned_index = 0
+        self._changes: dict[int, deque[_Change]] = {}  # by lease ID, in log order
+        self._order: deque[tuple[int, int]] = deque()  # (index, lease ID) of them all
+
+    def __len__(self) -> int:
+        return len(self._order)
+
+    def __contains__(self, lease_id: int) -> bool:
+        return lease_id in self._changes
+
+    def update(self) -> None:
+        """Forget the entries that were applied, and scan those that were appended."""
+        member, order = self._member, self._order
+        applied_index = member.applied_index
+        while order and order[0][0] <= applied_index:
+            _, lease_id = order.popleft()
+            changes = self._changes[lease_id]
+            changes.popleft()
+            if not changes:
+                del self._changes[lease_id]
+        for index, body in member.unapplied_requests(
+            "v3", _LEASE_REQUEST_TAGS, after=self._scanned_index
+        ):
+            self._scan(index, body)
+        self._scanned_index = member.last_index
+
+    def _scan(self, index: int, body: bytes) -> None:
+        try:
+            request = pb.Request.FromString(body)
+        except pb.DecodeError:
+            return  # the state machine rejects it too
+        if request.HasField("lease_grant"):
+            self._add(request.lease_grant.ID, _Change(index, request, None))
+        elif request.HasField("lease_revoke"):
+            self._add(request.lease_revoke.ID, _Change(index, request, None))
+        for checkpoint in request.lease_checkpoint.checkpoints[:]:
+            self._add(checkpoint.ID, _Change(index, request, checkpoint.remaining_TTL))
+
+    def _add(self, lease_id: int, change: _Change) -> None:
+        self._changes.setdefault(lease_id, deque()).append(change)
+        self._order.append((change.index, lease_id))
+
+    def is_undecided(self, lease_id: int, index: int) -> bool:
+        """
+        True if an entry up to ``index`` grants or revokes the lease.
+
+        Only applying such an entry shows whether it succeeds.
+        """
+        for change in self._changes.get(lease_id, ()):
+            if change.checkpoint is None:
+                return change.index <= index
+        return False
+
+    def is_being_revoked(self, lease_id: int) -> bool:
+        """
+        True if the log holds a revocation of the lease that is expected to succeed.
+
+        Unauthorized revocations do not count, or a stream of them would keep another
+        user's lease from expiring.
+        """
+        for change in self._changes.get(lease_id, ()):
+            request = change.request
+            if request.HasField("lease_revoke") and (
+                self._machine.unauthorized(request, request.lease_revoke) is None
+            ):
+                return True
+        return False
+
+    def checkpoint(self, lease_id: int) -> tuple[int, int]:
+        """
+        Find the newest checkpoint of a lease, whether applied or not.
+
+        :returns: its remaining TTL in seconds (0 if there is none or it was cleared),
+            and the index of its entry (0 if that was applied).
+        """
+        changes = self._changes.get(lease_id)
+        if changes is not None:
+            for change in reversed(changes):
+                if change.checkpoint is not None:
+                    return change.checkpoint, change.index
+        lease = self._machine.leases.get(lease_id)
+        return (0 if lease is None else lease.remaining), 0

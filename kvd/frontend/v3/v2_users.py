@@ -1,0 +1,117 @@
+"""
+Protects the v3 API while the v2 API has users.
+
+Each API has users and keys of its own. While v3 has none, any client could make itself root here;
+so only the root of v2 writes. Members belong to both, and stay his when v3 has users, too: any
+client may have made these.
+"""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from twisted.internet.defer import Deferred, succeed
+
+from kvd.frontend.v3.calls import (
+    AnswerCall,
+    Caller,
+    Encoded,
+    Reply,
+    Rpcs,
+    chainable,
+    gated,
+    lists_alarms,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.failures import refuse
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc.messages import AuthenticateRequest, AuthenticateResponse, Method
+from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.commands import Principal
+
+_READS: Final = frozenset(("reads",))
+REFUSAL: Final = Refusal(
+    Status.PERMISSION_DENIED,
+    "etcdserver: permission denied: v2 authentication is enabled, so only a v2 root "
+    "user may do this",
+)
+
+Prove: TypeAlias = Callable[
+    [bytes, Client], "Deferred[Principal | None] | Principal | None"
+]
+"""Finds the root of v2 by ``Authorization: Basic`` or by a certificate; None: it is not."""
+
+
+class V2Users:
+    """Stands before the methods of v3 that change something; see above."""
+
+    def __init__(self, context: ServiceContext, users: Auth, prove: Prove) -> None:
+        self._context = context
+        self._users = users
+        self._prove = prove
+
+    def protect(self, rpcs: Rpcs) -> Rpcs:
+        """
+        Check the calls that change something.
+
+        Streams pass: a lease is kept alive by anybody, since its keys would go otherwise.
+        """
+        return gated(rpcs, answer=self._answer, free=_READS)
+
+    def _answer(
+        self,
+        method: Method,
+        answer: AnswerCall,
+        caller: Caller,
+        request: Any,  # noqa: ANN401 -- a message of the method's class
+    ) -> Reply:
+        if (
+            self._users.enabled
+            and ("members" in method.traits or not self._context.store.accounts.enabled)
+            and not lists_alarms(request)
+        ):
+            signs_in = "signs-in" in method.traits
+            ask = self._authenticate if signs_in else self._ask_as_root
+            return ask(caller, request, answer).addErrback(refuse)
+        return answer(caller, request)
+
+    def _ask_as_root(
+        self, caller: Caller, request: object, answer: AnswerCall
+    ) -> Deferred[Encoded]:
+        """:raises Refused: in the Deferred: the caller is not root."""
+        metadata = caller.metadata
+        proof = metadata.get("token") or metadata.get("authorization", b"")
+
+        def go_on(root: Principal | None) -> Encoded | Deferred[Encoded]:
+            if root is None:
+                raise Refused(REFUSAL)
+            if caller.notes is not None:
+                caller.notes.user = root.user
+            return chainable(answer(caller, request))
+
+        return self._find_root(proof, caller).addCallback(go_on)
+
+    def _authenticate(
+        self, caller: Caller, request: AuthenticateRequest, answer: AnswerCall
+    ) -> Deferred[Encoded]:
+        """Give the root of v2 its own proof as a token, which every member understands."""
+        name_and_password = f"{request.name}:{request.password}".encode()
+        proof = b"Basic " + b64encode(name_and_password)
+
+        def go_on(root: Principal | None) -> Encoded | Deferred[Encoded]:
+            if root is None:
+                return chainable(answer(caller, request))  # there are no users here
+            response = AuthenticateResponse(token=proof.decode("ascii"))
+            return self._context.respond(response)
+
+        return self._find_root(proof, caller).addCallback(go_on)
+
+    def _find_root(self, proof: bytes, caller: Caller) -> Deferred[Principal | None]:
+        found = self._prove(proof, caller.client)
+        return found if isinstance(found, Deferred) else succeed(found)

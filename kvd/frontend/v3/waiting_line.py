@@ -1,0 +1,156 @@
+"""
+Waiting lines: keys below a name, in the order of their creation.
+
+The first one owns the lock, or leads. Each belongs to a lease, which ends it when its client
+is gone; clients that do the same by themselves take part in the same line.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.service_client import ServiceClient
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import LOCK_SESSION_EXPIRED, Refused
+
+LEASE_SECONDS: Final = 60
+"""Time to live of the lease that is granted to a client without one."""
+
+_log: Final = Logger(__name__)
+
+
+class Place(NamedTuple):
+    """
+    A place in a line.
+
+    :ivar revision: revision at which its key was created.
+    :ivar value: value of the key.
+    :ivar header: header of the response that showed the place.
+    :ivar is_first: true if it was the first place in the line then.
+    """
+
+    key: bytes
+    revision: int
+    lease: int
+    value: bytes
+    header: pb.ResponseHeader
+    is_first: bool
+
+
+class WaitingLine:
+    """The waiting line of a name, as one client sees it."""
+
+    def __init__(self, client: ServiceClient, caller: Caller, name: bytes) -> None:
+        self._client: Final = client
+        self._caller: Final = caller
+        self._name: Final = name
+
+    async def join(self, *, lease: int, value: bytes) -> Place:
+        """Take the last place in the line, or find the one that the lease has already."""
+        lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
+        key = b"%b/%x" % (self._name, lease)
+        put = pb.PutRequest(key=key, value=value, lease=lease)
+        first = pb.RequestOp(request_range=first_of(self._name))
+        response = await self._client.transact(
+            self._caller,
+            pb.TxnRequest(
+                compare=[is_created_at(key, 0)],
+                success=[pb.RequestOp(request_put=put), first],
+                failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key)), first],
+            ),
+        )
+        revision = response.header.revision
+        if not response.succeeded:
+            own = response.responses[0].response_range.kvs[0]
+            revision, value = own.create_revision, own.value
+        owner = response.responses[1].response_range.kvs[0]
+        is_first = owner.create_revision == revision
+        return Place(key, revision, lease, value, response.header, is_first)
+
+    async def wait(self, place: Place) -> pb.ResponseHeader:
+        """
+        Wait until a place is the first; if that fails or is cancelled, the place is given up.
+
+        :raises Refused: its key is gone: the lease has ended.
+        """
+        if place.is_first:
+            return place.header
+        try:
+            return await self._wait(place)
+        except Exception:
+            leaving = self.leave(key=place.key, revision=place.revision)
+            Deferred.fromCoroutine(leaving).addErrback(_not_left)
+            raise
+
+    async def _wait(self, place: Place) -> pb.ResponseHeader:
+        while (before := await self._before(place)) is not None:
+            with closing(self._client.watch(self._caller, before)) as events:
+                await events.next()
+        found = await self._client.find(self._caller, pb.RangeRequest(key=place.key))
+        if not found.kvs or found.kvs[0].create_revision != place.revision:
+            raise Refused(LOCK_SESSION_EXPIRED)
+        return found.header
+
+    async def _before(self, place: Place) -> pb.WatchCreateRequest | None:
+        """Find the key right before a place, and how to hear of its end; None: it is first."""
+        request = first_of(self._name)
+        request.sort_order = pb.RangeRequest.DESCEND
+        request.max_create_revision = place.revision - 1
+        request.keys_only = True
+        found = await self._client.find(self._caller, request)
+        if not found.kvs:
+            return None
+        return pb.WatchCreateRequest(
+            key=found.kvs[0].key,
+            start_revision=found.header.revision + 1,
+            filters=[pb.WatchCreateRequest.NOPUT],
+        )
+
+    async def leave(self, *, key: bytes, revision: int) -> pb.ResponseHeader:
+        """Give up the place of a key that was created at a revision, if it is still the same."""
+        deletion = pb.DeleteRangeRequest(key=key)
+        response = await self._client.transact(
+            self._caller,
+            pb.TxnRequest(
+                compare=[is_created_at(key, revision)],
+                success=[pb.RequestOp(request_delete_range=deletion)],
+            ),
+        )
+        return response.header
+
+
+def is_created_at(key: bytes, revision: int) -> pb.Compare:
+    """Make the condition that a key is still the one of a place; 0: that there is none."""
+    return pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=revision)
+
+
+def first_of(name: bytes) -> pb.RangeRequest:
+    """Make the request for the first key of a line."""
+    return pb.RangeRequest(
+        key=name + b"/",
+        range_end=end_of(name),
+        sort_target=pb.RangeRequest.CREATE,
+        sort_order=pb.RangeRequest.ASCEND,
+        limit=1,
+    )
+
+
+def end_of(name: bytes) -> bytes:
+    """The end of the interval of a line's keys."""
+    return name + b"0"  # the character after the slash
+
+
+def _not_left(failure: Failure) -> None:
+    """Forget it if nobody could delete the key: its lease will."""
+    if not isinstance(failure.value, Refused):
+        _log.failure(
+            "internal error while deleting the key of a canceled lock or campaign "
+            "request",
+            failure,
+        )

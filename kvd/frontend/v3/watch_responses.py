@@ -1,0 +1,135 @@
+"""
+Encodes what watchers hear: events, in one response or, for clients that want it, in fragments.
+
+A field ``events`` is an encoded change with a head, so that most of its bytes are those of the
+store. Responses with very many of them are encoded as their client takes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from functools import lru_cache
+from typing import Final
+
+from kvd.frontend.v3.calls import Encoded, LongMessage, pieces_of
+from kvd.store.mvcc.records import is_deletion, mod_revision_of, varint, varint_size
+
+RESPONSE_BYTES: Final = 2 << 20
+"""
+Maximum size of a response with several revisions: many clients take no message above 4 MiB.
+"""
+
+_SHARED_EVENTS: Final = 4
+_PIECE_EVENTS: Final = 512
+_FRAGMENT: Final = b"\x38\x01"
+
+
+@lru_cache(_SHARED_EVENTS)
+def encode_event(change: bytes, before: bytes | None) -> bytes:
+    """
+    Encode a change as a field ``events``, with the record before it if it is given.
+
+    Many watchers hear of the same change, one after the other, and share these bytes.
+    """
+    event = change
+    if not is_deletion(change):
+        event = b"\x12%b%b" % (varint(len(change)), change)
+    if before is not None:
+        event += b"\x1a%b%b" % (varint(len(before)), before)
+    return b"\x5a%b%b" % (varint(len(event)), event)
+
+
+class _Division:
+    """
+    Divides the events of a watcher into responses, while their sizes are found out.
+
+    A response ends with a revision before it is longer than ``RESPONSE_BYTES``. A revision that
+    is longer by itself stays whole, unless the client wants fragments.
+
+    :ivar parts: the responses: of each the first event, the one behind, its bytes, and
+        whether it is a fragment whose revision goes on in the next.
+    """
+
+    def __init__(self, fragment_bytes_max: float) -> None:
+        self.parts: list[tuple[int, int, int, bool]] = []
+        self._fragment_bytes_max = fragment_bytes_max
+        self._count = 0  # events so far
+        # Number of the first event of the unfinished response, and that response's size.
+        self._first = self._size = 0
+        # The revision being added, the number of events before it, and the response's size then.
+        self._revision = self._before = self._size_before = 0
+
+    def add(self, change: bytes, size: int) -> None:
+        """Add an event of so many bytes."""
+        revision = mod_revision_of(change)
+        if revision != self._revision:
+            self._revision = revision
+            self._before, self._size_before = self._count, self._size
+        if self._size + size > RESPONSE_BYTES and self._before > self._first:
+            self._end(self._before, self._size_before, is_fragment=False)
+        if self._size and self._size + size > self._fragment_bytes_max:
+            self._end(self._count, self._size, is_fragment=True)
+        self._count += 1
+        self._size += size
+
+    def finish(self) -> list[tuple[int, int, int, bool]]:
+        """Complete the last response; returns all of them."""
+        self._end(self._count, self._size, is_fragment=False)
+        return self.parts
+
+    def _end(self, end: int, size: int, *, is_fragment: bool) -> None:
+        self.parts.append((self._first, end, size, is_fragment))
+        self._first = end
+        self._size -= size
+
+
+def change_responses(
+    head: Callable[[int], bytes],
+    revision: int,
+    changes: list[bytes],
+    record_before: Callable[[bytes], bytes | None] | None,
+    fragment_bytes_max: float,
+) -> Generator[None, None, list[Encoded]]:
+    """
+    Make responses of many or long changes, in steps: find out how long they are; see
+    :class:`_Division`.
+
+    Their events are encoded as the client takes them. So what a thousand watchers hear of a
+    million deletions is not there a thousand times.
+
+    :param head: encodes the fields before the events, given a revision.
+    :param revision: up to which the watcher has heard everything with the last response.
+    :param record_before: finds the record before a change; None: the client does not want it.
+    """
+    before: list[bytes | None] = []
+    division = _Division(fragment_bytes_max)
+    for at, change in enumerate(changes):
+        if record_before is not None:
+            before.append(record_before(change))
+        division.add(change, _event_size(change, before[at] if before else None))
+        if not (at + 1) % _PIECE_EVENTS:
+            yield
+    responses: list[Encoded] = []
+    for first, end, size, is_fragment in division.finish():
+        last = revision if end == len(changes) else mod_revision_of(changes[end - 1])
+        part_head = head(last) + _FRAGMENT if is_fragment else head(last)
+        pieces = pieces_of(_late_pieces(part_head, changes, before, first, end))
+        responses.append(LongMessage(len(part_head) + size, pieces))
+    return responses
+
+
+def _event_size(change: bytes, before: bytes | None) -> int:
+    size = len(change) if is_deletion(change) else _field_size(len(change))
+    return _field_size(size + (0 if before is None else _field_size(len(before))))
+
+
+def _field_size(size: int) -> int:
+    return 1 + varint_size(size) + size
+
+
+def _late_pieces(
+    head: bytes, changes: list[bytes], before: list[bytes | None], first: int, end: int
+) -> Iterator[bytes]:
+    yield head
+    for at in range(first, end):
+        yield encode_event(changes[at], before[at] if before else None)

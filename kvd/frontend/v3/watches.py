@@ -1,0 +1,646 @@
+"""
+The Watch service: one call has any number of watchers.
+
+A watcher is one position in the history of the store, and no queue. While its client takes
+what it is sent, it hears of changes as they are applied; when not, it stays behind, and goes
+through the history later, from where it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from itertools import islice
+from math import inf
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger, LogLevel
+from twisted.python.failure import Failure
+
+from kvd.errors import WatchersFailed
+from kvd.frontend.v3.authorization import Authorization
+from kvd.frontend.v3.calls import (
+    MESSAGE_OVERHEAD_BYTES,
+    Caller,
+    Encoded,
+    ResponseOutlet,
+)
+from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.watch_responses import change_responses, encode_event
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.slices import run_in_slices
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.hold import Hold
+from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
+from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvd.store.mvcc.records import is_deletion, varint
+from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.watchers import FAILED, Watcher
+
+_log: Final = Logger(__name__)
+NO_WATCHER: Final = -1
+"""The ``watch_id`` of a response that belongs to no watcher."""
+
+INTERVAL_BYTES_MAX: Final = 64 << 20
+"""Maximum size of the keys that all watchers name."""
+
+SHORT_CHANGES: Final = 2_000
+"""Maximum number of changes that are encoded in one turn."""
+
+SHORT_BYTES: Final = 64 << 10
+"""Maximum size of the changes encoded in one turn; each watcher gets a copy of them."""
+
+SHORT_PREVIOUS: Final = 8
+"""Maximum number of changes in one turn with the records before them, which may be large."""
+
+PROGRESS_SECONDS: Final = 0.01
+"""
+Time between two checks that the watchers of a client that asked for progress are up to date. Also
+the pause after a watcher was cancelled: etcd's Go client fails on an earlier answer.
+"""
+
+LOOKS_MAX: Final = 1000
+"""Watchers that are looked at, resumed or ended in one turn, for one client or all."""
+
+FEW_WATCHERS: Final = 16
+"""Maximum number of watchers of a call that is told its progress at once, without a pause."""
+
+_TOO_MANY: Final = "etcdserver: too many watchers"
+
+
+class Watches:
+    """
+    All watchers of a member.
+
+    :param authorization: says which watchers may begin, and go on.
+    :ivar response_bytes_max: maximum size of a response to a client that wants fragments.
+    """
+
+    def __init__(self, context: ServiceContext, authorization: Authorization) -> None:
+        config = context.config
+        self.store = context.store
+        self.headers = context.headers
+        self.slices = context.slices
+        self.clock = context.clock
+        self.authorization = authorization
+        self.response_bytes_max = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self._progress_seconds = config.watch_progress_seconds
+        self._places = ClientShares(config.watchers_max)
+        self._interval_bytes = ClientShares(INTERVAL_BYTES_MAX)
+        # True if a slice is scheduled for the watchers that are behind.
+        self._is_telling = False
+        # Calls whose clients have asked for progress, and are not answered yet.
+        self._asked: dict[WatchCall, None] = {}
+        self._look: IDelayedCall | None = None
+        # Watchers that asked for progress notices, and when each last got anything; oldest first.
+        self._notified: dict[_OpenWatcher, float] = {}
+        self._notice: IDelayedCall | None = None
+        # The last change that was encoded alone, and its event: the next watcher often wants it.
+        self._last_change = self._last_event = b""
+
+    def watch(self, caller: Caller, outlet: ResponseOutlet) -> WatchCall:
+        """Open a call without watchers."""
+        return WatchCall(self, outlet, caller)
+
+    # -- for the calls ------------------------------------------------------------------
+
+    @property
+    def open_now(self) -> int:
+        """Number of watchers."""
+        return self._places.taken
+
+    def enter(self, within: Interval, address: str) -> bool:
+        """True if there is room for one more watcher of a client."""
+        if not self._places.take(address, 1):
+            return False
+        if self._interval_bytes.take(address, _size(within)):
+            return True
+        self._places.give_back(address, 1)
+        return False
+
+    def leave(self, watcher: _OpenWatcher, address: str) -> None:
+        """Forget a watcher."""
+        self._places.give_back(address, 1)
+        self._interval_bytes.give_back(address, _size(watcher.within))
+        self._notified.pop(watcher, None)
+
+    def tell_late(self) -> None:
+        """Let the watchers that are behind go through the history, in slices."""
+        if not self._is_telling:
+            self._is_telling = True
+            self.slices.later(self._tell_late)
+
+    def _tell_late(self) -> None:
+        self._is_telling = False
+        try:
+            is_telling = self.store.tell_late()
+        except WatchersFailed:
+            _log.failure(
+                "internal error while sending events to watchers; their watches were "
+                "canceled",
+                level=LogLevel.error,
+            )
+            is_telling = True  # the other watchers may still be behind
+        if is_telling:
+            self.tell_late()
+
+    def events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
+        """
+        Encode changes as fields ``events``; None: they are too many or too long to do it now.
+
+        :param previous: true if the records before them are encoded, too.
+        """
+        if len(changes) == 1 and not previous and len(changes[0]) <= SHORT_BYTES:
+            if changes[0] is not self._last_change:
+                self._last_event = encode_event(changes[0], None)
+                self._last_change = changes[0]
+            return self._last_event
+        if len(changes) > (SHORT_PREVIOUS if previous else SHORT_CHANGES):
+            return None
+        events = []
+        left = SHORT_BYTES
+        for change in changes:
+            before = self.store.record_before(change) if previous else None
+            left -= len(change) + len(before or b"")
+            if left < 0:
+                return None
+            events.append(encode_event(change, before))
+        return b"".join(events)
+
+    # -- progress -----------------------------------------------------------------------
+
+    def ask_for_progress(self, call: WatchCall) -> None:
+        """Look again soon whether the watchers of a call are up to date."""
+        self._asked[call] = None
+        self._look_soon()
+
+    def forget(self, call: WatchCall) -> None:
+        """Forget a call that has ended."""
+        self._asked.pop(call, None)
+
+    def _look_soon(self) -> None:
+        if self._look is None:
+            self._look = self.clock.callLater(PROGRESS_SECONDS, self._look_again)
+
+    def _look_again(self) -> None:
+        """Look at some watchers; the calls that are not answered come last next time."""
+        self._look = None
+        left = LOOKS_MAX
+        for call in list(islice(self._asked, LOOKS_MAX)):
+            if left <= 0:
+                break
+            self._asked.pop(call, None)
+            left -= call.tell_progress(left)
+        if self._asked:
+            self._look_soon()
+
+    def notify(self, watcher: _OpenWatcher) -> None:
+        """Tell a watcher how far it is, whenever it has heard nothing for long."""
+        self._notified[watcher] = self.clock.seconds()
+        if self._notice is None:
+            pause = self._progress_seconds / 10
+            self._notice = self.clock.callLater(pause, self._notify_some)
+
+    def heard(self, watcher: _OpenWatcher) -> None:
+        """Note that a watcher was sent something."""
+        if self._notified.pop(watcher, None) is not None:
+            self._notified[watcher] = self.clock.seconds()
+
+    def _notify_some(self) -> None:
+        """Tell those that have heard nothing for the longest time; they come first."""
+        self._notice = None
+        before = self.clock.seconds() - self._progress_seconds
+        pause = self._progress_seconds / 10
+        for watcher, heard in list(islice(self._notified.items(), LOOKS_MAX)):
+            if heard > before:
+                break
+            watcher.tell_progress()
+            self.heard(watcher)
+        else:
+            if len(self._notified) > LOOKS_MAX:
+                pause = 0.0
+        if self._notified:
+            self._notice = self.clock.callLater(pause, self._notify_some)
+
+    def stop(self) -> None:
+        """Look at nothing any more, because the member stops."""
+        for call in (self._look, self._notice):
+            if call is not None and call.active():
+                call.cancel()
+
+
+@attrs.define(eq=False, slots=False)
+class WatchCall:
+    """One call with its watchers; see ``RequestStream``."""
+
+    service: Watches
+    outlet: ResponseOutlet
+    caller: Caller
+
+    def __attrs_post_init__(self) -> None:
+        self._address = self.caller.client.address
+        self._watchers: dict[int, _OpenWatcher] = {}
+        self._next_id = 0
+        self._cancelled_at = float("-inf")
+        self._owes_progress = False
+        # Watchers that have yet to be seen up to date; empty: all. Those that were seen
+        # stay so together, unless one falls behind.
+        self._unseen: list[_OpenWatcher] = []
+        self._next_request: Deferred[None] | None = None  # waits for the client
+        # Watchers that did not take their changes, because the client took nothing.
+        self.waiting: dict[_OpenWatcher, None] = {}
+
+    # -- requests -----------------------------------------------------------------------
+
+    def received(self, request: WatchRequest) -> Deferred[None] | None:
+        """See ``RequestStream``; a client that takes no responses is not asked for more."""
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            self._create(request.create_request)
+        elif kind == "cancel_request":
+            watcher = self._watchers.get(request.cancel_request.watch_id)
+            if watcher is not None:
+                watcher.end()
+                self.send(WatchResponse(watch_id=watcher.watch_id, canceled=True))
+        elif kind == "progress_request":
+            # Requests for progress that wait for an answer share the next answer.
+            if len(self._watchers) <= FEW_WATCHERS:
+                self.tell_progress(FEW_WATCHERS)
+            else:
+                self.service.ask_for_progress(self)
+        if not self.outlet.blocked:
+            return None
+        self._next_request = Deferred()
+        return self._next_request
+
+    def half_closed(self) -> None:
+        """See ``RequestStream``; the watchers live on."""
+
+    def resume(self) -> None:
+        """See ``RequestStream``."""
+        waiting, self.waiting = list(self.waiting), {}
+        self._resume(waiting)
+        if self._owes_progress:
+            self._owes_progress = False
+            self.service.ask_for_progress(self)
+        next_request, self._next_request = self._next_request, None
+        if next_request is not None:
+            next_request.callback(None)
+
+    def _resume(self, waiting: list[_OpenWatcher]) -> None:
+        """Resume some watchers, and the others in later turns."""
+        some = waiting[-LOOKS_MAX:]
+        del waiting[-LOOKS_MAX:]
+        for watcher in some:
+            watcher.resume()
+        if waiting:
+            self.service.slices.later(partial(self._resume, waiting))
+
+    def stop(self) -> None:
+        """See ``RequestStream``; very many watchers end in several turns."""
+        self.service.forget(self)
+        for watcher in list(islice(self._watchers.values(), LOOKS_MAX)):
+            watcher.end()
+        if self._watchers:
+            self.service.slices.later(self.stop)
+
+    # -- watchers -----------------------------------------------------------------------
+
+    def _create(self, request: WatchCreateRequest) -> None:
+        store = self.service.store
+        within = interval(request.key or b"\0", request.range_end)
+        reason = self._refusal(request, within)
+        if reason:
+            refused = WatchResponse(
+                watch_id=NO_WATCHER, created=True, canceled=True, cancel_reason=reason
+            )
+            self.send(refused)
+            return
+        watch_id = request.watch_id
+        if not watch_id:
+            while self._next_id in self._watchers:
+                self._next_id += 1
+            watch_id = self._next_id
+            self._next_id += 1
+        self.send(WatchResponse(watch_id=watch_id, created=True))
+        position = request.start_revision or store.revision + 1
+        watcher = _OpenWatcher(self, watch_id, request, within)
+        self._watchers[watch_id] = watcher
+        if self._unseen:
+            self._unseen.append(watcher)
+        if position < store.first_watched_revision:
+            watcher.end_compacted()
+        else:
+            watcher.begin(position)
+
+    def _refusal(self, request: WatchCreateRequest, within: Interval) -> str:
+        """Find the reason why a watcher cannot be; empty: there is none."""
+        refusal = self.service.authorization.refusal_of(self.caller, request)
+        if refusal is not None:
+            return _in_go(refusal)
+        least, end = within
+        if end is not None and end <= least:
+            return refusals.WATCH_EMPTY_RANGE
+        if request.start_revision < 0:
+            return refusals.WATCH_COMPACTED
+        # 0 is no id, but the wish for any.
+        if request.watch_id < 0 or (
+            request.watch_id and request.watch_id in self._watchers
+        ):
+            return refusals.WATCH_DUPLICATE_ID
+        return "" if self.service.enter(within, self._address) else _TOO_MANY
+
+    def ended(self, watcher: _OpenWatcher) -> None:
+        """Forget a watcher."""
+        del self._watchers[watcher.watch_id]
+        self.waiting.pop(watcher, None)
+        self._cancelled_at = self.service.clock.seconds()
+        self.service.leave(watcher, self._address)
+
+    def tell_progress(self, looks_max: int) -> int:
+        """
+        Answer a request for progress once all watchers have heard of everything.
+
+        The answer promises just that: a client takes it for a reason to believe that it
+        knows the newest state.
+
+        :returns: how many watchers were looked at, or what took as long.
+        """
+        service = self.service
+        if self.outlet.blocked:  # the client may take its time
+            self._owes_progress = True
+            return 1
+        if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
+            service.ask_for_progress(self)
+            return 1
+        unseen = self._unseen = self._unseen or list(self._watchers.values())
+        looks = 1
+        while unseen and looks <= looks_max:
+            looks += 1
+            if not (unseen[-1].has_ended or unseen[-1].is_up_to_date):
+                break
+            unseen.pop()
+        if not unseen and self._watchers:
+            any_one = next(iter(self._watchers.values()))
+            if not any_one.is_up_to_date:
+                unseen.append(any_one)
+        if unseen:
+            service.ask_for_progress(self)
+        else:
+            self.send(WatchResponse(watch_id=NO_WATCHER))
+        return looks
+
+    def fell_behind(self) -> None:
+        """Note that a watcher that was up to date may not be any more."""
+        self._unseen = []
+
+    def fail(self) -> None:
+        """End the call after a bug of ours, which may show again here; never raises."""
+        try:
+            self.stop()
+            self.outlet.end(refusals.INTERNAL_ERROR)
+        except Exception:  # noqa: BLE001 -- whatever it is
+            _log.failure("internal error while closing a watch")
+
+    def send(self, response: WatchResponse, revision: int = -1) -> None:
+        """
+        Send a response without events.
+
+        :param revision: revision in its header; -1: the store's.
+        """
+        service = self.service
+        revision = service.store.revision if revision < 0 else revision
+        self.outlet.send(service.headers.encode(revision, response))
+
+
+class _OpenWatcher:
+    """
+    A watcher of a call, from its ``created`` to its ``canceled``.
+
+    ::
+
+        hearing --> encoding (a revision with very many changes) --> hearing
+           |  ^                     |
+           v  |                     v
+          waiting until the client takes something; it hears the rest of the history then
+    """
+
+    def __init__(
+        self,
+        call: WatchCall,
+        watch_id: int,
+        request: WatchCreateRequest,
+        within: Interval,
+    ) -> None:
+        self.watch_id: Final = watch_id
+        self._id_field = b"\x10" + varint(watch_id) if watch_id else b""
+        self.within: Final = within
+        self._call = call
+        self._service = call.service
+        self._previous = request.prev_kv
+        self._bytes_max = call.service.response_bytes_max if request.fragment else inf
+        # Kinds of changes that the client has filtered out. False: puts; True: deletions.
+        self._unwanted = frozenset([bool(each) for each in request.filters])
+        self._wants_progress = request.progress_notify
+        self._rights = call.service.store.accounts.stamp
+        self._watcher: Watcher | None = None
+        self._encoding: Deferred[list[Encoded]] | None = None
+
+    def begin(self, position: int) -> None:
+        """Hear of everything from a revision on."""
+        service = self._service
+        self._watcher = service.store.watch(
+            self.within, position=position, callback=self._hear
+        )
+        if self._wants_progress:
+            service.notify(self)
+        service.tell_late()
+
+    def resume(self) -> None:
+        """Hear on, after the client took something."""
+        if self._watcher is None:
+            return
+        if self._encoding is not None:
+            self._call.waiting[self] = None
+            return
+        self._service.store.resume(self._watcher)
+        self._service.tell_late()
+
+    def end(self) -> None:
+        """Hear nothing more."""
+        if self._watcher is not None:
+            self._service.store.cancel(self._watcher)
+            self._watcher = None
+        encoding, self._encoding = self._encoding, None
+        if encoding is not None:
+            encoding.cancel()
+        self._call.ended(self)
+
+    def end_compacted(self) -> None:
+        """Tell the client that what it should hear next was compacted."""
+        self.end()
+        # Clients begin anew with the revision that they find here.
+        first = self._service.store.first_watched_revision
+        response = WatchResponse(
+            watch_id=self.watch_id, canceled=True, compact_revision=first
+        )
+        self._call.send(response, revision=0)
+
+    def _has_lost_its_right(self) -> bool:
+        """End the watcher, and say why, if its user may not hear any more what it hears."""
+        service, call = self._service, self._call
+        self._rights = service.store.accounts.stamp
+        # The client's request is not kept: only the interval counts against its limit.
+        key, end = self.within
+        request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
+        refusal = service.authorization.end_of(call.caller, request)
+        if refusal is None:
+            return False
+        self.end()
+        call.send(
+            WatchResponse(
+                watch_id=self.watch_id, canceled=True, cancel_reason=_in_go(refusal)
+            )
+        )
+        return True
+
+    @property
+    def has_ended(self) -> bool:
+        """True if the watcher hears nothing more."""
+        return self._watcher is None
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """True if the client was sent everything up to the store's revision."""
+        watcher, store = self._watcher, self._service.store
+        return (
+            watcher is not None
+            and self._encoding is None
+            and self not in self._call.waiting
+            and watcher.position <= store.revision + 1
+            and store.has_told(watcher)
+        )
+
+    def tell_progress(self) -> None:
+        """Tell how far the watcher is, if it is up to date."""
+        if self.is_up_to_date and not self._call.outlet.blocked:
+            self._call.send(WatchResponse(watch_id=self.watch_id))
+
+    def _hear(self, changes: list[bytes], revision: int) -> bool:
+        """
+        Take changes; see :data:`kvd.store.mvcc.watchers.Callback`.
+
+        Never raises: a bug of ours costs this client its call, and not the member its life.
+        """
+        outlet = self._call.outlet
+        try:
+            if revision == FAILED:
+                self._call.fail()
+                return True
+            if not changes:
+                self.end_compacted()
+                return True
+            if (
+                self._rights is not self._service.store.accounts.stamp
+                and self._has_lost_its_right()
+            ):
+                return True
+            if outlet.blocked or self._encoding is not None:
+                self._call.waiting[self] = None
+                self._call.fell_behind()
+                return False
+            self._send(changes, revision)
+        except Exception:  # noqa: BLE001 -- whatever it is
+            _log.failure("internal error while sending events to a watcher")
+            self._call.fail()
+        return True
+
+    def _send(self, changes: list[bytes], revision: int) -> None:
+        service = self._service
+        if self._unwanted and len(changes) <= SHORT_CHANGES:
+            changes = [
+                each for each in changes if is_deletion(each) not in self._unwanted
+            ]
+            if not changes:
+                return
+        if self._wants_progress:
+            service.heard(self)
+        events = service.events(changes, previous=self._previous)
+        if events is not None:
+            self._call.outlet.send(self._head(revision) + events)
+            return
+        self._call.fell_behind()
+        encoding = self._encode(changes, revision)
+        if self._previous:  # a compaction may come before its first step
+            encoding = _holding(service.store.hold_before(changes[0]), encoding)
+        self._encoding = run_in_slices(service.slices, encoding)
+        self._encoding.addCallbacks(self._encoded, self._not_encoded)
+
+    def _encode(
+        self, changes: list[bytes], revision: int
+    ) -> Generator[None, None, list[Encoded]]:
+        """Encode changes that are too many or too long for one turn."""
+        if self._unwanted:
+            changes = yield from _without(self._unwanted, changes)
+            if not changes:
+                return []
+        return (
+            yield from change_responses(
+                self._head,
+                revision,
+                changes,
+                self._service.store.record_before if self._previous else None,
+                self._bytes_max,
+            )
+        )
+
+    def _head(self, revision: int) -> bytes:
+        """Encode what comes before the events of a response."""
+        return self._service.headers.field(revision) + self._id_field
+
+    def _encoded(self, responses: list[Encoded]) -> None:
+        self._encoding = None
+        for response in responses:
+            self._call.outlet.send(response)
+        if self in self._call.waiting and not self._call.outlet.blocked:
+            del self._call.waiting[self]
+            self.resume()
+
+    def _not_encoded(self, failure: Failure) -> None:
+        if self._watcher is not None:
+            _log.failure("internal error while encoding watch events", failure)
+            self._call.fail()
+
+
+def _holding(
+    _hold: Hold, steps: Generator[None, None, list[Encoded]]
+) -> Generator[None, None, list[Encoded]]:
+    """Take steps, and keep what they read in the store until the last one."""
+    return (yield from steps)
+
+
+def _without(
+    unwanted: frozenset[bool], changes: list[bytes]
+) -> Generator[None, None, list[bytes]]:
+    """Leave out unwanted changes; most often there are none, and all share the same list."""
+    wanted: list[bytes] = []
+    for at in range(0, len(changes), SHORT_CHANGES):
+        some = changes[at : at + SHORT_CHANGES]
+        wanted += [each for each in some if is_deletion(each) not in unwanted]
+        yield
+    return wanted if len(wanted) < len(changes) else changes
+
+
+def _in_go(refusal: Refusal) -> str:
+    """Word a refusal as Go's gRPC does; clients look for parts of it."""
+    words = Status(refusal.status).name.split("_")
+    code = "".join([word.capitalize() for word in words])
+    return f"rpc error: code = {code} desc = {refusal.text}"
+
+
+def _size(within: Interval) -> int:
+    least, end = within
+    return len(least) + len(end or b"")

@@ -1,0 +1,1 @@
+"""Network protocols and listeners, independent of Raft and the stores."""

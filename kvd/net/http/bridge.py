@@ -1,0 +1,127 @@
+"""Renders a ``twisted.web`` resource for requests that kvd's own listener has read."""
+
+# Twisted leaves its requests and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import re
+from io import BytesIO
+from typing import Any, Final, cast
+from urllib.parse import quote
+
+from klein.interfaces import IKleinRequest
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.python.failure import Failure
+from twisted.web.http_headers import Headers
+from twisted.web.resource import IResource
+from twisted.web.server import Request, Site
+
+from kvd.net.http import exchange
+from kvd.net.http.exchange import Answer, Response
+from kvd.net.http.resources import ResponseResource, dispatch
+
+# Twisted rejects some names that Go accepts. It also caches thousands of names for the
+# life of the process, so their length must be bounded.
+_HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
+# Percent-encoding is slow, so ``request.path`` is truncated. Routing does not use it.
+_SHOWN_PATH_MAX: Final = 1024
+
+
+class Bridge:
+    """Serves a resource from kvd's HTTP/1, HTTP/2 and in-process connections."""
+
+    def __init__(self, root: IResource, clock: IReactorTime) -> None:
+        self._site = Site(root, reactor=clock)
+
+    def render(
+        self, parsed: exchange.Request, request: Request | None = None
+    ) -> Deferred[Answer]:
+        """Render a request. ``request`` is given if it came from another ``Site``."""
+        if request is not None:
+            return dispatch(self._site.resource, request, parsed)
+        request = self._web_request(parsed)
+        return dispatch(self._site.resource, request, parsed).addBoth(_close, request)
+
+    def _web_request(self, parsed: exchange.Request) -> Request:
+        """
+        Build a ``twisted.web`` request.
+
+        ``request.args`` stays empty, because Twisted parses queries and forms without
+        any limit. Routes use :mod:`kvd.net.http.query` instead.
+        """
+        request = Request(cast(Any, _Channel(self._site, parsed.client.address)))
+        request.site = self._site
+        request.method = parsed.method.encode("ascii")
+        path = quote(parsed.path[:_SHOWN_PATH_MAX], errors="surrogateescape")
+        request.uri = request.path = path.encode("ascii")
+        if parsed.query:
+            request.uri += b"?" + parsed.query.encode("utf-8", "surrogateescape")
+        # HTTP/1.0 keeps twisted.web from chunking: framing is the connection's job.
+        request.clientproto = b"HTTP/1.0"
+        request.args, request.prepath = {}, []
+        request.content = BytesIO(parsed.body)
+        for name, value in parsed.block.fields:
+            if _HEADER_NAME.fullmatch(name):
+                request.requestHeaders.addRawHeader(name, value)
+        return request
+
+
+def _close(result: Answer | Failure, request: Request) -> Answer | Failure:
+    """Notify the request's observers, and release what the client sent."""
+    if not request.finished:
+        if isinstance(result, Failure):
+            request.connectionLost(result)
+        else:
+            request.finish()
+    # Klein leaves the request in a reference cycle until the next garbage collection.
+    request.uri = request.path = b""
+    request.prepath, request.postpath = [], []
+    request.requestHeaders = Headers()
+    request.unsetComponent(IKleinRequest)
+    return result
+
+
+class _Channel:
+    """
+    The part of ``HTTPChannel`` that a request uses.
+
+    What a route writes to the request itself is buffered, and sent when it finishes.
+    A route that streams must return a ``StreamedResponse``.
+    """
+
+    transport = None
+
+    def __init__(self, site: Site, host: str) -> None:
+        self.site = site
+        self._host = host
+        self._chunks: list[bytes] = []
+
+    def getPeer(self) -> IAddress:
+        if ":" in self._host:
+            return IPv6Address("TCP", self._host, 0)
+        return IPv4Address("TCP", self._host, 0)
+
+    def getHost(self) -> IAddress:
+        return IPv4Address("TCP", "127.0.0.1", 0)
+
+    def isSecure(self) -> bool:
+        return False
+
+    def writeHeaders(self, *_head: object) -> None:
+        """Do nothing: :meth:`requestDone` takes the headers from the request."""
+
+    def write(self, data: bytes) -> None:
+        self._chunks.append(data)
+
+    def requestDone(self, request: Request) -> None:
+        headers = b"".join(
+            b"%b: %b\r\n" % (name, value)
+            for name, values in request.responseHeaders.getAllRawHeaders()
+            if name != b"Content-Length"
+            for value in values
+        )
+        response = Response(request.code, headers, b"".join(self._chunks))
+        ResponseResource(response).render(request)

@@ -1,0 +1,417 @@
+"""
+HTTP port: accepts connections, keeps their deadlines and limits, drains them at the
+end.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, cast
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IReactorTime
+from twisted.internet.protocol import Factory
+
+from kvd.config import Config
+from kvd.net.http import common_responses
+from kvd.net.http.address_shares import AddressShares
+from kvd.net.http.admission import Admission, LargeRequest
+from kvd.net.http.calls import STOPPING, Call
+from kvd.net.http.channel import Connection
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.exchange import Client, Handler, Request, Response
+from kvd.net.http.headers import HeaderBlock, HeaderBlocks
+from kvd.net.http.origins import REFUSAL, Origins
+from kvd.net.http.port_connection import PortConnection
+from kvd.net.http.request_line import CONNECT, RequestLine, redirect
+from kvd.net.http.response_framing import Framing
+from kvd.net.http.slices import SliceQueue
+from kvd.net.http.stalled_clients import StalledClients
+
+if TYPE_CHECKING:
+    from twisted.web import server
+
+_SWEEP_SECONDS = 1.0
+_LINGER_SECONDS = 2.0
+_RESUME_SECONDS = 0.01  # per reactor iteration, for all connections that yielded
+REJECTIONS_MAX = 64
+"""
+Connections at one time that get a 503 for want of room, or fewer where the process may have few
+descriptors; more are closed at once.
+"""
+
+
+class HttpPort(Factory):
+    """
+    Speaks HTTP/1.0 and 1.1 on every connection; a subclass has the routes.
+
+    Connections are accepted at once but answered only after
+    :meth:`start_answering`.
+
+    :ivar answers_half_closed: a client that sends no more is answered: it may still listen.
+    :ivar any_host: requests for every host are answered.
+    :ivar connections_max: the option, or less by :meth:`limit_connections`.
+    :ivar early: beginnings of request lines that are answered before that.
+    :param wall_time_ns: returns the time of day, for dates.
+    """
+
+    noisy = False
+    answers_half_closed = True
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        clock: IReactorTime,
+        wall_time_ns: Callable[[], int],
+    ) -> None:
+        self.settings = config
+        self.connections_max = config.connections_max
+        self.blocks = HeaderBlocks(count_max=config.header_count_max)
+        self.framing = Framing(cors=config.cors, wall_time_ns=wall_time_ns)
+        self.is_open = False
+        self.early: tuple[bytes, ...] = ()
+        self.is_draining = False
+        self.connections: set[PortConnection] = set()
+        self.calls: dict[Call, None] = {}  # in the order in which they came
+        # The places for these calls, shared out among the clients' addresses.
+        self._places = ClientShares(config.connections_max)
+        # Connections that were refused for want of room, and are not yet closed.
+        self._rejected: set[PortConnection] = set()
+        self._rejections_max = REJECTIONS_MAX
+        self._shares = AddressShares()
+        # End of the time for an arriving request, a close, or an idle connection.
+        self.deadlines: dict[PortConnection, float] = {}
+        # Connections that wait for the first byte of their next request.
+        self._idle: set[PortConnection] = set()
+        self._idle_seconds = config.idle_timeout / 1000
+        self.clock = clock
+        # The time limit for a body is the one for taking some of an answer, too.
+        self.stalled_clients = StalledClients(clock.seconds, config.body_timeout / 1000)
+        self.admission: Admission[LargeRequest] = Admission(
+            clock.seconds, self.resume_later
+        )
+        self.slices = SliceQueue(clock)
+        self._yielded: deque[LargeRequest] = deque()
+        self._resume_call: IDelayedCall | None = None
+        self._sweep_call: IDelayedCall | None = None
+        self._drained: Deferred[None] | None = None
+        self._drain_call: IDelayedCall | None = None
+        self.any_host = "*" in config.host_whitelist or not config.host_whitelist
+        self.origins = Origins(config.cors)
+        self._hosts = frozenset(host.encode("utf-8") for host in config.host_whitelist)
+
+    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
+        """Clean path, handler, and bytes of a body that it takes (0: none)."""
+        raise NotImplementedError
+
+    def route_mounted(
+        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
+    ) -> tuple[str, Handler, int]:
+        """Like :meth:`route`, for a request that a ``twisted.web`` site received."""
+        raise NotImplementedError
+
+    # -- life ---------------------------------------------------------------------------
+
+    # Factory declares a type of its own for what it returns.
+    def buildProtocol(  # type: ignore[override]
+        self, addr: IAddress | None
+    ) -> Connection | None:
+        """
+        Make a connection; None, which closes it at once, while the port drains, and where
+        too many others are told already that there is no room.
+        """
+        address = getattr(addr, "host", "")
+        if self.is_draining or (
+            len(self.connections) >= self.connections_max
+            and len(self._rejected) >= self._rejections_max
+            and not self._shares.may_grow(address)
+        ):
+            return None
+        return Connection(self, Client(address))
+
+    def limit_connections(self, connections: int) -> None:
+        """Accept no more than so many connections, for want of descriptors."""
+        self.connections_max = min(self.connections_max, connections)
+        self._rejections_max = min(self._rejections_max, max(connections // 4, 1))
+
+    def start_answering(self) -> None:
+        """Begin to answer: the member has a leader and has published itself."""
+        self.is_open = True
+        for connection in list(self.connections):
+            connection.resume()
+        for call in list(self.calls):
+            if not call.has_begun:
+                call.begin(self)
+
+    def drain(self, seconds: float) -> Deferred[None]:
+        """
+        Finish all requests and close; fires when no connection and no call is left.
+
+        Requests under way are answered, watches end, idle connections close; what is
+        still there after so many seconds is cut off.
+        """
+        self.is_draining = True
+        drained: Deferred[None] = Deferred()
+        self._drained = drained
+        self._drain_call = self.clock.callLater(seconds, self._cut_off)
+        for connection in list(self.connections):
+            connection.drain()
+        for call in list(self.calls):
+            call.drain()
+        self._check_drained()
+        return drained
+
+    def _cut_off(self) -> None:
+        self._drain_call = None
+        for connection in list(self.connections):
+            connection.abort()
+        for call in list(self.calls):
+            call.abort()
+        self._check_drained()
+
+    def _check_drained(self) -> None:
+        if self._drained is None or self.connections or self.calls:
+            return
+        if self._drain_call is not None:
+            self._drain_call.cancel()
+            self._drain_call = None
+        if self._sweep_call is not None:
+            self._sweep_call.cancel()
+            self._sweep_call = None
+        drained, self._drained = self._drained, None
+        drained.callback(None)
+
+    def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- of use to subclasses
+        """Add what a new connection shows of its client, such as a certificate."""
+        return client
+
+    # -- calls: requests without a connection of ours ---------------------------------------
+
+    def submit(self, call: Call) -> None:
+        """
+        Answer a call like any other request, once the port answers requests.
+
+        There is room for as many as for connections, beside these; more are refused. An
+        address on the network gets no more of it than it leaves to others.
+        """
+        if self.is_draining:
+            call.refuse(STOPPING)
+        elif not self._places.take(call.address, 1):
+            call.refuse(f"too many requests: {len(self.calls)} are already in flight")
+        else:
+            self.calls[call] = None
+            call.wait(self)
+            if self.is_open or call.begins_with(self.early):
+                call.begin(self)
+
+    def call_ended(self, call: Call) -> None:
+        """Forget a call that is over."""
+        if self.calls.pop(call, self) is None:
+            self._places.give_back(call.address, 1)
+        self._check_drained()
+
+    # -- what connections tell ------------------------------------------------------------
+
+    def admit(self, connection: PortConnection) -> bool:
+        """
+        True if there is room for a connection, or is made.
+
+        One address cannot keep all others out: where it has most connections, one of them
+        ends, as at the end of the server; one without a request if possible. Where too many
+        are amid such an end, or are told that there is no room, further ones are cut off:
+        they would take all descriptors, also those that the log needs.
+        """
+        if len(self.connections) >= self.connections_max:
+            is_crowded = len(self._rejected) >= self._rejections_max
+            spare = self._shares.spare(connection.address)
+            self._rejected.add(spare or connection)
+            if spare is None:
+                return False
+            self.connections.discard(spare)
+            self._shares.remove(spare, spare.address)
+            if is_crowded:
+                spare.abort()
+            else:
+                spare.drain()
+        self.connections.add(connection)
+        self._shares.add(connection, connection.address)
+        self.start_idle_timeout(connection)
+        return True
+
+    def successor_of(
+        self,
+        connection: PortConnection,
+        client: Client,
+    ) -> IProtocol | None:
+        """
+        Make the connection that takes the place of one whose client speaks HTTP/2; None
+        if the port does not.
+        """
+        successor = self.http2_connection(client)
+        if successor is None:
+            return None
+        self.clear_timeout(connection)
+        self.connections.discard(connection)
+        self._shares.remove(connection, connection.address)
+        self.connections.add(successor)
+        self._shares.add(successor, successor.address)
+        return cast(IProtocol, successor)
+
+    def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- of use to subclasses
+        """Make a connection for a client that speaks HTTP/2, where a port does."""
+        return None
+
+    def connection_closed(self, connection: PortConnection) -> None:
+        """Forget a closed connection."""
+        self.connections.discard(connection)
+        self._rejected.discard(connection)
+        self._shares.remove(connection, connection.address)
+        self.clear_timeout(connection)
+        self.stalled_clients.end(connection)
+        self.admission.leave(connection)
+        self._check_drained()
+
+    def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
+        """
+        Limit the time for the rest of a head or body; the first call counts, and returns
+        true.
+        """
+        if connection in self._idle:
+            self.clear_timeout(connection)
+        if connection in self.deadlines:
+            return False
+        settings = self.settings
+        timeout = settings.body_timeout if body else settings.header_timeout
+        self._set_deadline(connection, timeout / 1000)
+        return True
+
+    def clear_timeout(self, connection: PortConnection) -> None:
+        """End the time limit of a connection."""
+        self.deadlines.pop(connection, None)
+        self._idle.discard(connection)
+
+    def start_idle_timeout(self, connection: PortConnection) -> None:
+        """Limit the time until the next request; the first call counts."""
+        if self._idle_seconds and self.is_open and connection not in self.deadlines:
+            self._idle.add(connection)
+            self._set_deadline(connection, self._idle_seconds)
+
+    def start_linger_timeout(self, connection: PortConnection) -> None:
+        """Limit the time that a client has to finish talking after our last answer."""
+        self._set_deadline(connection, _LINGER_SECONDS)
+
+    def start_close_timeout(self, connection: PortConnection) -> None:
+        """Limit the time that a client has to take what was sent before the close."""
+        self._set_deadline(connection, self.settings.body_timeout / 1000)
+
+    def client_stalled(self, connection: PortConnection) -> None:
+        """Note that a client does not take what it was sent."""
+        self.stalled_clients.begin(connection)
+        self._schedule_sweep()
+
+    def resume_later(self, connection: LargeRequest) -> None:
+        """Go on with pipelined requests in a later turn; others have theirs first."""
+        self._yielded.append(connection)
+        if self._resume_call is None:
+            self._resume_call = self.clock.callLater(0, self._resume_some)
+
+    def _resume_some(self) -> None:
+        """Resume the connections that yielded, in order and for a bounded time."""
+        deadline = self.clock.seconds() + _RESUME_SECONDS
+        try:
+            # A connection that yields again waits for the next iteration.
+            for _ in range(len(self._yielded)):
+                self._yielded.popleft().resume()
+                if self.clock.seconds() >= deadline:
+                    break
+        finally:
+            self._resume_call = (
+                self.clock.callLater(0, self._resume_some) if self._yielded else None
+            )
+
+    def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
+        self.deadlines[connection] = self.clock.seconds() + seconds
+        self._schedule_sweep()
+
+    def _schedule_sweep(self) -> None:
+        if self._sweep_call is None:
+            self._sweep_call = self.clock.callLater(_SWEEP_SECONDS, self._sweep)
+
+    def _sweep(self) -> None:
+        self._sweep_call = None
+        now = self.clock.seconds()
+        late = [each for each, deadline in self.deadlines.items() if deadline <= now]
+        idle = self._idle.intersection(late)
+        for connection in late:
+            self.clear_timeout(connection)
+        for connection in late:
+            if connection in idle:
+                connection.drain()
+            else:
+                connection.time_out()
+        for request in self.admission.overdue():
+            request.time_out()
+        for connection in self.stalled_clients.overdue():
+            connection.abort()
+        if self.deadlines or self.stalled_clients:
+            self._schedule_sweep()
+
+    # -- what is the same for every route -------------------------------------------------
+
+    def foreign_host_handler(
+        self, line: RequestLine, fields: HeaderBlock
+    ) -> Handler | None:
+        """Handler for a request whose host is not in ``host-whitelist``; else None."""
+        if self.any_host or line.secure:  # a browser checks the names of certificates
+            return None
+        host = fields.host if line.host is None else line.host
+        return None if _host_name(host or b"") in self._hosts else _misdirected
+
+    def is_foreign(self, line: RequestLine, fields: HeaderBlock) -> bool:
+        """True for the request of another site's page that may not write."""
+        host = fields.host if line.host is None else line.host
+        return self.origins.is_foreign(fields.origin, host or b"", fields.fields)
+
+    def unclean_path_handler(self, line: RequestLine) -> Handler | None:
+        """Handler for ``*`` and for an unclean path; else None."""
+        if line.clean or line.method == CONNECT:
+            return None
+        if line.path == "*":
+            return _empty_star if line.method == "OPTIONS" else _bad_star
+        path = line.path.encode("utf-8", "surrogateescape")
+        elsewhere = redirect(path, line.query, line.prefix)
+        if elsewhere is None:
+            return None
+        return always(common_responses.moved(line.method, elsewhere))
+
+
+def _host_name(host: bytes) -> bytes:
+    """A host without its port, as Go's SplitHostPort; as it is when it has none."""
+    if host.startswith(b"["):
+        name, bracket, port = host[1:].partition(b"]")
+        return name if bracket and port.startswith(b":") else host
+    return host.partition(b":")[0] if host.count(b":") == 1 else host
+
+
+def always(response: Response) -> Handler:
+    """Make a handler that answers every request alike."""
+    return lambda _request: response
+
+
+empty = always(common_responses.EMPTY)
+"""Handler for OPTIONS: an empty 200."""
+
+not_found = always(common_responses.NOT_FOUND)
+"""Handler for paths of an API that is switched off."""
+
+foreign_write = always(common_responses.plain_error(403, REFUSAL))
+"""Handler for a write that :class:`Origins` do not allow."""
+
+_empty_star = always(common_responses.EMPTY_STAR)
+_bad_star = always(common_responses.BAD_STAR)
+
+
+def _misdirected(request: Request) -> Response:
+    return common_responses.misdirected(request.block.host or b"")

@@ -1,0 +1,211 @@
+"""
+Parser of request lines: method, path, query and version, and redirects to clean paths.
+"""
+
+from __future__ import annotations
+
+import re
+from html import escape
+from typing import ClassVar, Final, NamedTuple
+
+from kvd.base.gocompat import strings
+from kvd.base.value_class import ValueClass
+from kvd.net.http.headers import BAD_REQUEST, HEAD_TOO_LARGE, NotHttpError, Refusal
+
+_VERSION = re.compile(rb"HTTP/([0-9])\.([0-9])")
+_CONTROL = bytes((*range(0x21), 0x7F))
+_ABSOLUTE = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*:")
+_PORT = re.compile(rb"(?::[0-9]*)?")
+_IN_HEADER = [chr(byte) if byte < 0x80 else f"%{byte:02x}" for byte in range(256)]
+_REDIRECTED_BYTES_MAX = 64 << 10  # of path and query
+
+# What every client sends; others are looked at more closely.
+_METHODS: Final = {
+    method.encode(): method
+    for method in ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH")
+}
+CONNECT = "CONNECT"
+
+_HTTP2: Final = b"PRI * HTTP/2.0"
+
+
+class Http2PrefaceError(NotHttpError):
+    """
+    Raised for a first line with which HTTP/2 begins (RFC 9113, 3.4).
+
+    :ivar read: the bytes that were read as a head; a second half of the preface follows.
+    """
+
+    read: ClassVar[bytes] = _HTTP2 + b"\r\n\r\n"
+
+
+class RequestLine(ValueClass):
+    """
+    The parsed first line of a request.
+
+    :ivar path: decoded, with surrogateescape, not yet clean.
+    :ivar clean: whether it is known to be clean already.
+    :ivar query: raw, with surrogateescape.
+    :ivar old: HTTP/1.0.
+    :ivar host: host of an absolute target, which counts instead of the Host field.
+    :ivar secure: true if it came over TLS, which is known to its connection.
+    :ivar prefix: part of the path that an outer server has taken off, escaped.
+    """
+
+    __slots__ = ("method", "path", "query", "old", "clean", "host", "secure", "prefix")
+
+    def __init__(
+        self,
+        method: str,
+        path: str,
+        query: str,
+        old: bool,
+        clean: bool,
+        host: bytes | None = None,
+        secure: bool = False,
+        prefix: bytes = b"",
+    ) -> None:
+        self.method: Final = method
+        self.path: Final = path
+        self.query: Final = query
+        self.old: Final = old
+        self.clean: Final = clean
+        self.host: Final = host
+        self.secure = secure
+        self.prefix: Final = prefix
+
+
+def parse_usual_line(line: bytes) -> RequestLine | None:
+    """Parse what clients nearly always send; None for all that needs a closer look."""
+    words = line.split(b" ")
+    if len(words) == 3 and words[2] == b"HTTP/1.1":
+        method = _METHODS.get(words[0])
+        target = words[1]
+        if method and target.startswith(b"/") and target.isascii():
+            text = target.decode("ascii")
+            path, _, query = text.partition("?")
+            if (
+                "%" not in path
+                and "//" not in path
+                and "/." not in path
+                and text.isprintable()
+            ):
+                return RequestLine(method, path, query, False, True)
+    return None
+
+
+def is_http(line: bytes) -> bool:
+    """True if a first line looks like HTTP at all."""
+    words = line.split(b" ", 2)
+    version = _VERSION.fullmatch(words[2]) if len(words) == 3 else None
+    return version is not None and (version[1] == b"1" or line == _HTTP2)
+
+
+def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
+    """
+    Parse any request line.
+
+    :param line: the line without its end.
+    :param first: the first one of its connection.
+    :raises Refusal: for a malformed request line.
+    """
+    usual = parse_usual_line(line)
+    if usual is not None:
+        return usual
+    if first and line == _HTTP2:
+        raise Http2PrefaceError
+    if first and not is_http(line):
+        raise NotHttpError
+    words = line.split(b" ", 2)
+    if len(words) != 3 or not strings.is_token(words[0]):
+        raise Refusal(BAD_REQUEST)
+    version = _VERSION.fullmatch(words[2])
+    if version is None:
+        raise Refusal(BAD_REQUEST)
+    method = words[0].decode("ascii")
+    path, query, host = _target(words[1], method)
+    if version[1] != b"1":
+        raise Refusal("505 HTTP Version Not Supported: unsupported protocol version")
+    return RequestLine(
+        method,
+        path.decode("utf-8", "surrogateescape"),
+        query.decode("utf-8", "surrogateescape"),
+        version[2] == b"0",
+        False,
+        host,
+    )
+
+
+def _target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
+    """Decoded path, raw query and host of a request target."""
+    if not target or len(target.translate(None, _CONTROL)) < len(target):
+        raise Refusal(BAD_REQUEST)
+    if target == b"*":
+        return b"*", b"", None
+    if method == CONNECT and not target.startswith(b"/"):
+        target = b"http://" + target
+    rest, _, query = target.partition(b"?")
+    host = None
+    if not rest.startswith(b"/"):
+        scheme = _ABSOLUTE.match(rest)
+        if scheme is None:
+            raise Refusal(BAD_REQUEST)
+        rest = rest[scheme.end() :]
+        if not rest.startswith(b"/"):
+            return b"", query, None
+        if rest.startswith(b"//"):
+            host, slash, rest = rest[2:].partition(b"/")
+            rest = slash + rest
+            host = _authority(host)
+    try:
+        return strings.unescape(rest), query, host
+    except strings.BadEscapeError as error:
+        raise Refusal(BAD_REQUEST) from error
+
+
+def _authority(authority: bytes) -> bytes:
+    host = authority.rpartition(b"@")[2]
+    if host.startswith(b"["):
+        name, bracket, port = host.partition(b"]")
+        name += bracket
+    else:
+        name, colon, port = host.partition(b":")
+        port = colon + port
+        bracket = b"]"
+    if not bracket or not _PORT.fullmatch(port):
+        raise Refusal(BAD_REQUEST)
+    try:
+        strings.unescape(name)
+    except strings.BadEscapeError as error:
+        raise Refusal(BAD_REQUEST) from error
+    return host
+
+
+class Redirect(NamedTuple):
+    """A redirect to the clean form of a path."""
+
+    location: bytes  # as in the header
+    body: bytes  # for GET
+
+
+def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
+    """
+    Make the redirect for a path that is not clean; None when it is.
+
+    :param prefix: see :class:`RequestLine`.
+    :raises Refusal: it is not, and with its query longer than 64 KiB.
+    """
+    if strings.is_clean(path):
+        return None
+    if len(path) + len(query) > _REDIRECTED_BYTES_MAX:
+        raise Refusal(HEAD_TOO_LARGE)
+    raw = prefix + strings.escape_path(strings.clean_path(path)).encode("ascii")
+    if query:
+        raw += b"?" + query.encode("utf-8", "surrogateescape")
+    text = raw.decode("latin-1")
+    # Go escapes quotes in HTML as decimal character references.
+    shown = escape(text).replace("&quot;", "&#34;").replace("&#x27;", "&#39;")
+    return Redirect(
+        text.translate(_IN_HEADER).encode("ascii"),
+        b'<a href="%b">Moved Permanently</a>.\n\n' % shown.encode("latin-1"),
+    )

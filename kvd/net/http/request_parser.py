@@ -1,0 +1,319 @@
+"""
+Parser of one connection's bytes: HTTP/1.0 and 1.1 requests by Go's rules.
+
+States::
+
+    between requests -> head incomplete -> body incomplete -> between requests
+
+Each call parses one request; what follows stays unread.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from kvd.base.value_class import ValueClass
+from kvd.net.http.admission import LARGE_BYTES
+from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
+from kvd.net.http.common_responses import EXPECTATION_FAILED
+from kvd.net.http.exchange import Handler, Request
+from kvd.net.http.headers import (
+    BAD_REQUEST,
+    HEAD_TOO_LARGE,
+    HeaderBlock,
+    NotHttpError,
+    Refusal,
+)
+from kvd.net.http.request_line import (
+    RequestLine,
+    is_http,
+    parse_request_line,
+    parse_usual_line,
+)
+
+if TYPE_CHECKING:
+    from kvd.net.http.port import HttpPort
+
+_UNWANTED_BODY_MAX = 256 << 10  # of a body that no handler reads, as Go
+_HEAD_END = re.compile(rb"\n\r?\n")
+
+
+class ParsedRequest(ValueClass):
+    """
+    A complete request and its handler.
+
+    :ivar last: true if its body was not read to the end, so nothing more can be read.
+    """
+
+    __slots__ = ("handler", "request", "last")
+
+    def __init__(self, handler: Handler, request: Request, last: bool) -> None:
+        self.handler: Final = handler
+        self.request: Final = request
+        self.last: Final = last
+
+
+class _Body:
+    """A body that has not arrived completely."""
+
+    def __init__(self, request: Request, handler: Handler, limit: int) -> None:
+        self.request = request
+        self.handler = handler
+        self.wanted = limit > 0
+        self.limit = limit or _UNWANTED_BODY_MAX
+        self.left = request.block.length
+        self.data = bytearray()
+        self.chunked = ChunkedBody() if request.block.chunked else None
+
+
+class RequestParser:
+    """
+    Parses requests from the bytes of a connection, and keeps what is unread.
+
+    :ivar continue_due: the client waits for ``100 Continue`` and should get it.
+    :ivar secure: true if the connection has TLS.
+    """
+
+    def __init__(self, port: HttpPort) -> None:
+        self._port = port
+        self._settings = port.settings
+        self._blocks = port.blocks
+        self.secure = False
+        self._data: bytes | bytearray = b""
+        self._position = 0  # read so far
+        self._scanned = 0  # searched for the end of a head, from _position
+        self._line_bytes = -1  # of the first line of an unusual head, once it is there
+        self._first = True  # no request was read yet
+        self._credentials_block = b""
+        self._credentials_fields: HeaderBlock | None = None
+        self._body: _Body | None = None
+        self.continue_due = False
+
+    def feed(self, data: bytes) -> None:
+        """Add bytes that have arrived."""
+        have = self._data
+        if self._position >= len(have):
+            self._data = data
+            self._position = 0
+        elif isinstance(have, bytearray):
+            have += data
+        else:
+            self._data = bytearray(have[self._position :])
+            self._data += data
+            self._position = 0
+
+    def clear(self) -> None:
+        """Drop all unread bytes; the connection reads no more."""
+        self._data = b""
+        self._position = 0
+        self._body = None
+
+    def rest(self) -> bytes:
+        """All bytes that were not read."""
+        return bytes(self._data[self._position :])
+
+    @property
+    def unread(self) -> int:
+        """Number of bytes that belong to no request yet."""
+        return len(self._data) - self._position
+
+    def begins_with(self, starts: tuple[bytes, ...]) -> bool:
+        """True if the next request has one of these beginnings."""
+        return self._body is None and self._data.startswith(starts, self._position)
+
+    @property
+    def in_body(self) -> bool:
+        """True if the head of a request was read, but not its body."""
+        return self._body is not None
+
+    @property
+    def needed_bytes(self) -> int:
+        """Bytes that the arriving request may take; 0 for a head that is not long."""
+        body = self._body
+        if body is None:
+            is_long = self.unread > LARGE_BYTES
+            return self._settings.header_bytes_max if is_long else 0
+        if body.chunked is not None:
+            return body.limit
+        return body.request.block.length if body.wanted else 0
+
+    def next(self) -> ParsedRequest | None:
+        """
+        Parse the next request; None when it is not complete.
+
+        :raises Refusal: it is none; nothing more can be read.
+        """
+        if self._body is not None:
+            return self._read_body(self._body)
+        have = self._data
+        at = self._position
+        if at >= len(have):
+            return None
+        settings = self._settings
+        if at or self._scanned or not isinstance(have, bytes):
+            end = have.find(b"\r\n\r\n", at + self._scanned)
+            head = bytes(have[at:end]) if end >= 0 else b""
+        else:  # nearly always, and at half the cost
+            head, found, _ = have.partition(b"\r\n\r\n")
+            end = len(head) if found else -1
+        if end < 0 or len(head) > settings.header_bytes_max:
+            return self._next_unusual()
+        line, _, block = head.partition(b"\r\n")
+        usual = parse_usual_line(line)
+        blocks = self._blocks
+        fields = blocks.known.get(block)
+        if fields is None:
+            fields = self._with_credentials(block)
+        if (
+            usual is None
+            or fields is None
+            or len(line) > settings.request_line_bytes_max
+        ):
+            if b"\n" in line or b"\n\n" in block or b"\n\r\n" in block:
+                return self._next_unusual()
+            self._read_to(end + 4)
+            return self._begin(line, block, usual)
+        self._read_to(end + 4)
+        self._first = False
+        return self._route(usual, fields)
+
+    def _with_credentials(self, block: bytes) -> HeaderBlock | None:
+        """
+        Find a block that is known but for its credentials. Only the connection that
+        they came on remembers them, because it will send them again.
+        """
+        if block == self._credentials_block:
+            return self._credentials_fields
+        known = self._blocks.known_but_credentials(block)
+        if known is not None:
+            self._credentials_block = block
+            self._credentials_fields = known
+        return known
+
+    def _next_unusual(self) -> ParsedRequest | None:
+        """Parse a head with bare line feeds, or an incomplete or too large one."""
+        have = self._data
+        at = self._position
+        settings = self._settings
+        # What was searched before is not searched again, however little came since.
+        found = _HEAD_END.search(have, at + self._scanned)
+        size = (found.start() if found else len(have)) - at
+        line_bytes = self._line_bytes
+        if line_bytes < 0:
+            line_end = have.find(b"\n", at + self._scanned)
+            line_bytes = (line_end if line_end >= 0 else len(have)) - at
+            if line_end >= 0:
+                self._line_bytes = line_bytes
+                if self._first and not is_http(self._line(line_bytes)):
+                    raise NotHttpError
+        if (
+            size > settings.header_bytes_max
+            or line_bytes > settings.request_line_bytes_max
+        ):
+            raise Refusal(HEAD_TOO_LARGE)
+        if found is None:
+            self._scanned = max(0, size - 2)
+            return None
+        line = self._line(line_bytes)
+        block = bytes(have[at + line_bytes + 1 : found.start() + 1])
+        self._read_to(found.end())
+        return self._begin(line, block.removesuffix(b"\n").removesuffix(b"\r"))
+
+    def _line(self, size: int) -> bytes:
+        """The first line of a head, which has so many bytes before its line feed."""
+        return bytes(self._data[self._position : self._position + size]).removesuffix(
+            b"\r"
+        )
+
+    def _read_to(self, at: int) -> None:
+        have = self._data
+        if isinstance(have, bytearray):
+            del have[:at]
+            at = 0
+        self._position = at
+        self._scanned = 0
+        self._line_bytes = -1
+
+    def _begin(
+        self, line: bytes, block: bytes, usual: RequestLine | None = None
+    ) -> ParsedRequest | None:
+        """:param usual: the line, where it was found to be a usual one."""
+        if len(line) > self._settings.request_line_bytes_max:
+            raise Refusal(HEAD_TOO_LARGE)
+        parsed = usual or parse_request_line(line, first=self._first)
+        self._first = False
+        return self._route(parsed, self._blocks.judge(block, parsed.old))
+
+    def _route(self, line: RequestLine, fields: HeaderBlock) -> ParsedRequest | None:
+        """Find the handler for a complete head, and begin its body if it has one."""
+        old = line.old
+        line.secure = self.secure
+        path, handler, limit = self._port.route(line, fields)
+        request = Request(line.method, path, line.query, fields, old)
+        length = fields.length
+        if fields.expects_other:
+            return ParsedRequest(lambda _: EXPECTATION_FAILED, request, True)
+        if not length and not fields.chunked:
+            return ParsedRequest(handler, request, False)
+        at = self._position
+        if length <= limit and len(self._data) - at >= length > 0:
+            # The usual case: all of it came with the head.
+            request.body = bytes(self._data[at : at + length])
+            self._read_to(at + length)
+            self.continue_due = fields.awaits_continue and not old
+            return ParsedRequest(handler, request, False)
+        if length > (limit or _UNWANTED_BODY_MAX):
+            if limit:
+                request.form_problem = TOO_LARGE
+            return ParsedRequest(handler, request, True)
+        if fields.awaits_continue and not old:
+            if not limit:
+                return ParsedRequest(handler, request, True)
+            self.continue_due = True
+        self._body = _Body(request, handler, limit)
+        return self._read_body(self._body)
+
+    def _read_body(self, body: _Body) -> ParsedRequest | None:
+        have = (
+            bytes(self._data[self._position :]) if self._position else bytes(self._data)
+        )
+        self._data = b""
+        self._position = 0
+        chunked = body.chunked
+        if chunked is not None:
+            self._data = chunked.feed(have, limit=body.limit)
+            if not chunked.complete and not chunked.problem:
+                return None
+            return self._complete(body, bytes(chunked.data), chunked.problem)
+        if body.wanted:
+            body.data += have[: body.left]
+        self._data = have[body.left :]
+        body.left -= len(have) - len(self._data)
+        return None if body.left else self._complete(body, bytes(body.data), "")
+
+    def _complete(self, body: _Body, content: bytes, problem: str) -> ParsedRequest:
+        self._body = None
+        request = body.request
+        if body.wanted:
+            request.body = content
+            request.form_problem = problem
+        return ParsedRequest(body.handler, request, bool(problem))
+
+    def end(self) -> ParsedRequest | None:
+        """
+        Finish at the end of the input, when :meth:`next` has nothing to give.
+
+        :raises Refusal: a head is incomplete.
+        """
+        body = self._body
+        if body is not None:
+            # Go says that the connection ends, but not after a body whose length it knew.
+            says_end = body.chunked is not None or not body.wanted
+            cut_off = self._complete(body, b"", "unexpected EOF")
+            return cut_off._replace(last=says_end)
+        if self.unread:
+            if self._first and b"\n" not in self._data:
+                raise NotHttpError
+            raise Refusal(BAD_REQUEST)
+        return None

@@ -1,0 +1,184 @@
+"""
+Support for writing the HTTP API as Klein applications.
+
+A route receives a ``twisted.web`` request and returns a response value, much as it
+could return a ``klein.Response``::
+
+    class StatsApi:
+        app = Klein()
+
+        @app.route("/store", methods=["GET"])
+        @endpoint
+        def store(self, request):
+            return Response(200, JSON, b"{}")
+
+        app.handle_errors(default_errors)
+
+The port that admitted the request sends the response. It therefore applies CORS, the
+audit log, flow control and draining in the same way for every route.
+"""
+
+# Twisted leaves its requests and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Final, TypeAlias, cast
+
+from klein.interfaces import IKleinRequest
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
+from twisted.web.resource import IResource, Resource
+from twisted.web.server import NOT_DONE_YET, Request
+from werkzeug.exceptions import HTTPException, MethodNotAllowed
+from werkzeug.routing import MapAdapter
+from zope.interface import Interface
+
+from kvd.net.http import exchange
+from kvd.net.http.common_responses import NOT_FOUND, method_not_allowed
+from kvd.net.http.exchange import Answer, PendingAnswer, Reply, chainable
+
+_METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")  # in etcd's Allow headers
+# Routes that accept longer paths only match on a prefix, and use the parsed path.
+_ROUTED_LENGTH_MAX: Final = 64 << 10
+_DEPTH_MAX: Final = 8  # segments that mount points may consume
+_LINE_FEED: Final = "\u0100"  # the first character that is not in Latin-1
+
+_Route: TypeAlias = Callable[..., Reply | PendingAnswer | Coroutine[Any, Any, Answer]]
+
+
+class _IExchange(Interface):
+    """The key of the :class:`_Exchange` component of a request."""
+
+
+class _Exchange:
+    """
+    The link between a ``twisted.web`` request and the port that admitted it.
+
+    :ivar running: the result of the route. Cancelling ``response`` cancels it.
+    """
+
+    def __init__(self, parsed: exchange.Request) -> None:
+        self.parsed = parsed
+        self.running: Deferred[Any] = Deferred()
+        self.response: Deferred[Answer] = Deferred(lambda _: self.running.cancel())
+
+
+class ResponseResource(Resource):
+    """Renders a response, or a failure, by passing it to the request's port."""
+
+    isLeaf = True
+
+    def __init__(self, result: Answer | Failure) -> None:
+        super().__init__()
+        self._result = result
+
+    def render(self, request: Request) -> int:
+        """Pass the result on, unless the port has stopped waiting for it."""
+        pending = request.getComponent(_IExchange)
+        if pending is not None:
+            pending.response.callback(self._result)
+        return NOT_DONE_YET
+
+
+def dispatch(
+    root: IResource, request: Request, parsed: exchange.Request
+) -> Deferred[Answer]:
+    """
+    Render a request that a port has admitted, and return the route's response.
+
+    Klein and werkzeug reject some paths and host names that etcd accepts. They are
+    shown an escaped path, which :func:`endpoint` unescapes, and a fixed host.
+    """
+    pending = _Exchange(parsed)
+    request.setComponent(_IExchange, pending)
+    request.postpath = _escape(parsed.path[1:_ROUTED_LENGTH_MAX]).split(
+        b"/", _DEPTH_MAX
+    )
+    headers = request.requestHeaders
+    hosts = headers.getRawHeaders(b"Host", [])
+    headers.setRawHeaders(b"Host", [b"localhost"])
+    try:
+        request.render(root)
+    finally:
+        headers.setRawHeaders(b"Host", hosts)
+
+    def release(result: Answer | Failure) -> Answer | Failure:
+        request.unsetComponent(_IExchange)
+        return result
+
+    return pending.response.addBoth(release)
+
+
+def _escape(path: str) -> bytes:
+    """
+    Encode any path as valid UTF-8 without line feeds, one character for each byte.
+
+    Percent-encoding would take over 100 ms for the longest paths.
+    """
+    text = path.encode("utf-8", "surrogateescape").decode("latin-1")
+    return text.replace("\n", _LINE_FEED).encode("utf-8")
+
+
+def _unescape(variable: str) -> str:
+    data = variable.replace(_LINE_FEED, "\n").encode("latin-1")
+    return data.decode("utf-8", "surrogateescape")
+
+
+def parsed(request: Request) -> exchange.Request:
+    """
+    Return the request as kvd parsed it, with its client and its size-limited body.
+
+    Authentication, the audit log and the operations that the fast path shares use this
+    form, which follows Go's rules for paths, queries and forms.
+    """
+    return cast(_Exchange, request.getComponent(_IExchange)).parsed
+
+
+def mapper(request: Request) -> MapAdapter:
+    """Return the URL map of the Klein application that is routing the request."""
+    return cast(MapAdapter, IKleinRequest(request).mapper)
+
+
+def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
+    """
+    Decorate a route that returns a response value, directly or asynchronously.
+
+    This also makes ``methods=`` as strict as etcd: it is case-sensitive, and GET does
+    not imply HEAD. A route that serves HEAD omits ``methods=`` and checks for itself.
+    """
+
+    @wraps(route)
+    def call(self: object, request: Request, **variables: str) -> Deferred[IResource]:
+        pending = request.getComponent(_IExchange)
+        method = pending.parsed.method
+        if method not in _METHOD_ORDER and (
+            allowed := mapper(request).allowed_methods()
+        ):
+            raise MethodNotAllowed(allowed)
+        decoded = {name: _unescape(value) for name, value in variables.items()}
+        # Any: chainable() returns Deferreds and coroutines unchanged.
+        running: Deferred[Any] = maybeDeferred(
+            lambda: chainable(cast(Any, route(self, request, **decoded)))
+        )
+        pending.running = running
+        return running.addCallback(ResponseResource)
+
+    return call
+
+
+def default_errors(self: object, request: object, failure: Failure) -> IResource:  # noqa: ARG001 -- Klein's signature
+    """
+    Render routing errors as etcd does. Register this as an application's last handler.
+
+    Any other failure goes to the port, which logs it and responds with status 500.
+    """
+    error = failure.value
+    if isinstance(error, MethodNotAllowed):
+        valid = error.valid_methods or ()
+        allowed = [method for method in _METHOD_ORDER if method in valid]
+        return ResponseResource(method_not_allowed(allowed))
+    # This includes werkzeug's redirects to a path with a trailing slash.
+    return ResponseResource(NOT_FOUND if isinstance(error, HTTPException) else failure)

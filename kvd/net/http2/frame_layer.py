@@ -1,0 +1,524 @@
+"""
+Frame layer of an HTTP/2 connection: bytes to streams and back, without a transport.
+
+::
+
+    bytes --> receive --> receivers of streams
+                              |
+    bytes <-- take_output <-- answer, send ...    (kvd.net.http2.frame_sender)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvd.net.http2 import frames
+from kvd.net.http2.answer_memory import AnswerMemory
+from kvd.net.http2.arrivals import Arrivals
+from kvd.net.http2.frame_sender import FrameSender
+from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
+from kvd.net.http2.head_reader import HEADER_LIST_BYTES_MAX, HeadReader
+from kvd.net.http2.header_decoder import HeaderBlockError
+from kvd.net.http2.parked_request import ParkedRequest
+from kvd.net.http2.places import Places
+from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.stream import Stream
+
+ALLOWANCE: Final = 10_000
+"""Frames a second that cost work and carry nothing: PING, SETTINGS, empty data ..."""
+
+RECEIVE_SECONDS: Final = 0.01
+"""
+Time after which a connection yields to the others, whatever frames it sent. Counting
+frames is not enough: nine bytes can complete a request that takes milliseconds.
+"""
+
+_HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
+_RECEIVE_WINDOW: Final = 4 << 20  # of the connection
+# Part of the allowance that a stream costs if it is reset or refused.
+_RESET_COST: Final = 2
+# Part of the allowance that a SETTINGS frame costs, or a frame that continues a head.
+_SETTINGS_COST: Final = 10
+
+# Least work that a request counts for; the work limits what is read before other connections have
+# their turn. Each byte of a header block counts 2, since it may be a whole field.
+_REQUEST_WORK: Final = 128
+_PART_WORK: Final = 32  # of a part of a body: maybe a message of its own
+
+
+class ConnectionFault(Exception):
+    """An error after which nothing more can be read; the client gets its code."""
+
+    def __init__(self, code: int, why: str) -> None:
+        super().__init__(why)
+        self.code = code
+
+
+class FrameLayer(FrameSender):
+    """
+    The streams of a connection, and its frames. The sending half is its base.
+
+    :param places: places for the streams that are open at one time.
+    :param pipelined_max: requests that are begun in one call of :meth:`receive`.
+    :param seconds: returns the current time.
+    :ivar is_behind: true if frames wait for another call of :meth:`receive`.
+    :ivar fault: reason why the connection must end; empty while it need not.
+    :ivar completed: changes whenever a frame, or a head of several, was completed.
+    """
+
+    def __init__(
+        self,
+        route: Callable[[RequestHead], None],
+        arrivals: Arrivals,
+        *,
+        places: Places,
+        memory: AnswerMemory,
+        pipelined_max: int,
+        flush: Callable[[], None],
+        seconds: Callable[[], float],
+    ) -> None:
+        super().__init__(
+            arrivals, memory=memory, pipelined_max=pipelined_max, flush=flush
+        )
+        self._heads = HeadReader(route)
+        self._places = places
+        self._seconds = seconds
+        self._left = 0  # work that may be done before others have their turn
+        self._unread = b""
+        self._begun = False  # the preface has come
+        self._has_settings = False
+        # A head that continues in further frames: stream, flags, block.
+        self._open_block: tuple[int, int, bytes] | None = None
+        self._stream_window = WINDOW_BYTES  # of new streams
+        self._receive_window = _RECEIVE_WINDOW
+        self._allowance = ALLOWANCE
+        self._allowed_since = seconds()
+        self.is_behind = False
+        self.fault = ""
+        self.pongs = 0  # answers to our own PINGs
+        self.completed = 0
+        self._output.append(
+            frames.settings(
+                {
+                    frames.MAX_CONCURRENT_STREAMS: places.most,
+                    frames.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
+                }
+            )
+            + frames.window_update(0, _RECEIVE_WINDOW - WINDOW_BYTES)
+        )
+
+    # -- input ----------------------------------------------------------------------------
+
+    def receive(self, data: bytes) -> None:
+        """Take bytes of the client; after a fault they are ignored."""
+        if self.fault:
+            return
+        self._is_busy = True
+        self._left = self._pipelined_max * _REQUEST_WORK
+        try:
+            self._read(self._unread + data if self._unread else data)
+        except (ConnectionFault, HeaderBlockError) as fault:
+            self.fault = str(fault)
+            self._unread = b""
+            self._scheduled.clear()
+            self._output.append(
+                frames.goaway(self._last_id, fault.code, self.fault.encode())
+            )
+        finally:
+            self._is_busy = False
+
+    def keep(self, data: bytes) -> None:
+        """Leave bytes for the next call of :meth:`receive`; it is behind anyway."""
+        self._unread += data
+
+    @property
+    def is_amid_frame(self) -> bool:
+        """True if a frame, or a head of several, has begun and is not complete."""
+        if self.is_behind:
+            return False
+        return bool(self._unread) or self._open_block is not None or not self._begun
+
+    def _read(self, data: bytes) -> None:
+        at = 0
+        end = len(data)
+        deadline = self._seconds() + RECEIVE_SECONDS
+        charged_from = self._last_id + 1
+        if not self._begun:
+            if not data.startswith(frames.PREFACE[:end]):
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "invalid connection preface"
+                )
+            if end < len(frames.PREFACE):
+                self._unread = data
+                return
+            at = len(frames.PREFACE)
+            self._begun = True
+        while end - at >= 9 and self._left > 0:
+            size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
+            if size > FRAME_BYTES_MAX:
+                raise ConnectionFault(
+                    frames.FRAME_SIZE_ERROR, "frame exceeds the maximum frame size"
+                )
+            begin = at + 9
+            if begin + size > end:
+                break
+            kind = data[at + 3]
+            flags = data[at + 4]
+            stream_id = _number_at(data, at + 5)
+            at = begin + size
+            content = data[begin:at]
+            if self._open_block is not None and kind != frames.CONTINUATION:
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "expected a CONTINUATION frame"
+                )
+            if kind == frames.DATA:
+                if stream_id < charged_from and flags & frames.END_STREAM:
+                    # The request runs now, but its headers counted in an earlier call.
+                    self._left -= _REQUEST_WORK
+                self._read_data(stream_id, flags, content)
+            elif kind == frames.HEADERS:
+                self._read_headers(stream_id, flags, content)
+            elif kind == frames.WINDOW_UPDATE:
+                self._read_window_update(stream_id, content)
+            else:
+                self._read_rare(kind, stream_id, flags, content)
+            if at < end and self._seconds() >= deadline:
+                self._left = 0
+        if at and self._open_block is None:
+            self.completed += 1
+        self._unread = data[at:] if at else data
+        self.is_behind = self._left <= 0 and end - at >= 9
+
+    def _read_data(self, stream_id: int, flags: int, content: bytes) -> None:
+        size = len(content)
+        self._receive_window -= size
+        if self._receive_window < _RECEIVE_WINDOW >> 1:
+            if self._receive_window < 0:
+                raise ConnectionFault(
+                    frames.FLOW_CONTROL_ERROR, "DATA exceeds the flow-control window"
+                )
+            credit = _RECEIVE_WINDOW - self._receive_window
+            self._output.append(frames.window_update(0, credit))
+            self._receive_window = _RECEIVE_WINDOW
+        stream = self.streams.get(stream_id)
+        if flags & frames.PADDED:
+            content = _without_padding(content)
+        if stream is None or stream.has_ended:
+            self._read_for_closed(stream_id)
+            return
+        stream.receive_window -= size
+        if stream.receive_window < 0:
+            self.reset(stream, frames.FLOW_CONTROL_ERROR)
+            return
+        if stream.left >= 0:
+            stream.left -= len(content)
+            if stream.left < 0 or (flags & frames.END_STREAM and stream.left):
+                self.reset(stream, frames.PROTOCOL_ERROR)
+                return
+        if flags & frames.END_STREAM:
+            stream.has_ended = True
+            stream.receiver.received(stream, content, True)
+            return
+        self._left -= _PART_WORK
+        if size > len(content):
+            stream.credit += size - len(content)
+        if content:
+            stream.receiver.received(stream, content, False)
+        else:
+            self._spend(1)
+
+    def _read_for_closed(self, stream_id: int) -> None:
+        """Judge data for a stream that is closed, or never was open."""
+        if not stream_id or stream_id > self._last_id or not stream_id & 1:
+            raise ConnectionFault(frames.PROTOCOL_ERROR, "DATA frame on an idle stream")
+        self._spend(1)
+        if stream_id not in self._abandoned:
+            self._refuse_frame(stream_id, frames.STREAM_CLOSED)
+
+    def _read_headers(self, stream_id: int, flags: int, block: bytes) -> None:
+        if flags & (frames.PADDED | frames.WITH_PRIORITY):
+            if flags & frames.PADDED:
+                block = _without_padding(block)
+            if flags & frames.WITH_PRIORITY:
+                if len(block) < 5:
+                    raise ConnectionFault(
+                        frames.FRAME_SIZE_ERROR,
+                        "HEADERS frame is too short for its priority",
+                    )
+                if _number_at(block, 0) == stream_id:
+                    raise ConnectionFault(
+                        frames.PROTOCOL_ERROR, "stream depends on itself"
+                    )
+                block = block[5:]
+        if not stream_id & 1 or not self._has_settings:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "HEADERS before SETTINGS or on an invalid stream"
+            )
+        if flags & frames.END_HEADERS:
+            self._read_block(stream_id, flags, block)
+        else:
+            self._open_block = stream_id, flags, block
+
+    def _read_continuation(self, stream_id: int, flags: int, content: bytes) -> None:
+        if self._open_block is None or self._open_block[0] != stream_id:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "unexpected CONTINUATION frame"
+            )
+        _, first_flags, block = self._open_block
+        block += content
+        if len(block) > _HEADER_BLOCK_BYTES_MAX:
+            raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "header block is too large")
+        self._spend(_SETTINGS_COST)
+        if flags & frames.END_HEADERS:
+            self._open_block = None
+            self._read_block(stream_id, first_flags, block)
+        else:
+            self._open_block = stream_id, first_flags, block
+
+    def _read_block(self, stream_id: int, flags: int, block: bytes) -> None:
+        """Read a complete header block: of a new stream, or trailers of an open one."""
+        self._left -= max(2 * len(block), _REQUEST_WORK)
+        if stream_id <= self._last_id:
+            self._read_trailers(stream_id, flags, block)
+            return
+        self._last_id = stream_id
+        head = self._heads.read(block)
+        if head is None:
+            self._refuse(stream_id, frames.PROTOCOL_ERROR)
+            return
+        if stream_id >= self._refuses_from or not self._has_place_for(head):
+            self._refuse(stream_id, frames.REFUSED_STREAM)
+            return
+        self._places_taken += head.places
+        stream = Stream(self, stream_id, head, self._stream_window, WINDOW_BYTES)
+        stream.timeout = self._heads.timeout
+        self.streams[stream_id] = stream
+        if self.is_full or self._parked:
+            stream.receiver = ParkedRequest(stream.receiver)
+            self._parked.append(stream)
+        if flags & frames.END_STREAM:
+            if stream.left > 0:
+                self.reset(stream, frames.PROTOCOL_ERROR)
+                return
+            stream.has_ended = True
+            stream.receiver.opened(stream)
+            if stream_id in self.streams:
+                stream.receiver.received(stream, b"", True)
+        else:
+            stream.receiver.opened(stream)
+
+    def _has_place_for(self, head: RequestHead) -> bool:
+        if self._places_taken + head.places <= self._places.count:
+            return True
+        return not self.streams or self._places.grow()
+
+    def _read_trailers(self, stream_id: int, flags: int, block: bytes) -> None:
+        are_right = self._heads.read_trailers(block)
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            self._spend(1)
+            if stream_id not in self._abandoned:
+                raise ConnectionFault(
+                    frames.STREAM_CLOSED, "HEADERS frame on a closed stream"
+                )
+            return
+        if stream.has_ended:
+            self.reset(stream, frames.STREAM_CLOSED)
+            return
+        if not (are_right and flags & frames.END_STREAM) or stream.left > 0:
+            self.reset(stream, frames.PROTOCOL_ERROR)
+            return
+        stream.has_ended = True
+        stream.receiver.received(stream, b"", True)
+
+    def _read_window_update(self, stream_id: int, content: bytes) -> None:
+        if len(content) != 4:
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "WINDOW_UPDATE frame has the wrong length"
+            )
+        more = _number_at(content, 0)
+        if not stream_id:
+            if not more:
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment"
+                )
+            self._send_window += more
+            if self._send_window > WINDOW_MAX:
+                raise ConnectionFault(
+                    frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
+                )
+            return
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            if stream_id > self._last_id or not stream_id & 1:
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "WINDOW_UPDATE frame on an idle stream"
+                )
+        elif not more:
+            self.reset(stream, frames.PROTOCOL_ERROR)
+        else:
+            self._open_window(stream, more)
+
+    def _open_window(self, stream: Stream, more: int) -> None:
+        stream.send_window += more
+        if stream.send_window > WINDOW_MAX:
+            self.reset(stream, frames.FLOW_CONTROL_ERROR)
+        elif stream.send_window > 0 and stream.unsent_bytes:
+            self._schedule(stream)
+
+    def _read_rare(self, kind: int, stream_id: int, flags: int, content: bytes) -> None:
+        """Read a frame of any other kind; unknown ones mean nothing."""
+        if kind == frames.CONTINUATION:
+            self._read_continuation(stream_id, flags, content)
+        elif kind == frames.RST_STREAM:
+            self._read_reset(stream_id, content)
+        elif kind == frames.SETTINGS:
+            self._read_settings(stream_id, flags, content)
+        elif kind == frames.PING:
+            self._read_ping(stream_id, flags, content)
+        elif kind == frames.PRIORITY:
+            self._read_priority(stream_id, content)
+        elif kind == frames.GOAWAY:
+            if stream_id:
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "GOAWAY frame with a nonzero stream ID"
+                )
+            if len(content) < 8:
+                raise ConnectionFault(
+                    frames.FRAME_SIZE_ERROR, "GOAWAY frame is too short"
+                )
+        elif kind == frames.PUSH_PROMISE:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "clients must not send PUSH_PROMISE"
+            )
+        else:
+            self._spend(1)
+
+    def _read_reset(self, stream_id: int, content: bytes) -> None:
+        if len(content) != 4:
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "RST_STREAM frame has the wrong length"
+            )
+        if not stream_id & 1 or stream_id > self._last_id:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "RST_STREAM frame on an idle stream"
+            )
+        self._spend(_RESET_COST)
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            self.drop(stream)
+
+    def _read_settings(self, stream_id: int, flags: int, content: bytes) -> None:
+        if stream_id:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "SETTINGS frame with a nonzero stream ID"
+            )
+        if len(content) % 6 or (flags & frames.ACK and content):
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "SETTINGS frame has the wrong length"
+            )
+        if flags & frames.ACK:
+            self._spend(1)
+            return
+        self._has_settings = True
+        for name, value in frames.SETTING.iter_unpack(content):
+            if name == frames.INITIAL_WINDOW_SIZE:
+                if value > WINDOW_MAX:
+                    raise ConnectionFault(
+                        frames.FLOW_CONTROL_ERROR,
+                        "SETTINGS_INITIAL_WINDOW_SIZE is too large",
+                    )
+                self._resize_windows(value - self._stream_window)
+                self._stream_window = value
+            elif name == frames.MAX_FRAME_SIZE:
+                if not FRAME_BYTES_MAX <= value < 1 << 24:
+                    raise ConnectionFault(
+                        frames.PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE is out of range"
+                    )
+            elif name == frames.ENABLE_PUSH and value > 1:
+                raise ConnectionFault(
+                    frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1"
+                )
+        self._spend(_SETTINGS_COST)
+        self._output.append(frames.SETTINGS_ACK)
+
+    def _resize_windows(self, more: int) -> None:
+        if not more:
+            return
+        self._spend(len(self.streams))
+        for stream in list(self.streams.values()):
+            if stream.send_window + more > WINDOW_MAX:
+                raise ConnectionFault(
+                    frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
+                )
+            self._open_window(stream, more)
+
+    def _read_ping(self, stream_id: int, flags: int, content: bytes) -> None:
+        if stream_id:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "PING frame with a nonzero stream ID"
+            )
+        if len(content) != 8:
+            raise ConnectionFault(
+                frames.FRAME_SIZE_ERROR, "PING frame has the wrong length"
+            )
+        if flags & frames.ACK:
+            self.pongs += 1
+            return
+        self._spend(1)
+        self._output.append(frames.frame(frames.PING, frames.ACK, 0, content))
+
+    def _read_priority(self, stream_id: int, content: bytes) -> None:
+        """Check a priority, which is ignored: streams have equal turns."""
+        self._spend(1)
+        if not stream_id:
+            raise ConnectionFault(
+                frames.PROTOCOL_ERROR, "PRIORITY frame with stream ID 0"
+            )
+        if len(content) != 5:
+            self._refuse_frame(stream_id, frames.FRAME_SIZE_ERROR)
+        elif _number_at(content, 0) == stream_id:
+            self._refuse_frame(stream_id, frames.PROTOCOL_ERROR)
+
+    def _refuse_frame(self, stream_id: int, code: int) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            self.reset(stream, code)
+        else:
+            self._output.append(frames.reset(stream_id, code))
+
+    def _refuse(self, stream_id: int, code: int) -> None:
+        """Reset a stream that does not begin."""
+        self._spend(_RESET_COST)
+        self._abandon(stream_id)
+        self._output.append(frames.reset(stream_id, code))
+
+    def _spend(self, cost: int) -> None:
+        """Count frames that are work without use, by their cost."""
+        self._allowance -= cost
+        if self._allowance < 0:
+            now = self._seconds()
+            if now - self._allowed_since < 1.0:
+                raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "too many frames")
+            self._allowed_since = now
+            self._allowance = ALLOWANCE
+
+    def close(self) -> None:
+        """See ``FrameSender``."""
+        self._places.clear()
+        super().close()
+
+
+def _number_at(data: bytes, at: int) -> int:
+    """Read a stream's id or a window's size: four bytes without their first bit."""
+    # Written out: for int.from_bytes native code would call into the interpreter.
+    return (
+        (data[at] & 0x7F) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
+    )
+
+
+def _without_padding(content: bytes) -> bytes:
+    if not content or content[0] >= len(content):
+        raise ConnectionFault(frames.PROTOCOL_ERROR, "padding is longer than the frame")
+    return content[1 : len(content) - content[0]]

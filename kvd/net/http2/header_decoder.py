@@ -1,0 +1,183 @@
+"""
+Decoder of header blocks (HPACK, RFC 7541), with the table that a client fills.
+
+Written for the blocks that clients send with each request: most of their fields are one
+byte, an index. The library ``hpack`` has the static table and the Huffman code.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final, TypeAlias
+
+from hpack.exceptions import HPACKDecodingError
+from hpack.huffman_table import decode_huffman
+from hpack.table import HeaderTable
+
+from kvd.net.http2.frames import COMPRESSION_ERROR
+
+Field: TypeAlias = tuple[bytes, bytes]
+
+TABLE_BYTES: Final = 4096
+"""Size of the dynamic table until a setting says otherwise."""
+
+FIELD_OVERHEAD_BYTES: Final = 32
+"""Added to the size of a field, in the table and in a list (RFC 7541, 4.1)."""
+
+_STATIC: Final[list[Field]] = [
+    (bytes(name), bytes(value)) for name, value in HeaderTable.STATIC_TABLE
+]
+_STATIC_COUNT: Final = len(_STATIC)
+_INTEGER_BYTES_MAX: Final = 5
+_RESIZES_MAX: Final = 2  # of the table, before the first field (RFC 7541, 4.2)
+
+
+class HeaderBlockError(Exception):
+    """A block that cannot be decoded; the table is of no use any more."""
+
+    code: ClassVar[int] = COMPRESSION_ERROR
+
+
+class HeaderDecoder:
+    """
+    Decodes the header blocks of one connection, in their order.
+
+    :param list_bytes_max: maximum size of the fields of one block; a block with more is
+        decoded, for the sake of the table, but its fields are not kept. Twice as many are
+        an error.
+    :ivar changes: number of changes of the dynamic table. While it stays, equal blocks mean
+        equal fields.
+    """
+
+    def __init__(self, list_bytes_max: int) -> None:
+        self._list_bytes_max = list_bytes_max
+        self._entries: list[Field] = []  # the newest last
+        self._table_bytes = 0
+        self._table_bytes_max = TABLE_BYTES
+        self.changes = 0
+
+    def decode(self, block: bytes) -> list[Field] | None:
+        """
+        Decode a block; None if its fields are too many.
+
+        :raises HeaderBlockError: RFC 7541 forbids it.
+        """
+        fields: list[Field] = []
+        left = self._list_bytes_max
+        end = len(block)
+        entries = self._entries
+        at = self._resize(block)
+        while at < end:
+            first = block[at]
+            if first >= 0x80:  # an index
+                index = first & 0x7F
+                at += 1
+                if index == 0x7F:
+                    index, at = _integer(block, at, 0x7F)
+                if 0 < index <= _STATIC_COUNT:
+                    field = _STATIC[index - 1]
+                elif _STATIC_COUNT < index <= _STATIC_COUNT + len(entries):
+                    field = entries[_STATIC_COUNT - index]
+                else:
+                    raise HeaderBlockError("HPACK table index is out of range")
+            elif first & 0x60 == 0x20:
+                raise HeaderBlockError("HPACK table size update after a header field")
+            else:
+                mask = 0x3F if first & 0x40 else 0x0F
+                index = first & mask
+                at += 1
+                if index == mask:
+                    index, at = _integer(block, at, mask)
+                if index:
+                    name = self._name(index)
+                else:
+                    name, at = _string(block, at)
+                value, at = _string(block, at)
+                field = (name, value)
+                if first & 0x40:
+                    self._add(field)
+            left -= len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
+            if left >= 0:
+                fields.append(field)
+            elif left < -self._list_bytes_max:
+                raise HeaderBlockError("the HTTP/2 header list is too large")
+        return fields if left >= 0 else None
+
+    def _name(self, index: int) -> bytes:
+        if index <= _STATIC_COUNT:
+            return _STATIC[index - 1][0]
+        if index <= _STATIC_COUNT + len(self._entries):
+            return self._entries[_STATIC_COUNT - index][0]
+        raise HeaderBlockError("HPACK table index is out of range")
+
+    def _add(self, field: Field) -> None:
+        size = len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
+        self.changes += 1
+        self._shrink(max(self._table_bytes_max - size, 0))
+        if size <= self._table_bytes_max:
+            self._entries.append(field)
+            self._table_bytes += size
+
+    def _shrink(self, table_bytes_max: int) -> None:
+        """Drop the oldest entries until the others need no more than so many bytes."""
+        entries = self._entries
+        count = 0
+        while self._table_bytes > table_bytes_max:
+            name, value = entries[count]
+            self._table_bytes -= len(name) + len(value) + FIELD_OVERHEAD_BYTES
+            count += 1
+        if count:
+            del entries[:count]
+
+    def _resize(self, block: bytes) -> int:
+        """Change the size of the table as a block begins with; returns where that ends."""
+        at = 0
+        resizes = 0
+        while at < len(block) and block[at] & 0xE0 == 0x20:
+            size = block[at] & 0x1F
+            at += 1
+            if size == 0x1F:
+                size, at = _integer(block, at, 0x1F)
+            resizes += 1
+            if size > TABLE_BYTES or resizes > _RESIZES_MAX:
+                raise HeaderBlockError(
+                    "HPACK table size update is too large or repeated too often"
+                )
+            self.changes += 1
+            self._table_bytes_max = size
+            self._shrink(size)
+        return at
+
+
+def _integer(block: bytes, at: int, value: int) -> tuple[int, int]:
+    """Read the bytes of an integer that follow its first, and where they end."""
+    shift = 0
+    for position in range(at, min(at + _INTEGER_BYTES_MAX, len(block))):
+        byte = block[position]
+        value += (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value, position + 1
+        shift += 7
+    raise HeaderBlockError("HPACK integer is truncated or too large")
+
+
+def _string(block: bytes, at: int) -> tuple[bytes, int]:
+    """Read a string, and where it ends."""
+    if at >= len(block):
+        raise HeaderBlockError("HPACK string literal is missing")
+    first = block[at]
+    size = first & 0x7F
+    at += 1
+    if size == 0x7F:
+        size, at = _integer(block, at, 0x7F)
+    end = at + size
+    if end > len(block):
+        raise HeaderBlockError("HPACK string literal is truncated")
+    text = block[at:end]
+    if first >= 0x80:
+        try:
+            text = decode_huffman(text)
+        except HPACKDecodingError as error:
+            raise HeaderBlockError(
+                "invalid Huffman encoding in an HPACK string"
+            ) from error
+    return text, end

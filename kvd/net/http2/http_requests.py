@@ -1,0 +1,199 @@
+"""Requests to the port's HTTP routes on the streams of HTTP/2."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
+from kvd.net.http.common_responses import plain_error
+from kvd.net.http.exchange import Client, Response
+from kvd.net.http.headers import HOST
+from kvd.net.http2 import frames
+from kvd.net.http2.frames import HeaderFrame
+from kvd.net.http2.header_encoder import block
+from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.stream import Stream, StreamReceiver
+
+if TYPE_CHECKING:
+    from kvd.net.http.port import HttpPort
+
+# Fields that HTTP/1 judges by rules of its own. The authority is the host.
+_OF_HTTP1: Final = frozenset((b"host", b"content-length", b"expect"))
+# Header fields about the connection, which HTTP/2 forbids (RFC 9113, 8.2.2).
+_OF_CONNECTION: Final = frozenset((b"connection", b"transfer-encoding"))
+_EXPECTED: Final = (b"expect", b"100-continue")
+_CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
+_CREDENTIALS: Final = b"authorization"
+# Bytes that are let in at one time of a body whose length is unknown.
+_UNKNOWN_BYTES: Final = 64 << 10
+
+
+class HttpRequests(StreamReceiver):
+    """
+    Receives the requests of one connection that are for HTTP routes.
+
+    :ivar secure: true if they come over TLS.
+    """
+
+    def __init__(self, server: HttpPort, client: Client) -> None:
+        self.server = server
+        self.client = client
+        self.secure = False
+
+    def opened(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        stream.receiver = _HttpRequest(stream, self)
+        stream.receiver.opened(stream)
+
+
+class _HttpRequest(StreamReceiver):
+    """A request to a route, and the sink of its answer."""
+
+    def __init__(self, stream: Stream, owner: HttpRequests) -> None:
+        self._stream = stream
+        self._owner = owner
+        self._body = bytearray()
+        self._body_max = 0
+        self._call: Call | None = None
+        self._bodiless = stream.head.method == b"HEAD"
+
+    @property
+    def is_idle(self) -> bool:
+        """See ``StreamReceiver``."""
+        return self._call is not None and self._call.is_idle
+
+    def opened(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        if not stream.has_ended:
+            self._body_max = body_bytes_max(self._owner.server, self._request())
+            stream.layer.arrivals.came(stream, 0, self._needed())
+            if self._body_max and _EXPECTED in stream.head.fields:
+                stream.layer.send_head(stream, _CONTINUE)
+
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+        """See ``StreamReceiver``."""
+        if self._call is not None:
+            return
+        self._body += data
+        if ended or len(self._body) > self._body_max:
+            stream.layer.arrivals.complete(stream)
+            self._begin()
+        else:
+            stream.layer.arrivals.came(stream, len(data), self._needed())
+
+    def _needed(self) -> int:
+        """Bytes that are still to come: one more than the route takes is enough."""
+        rest = self._body_max + 1 - len(self._body)
+        left = self._stream.left
+        return min(left, rest) if left >= 0 else min(rest, _UNKNOWN_BYTES)
+
+    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        self.write_response(plain_error(408, "Request Timeout"), b"")
+
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if self._call is not None:
+            self._call.drain()
+
+    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if self._call is not None:
+            self._call.resume()
+
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+        """See ``StreamReceiver``."""
+        if self._call is not None:
+            self._call.cancel()
+
+    def _begin(self) -> None:
+        self._call = Call(self._request(), self)
+        self._owner.server.submit(self._call)
+
+    def _request(self) -> CallRequest:
+        head = self._stream.head
+        return CallRequest(
+            method=head.method,
+            target=head.path or head.authority,
+            fields=_fields(head),
+            body=self._take_body,
+            client=self._owner.client,
+            trusted=self._owner.secure,
+        )
+
+    def _take_body(self, bytes_max: int) -> bytes | None:
+        body, self._body = self._body, bytearray()
+        return None if len(body) > bytes_max else bytes(body)
+
+    # -- the sink of the call -------------------------------------------------------------
+
+    def write_response(self, response: Response, cors: bytes) -> None:
+        """See ``ResponseSink``."""
+        length = b""
+        if response.framed:
+            length = b"Content-Length: %d\r\n" % len(response.body)
+        body = b"" if self._bodiless else response.body
+        self._head(
+            response.status,
+            cors + response.headers + self._owner.server.framing.date() + length,
+            response.late,
+            last=not body,
+            more=bool(body),
+        )
+        if body:
+            self._stream.layer.send(self._stream, body, more=True)
+            self._stream.layer.end(self._stream)
+
+    def write_head(self, status: int, headers: bytes, cors: bytes) -> None:
+        """See ``ResponseSink``."""
+        self._head(status, cors + headers + self._owner.server.framing.date())
+
+    def write_piece(self, piece: bytes) -> None:
+        """See ``ResponseSink``."""
+        self._stream.layer.send(self._stream, piece)
+        if self._call is not None:
+            self._call.blocked = self._stream.blocked
+
+    def finish(self) -> None:
+        """See ``ResponseSink``."""
+        self._stream.layer.end(self._stream)
+
+    def refuse(self, why: str) -> None:
+        """See ``ResponseSink``."""
+        self.write_response(plain_error(503, why), b"")
+
+    def abort(self) -> None:
+        """See ``ResponseSink``."""
+        self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
+
+    def _head(
+        self,
+        status: int,
+        headers: bytes,
+        late: bytes = b"",
+        *,
+        last: bool = False,
+        more: bool = False,
+    ) -> None:
+        lines = header_lines(headers + late)
+        fields = [(name.lower(), value) for name, value in lines]
+        fields = [field for field in fields if field[0] not in _OF_CONNECTION]
+        frame = HeaderFrame(block(status, fields), ends_stream=last)
+        self._stream.layer.send_head(self._stream, frame, more=more)
+
+
+def _fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
+    """
+    The fields of a request as in HTTP/1, without those that say where a body ends.
+
+    HTTP/1 demands a well-formed host. In HTTP/2 there may be none (RFC 9113, 8.3.1), as
+    in the health checks of HAProxy.
+    """
+    fields = [(b"Host", head.authority if HOST.fullmatch(head.authority) else b"")]
+    for name, value in head.fields:
+        if name == _CREDENTIALS:
+            # The cache of header blocks knows the field in this spelling, and leaves it out.
+            fields.append((b"Authorization", value))
+        elif name not in _OF_HTTP1:
+            fields.append((name, value))
+    return fields

@@ -1,0 +1,273 @@
+"""
+HTTP client parts that Twisted leaves to its users: a plain cancellation, a body in memory,
+an answer of limited length, and whether the other end may have seen a failed request.
+"""
+
+# Twisted leaves Failure and parts of its HTTP client without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final, TypeVar, cast
+from weakref import ref
+
+from OpenSSL.crypto import X509
+from OpenSSL.SSL import VERIFY_PEER, Connection
+from OpenSSL.SSL import Error as OpenSslError
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.error import (
+    ConnectError,
+    ConnectingCancelledError,
+    DNSLookupError,
+)
+from twisted.internet.interfaces import (
+    IConsumer,
+    IOpenSSLClientConnectionCreator,
+    IProtocol,
+    IReactorTime,
+)
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.protocols.tls import TLSMemoryBIOProtocol
+from twisted.python.failure import Failure
+from twisted.web.client import (  # type: ignore[attr-defined]  # not all in __all__
+    HTTPConnectionPool,
+    RequestNotSent,
+    ResponseDone,
+)
+from twisted.web.http import PotentialDataLoss
+from twisted.web.iweb import IBodyProducer, IResponse
+from zope.interface import implementer
+
+from kvd.base.reactor import Reactor
+from kvd.base.twisted_compat import guard_responses
+from kvd.errors import KvdError
+from kvd.net.certificate_names import is_for, read_name
+
+HEAD_BYTES_MAX: Final = 1 << 20
+"""Size limit of what comes before the body of an answer."""
+
+T = TypeVar("T")
+
+_REJECTION: Final = re.compile(
+    "certificate|unknown ca|handshake|version|unsupported protocol|http request"
+)
+"""Matches, in lower case, OpenSSL's errors for a connection that never carried a request."""
+
+
+class NotSent(KvdError):
+    """The other end has certainly not seen the request."""
+
+
+class Lost(KvdError):
+    """The other end may have taken the request, but its answer did not come."""
+
+
+class TooLong(Lost):
+    """
+    The answer is longer than the client takes; it would be the same a second time.
+    """
+
+
+def cancellable(
+    asked: Deferred[T], failed: Callable[[Failure], Failure] = lambda failure: failure
+) -> Deferred[T]:
+    """
+    Fires as this Deferred does, but fails with a plain ``CancelledError`` once cancelled.
+
+    Twisted wraps a cancellation, and not always in the same way; a name lookup that is
+    cancelled says that the name has no address.
+
+    :param failed: makes the failure that the caller sees of any other one.
+    """
+    is_cancelled = False
+
+    def cancel(_: Deferred[T]) -> None:
+        nonlocal is_cancelled
+        is_cancelled = True
+        asked.cancel()
+
+    def over(result: T | Failure) -> None:
+        if not is_cancelled:
+            shown = failed(result) if isinstance(result, Failure) else result
+            outcome.callback(cast(T, shown))
+
+    outcome: Deferred[T] = Deferred(cancel)
+    asked.addBoth(over)
+    return outcome
+
+
+def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnectionPool:
+    """
+    Make a pool of connections for an agent.
+
+    :param persistent: whether they are used again.
+    """
+    pool = HTTPConnectionPool(reactor, persistent=persistent)
+    guard_responses(pool, HEAD_BYTES_MAX)
+    return pool
+
+
+@implementer(IOpenSSLClientConnectionCreator)
+class HostCheck:
+    """
+    Makes the TLS connections of Twisted's options, and checks itself that a certificate is for
+    the host.
+
+    Twisted 26.10 takes one for any host if a name in it is odd, such as ``*.local``.
+    """
+
+    def __init__(self, options: IOpenSSLClientConnectionCreator, host: str) -> None:
+        self._options = options
+        self._host = host
+
+    def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> Connection:
+        connection = self._options.clientConnectionForTLS(tlsProtocol)
+        protocol = ref(tlsProtocol)
+
+        def verify(_: Connection, shown: X509, __: int, depth: int, ok: int) -> bool:
+            if depth or not ok or is_for(shown.to_cryptography(), self._host):
+                return bool(ok)
+            connected = protocol()
+            if connected is not None:
+                whose = read_name(shown.to_cryptography())
+                why = f"the certificate of {whose} is not valid for host {self._host}"
+                connected.failVerification(Failure(NotSent(why)))
+            return False
+
+        connection.set_verify(VERIFY_PEER, verify)
+        return connection
+
+
+@implementer(IBodyProducer)
+class Body:
+    """A request's body that is in memory and written at once."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.length = len(data)
+
+    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        consumer.write(self._data)
+        return succeed(None)
+
+    def pauseProducing(self) -> None: ...
+
+    def resumeProducing(self) -> None: ...
+
+    def stopProducing(self) -> None: ...
+
+
+def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
+    """
+    Read the body of an answer. Cancelling ends the connection.
+
+    :raises TooLong: more than so many bytes.
+    """
+    collector = _Collector(bytes_max)
+    response.deliverBody(cast(IProtocol, collector))
+    return collector.body
+
+
+class _Collector(Protocol):
+    """Collects an answer's body, up to a limit."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._max = bytes_max
+        self._pieces = bytearray()
+        self.body: Deferred[bytes] = Deferred(lambda _: self._drop())
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.body.called:
+            return
+        self._pieces += data
+        if len(self._pieces) > self._max:
+            self.body.errback(TooLong(f"the response is larger than {self._max} bytes"))
+            self._drop()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self.body.called:
+            return
+        # PotentialDataLoss: a body without a length; its JSON shows whether it is whole.
+        if reason.check(ResponseDone, PotentialDataLoss):
+            self.body.callback(bytes(self._pieces))
+        else:
+            self.body.errback(reason)
+
+    def _drop(self) -> None:
+        if self.transport is not None:
+            self.transport.loseConnection()
+
+
+def answered(
+    asked: Deferred[T],
+    clock: IReactorTime,
+    seconds: float | None,
+    *,
+    spent_seconds: float = 0.0,
+) -> Deferred[T]:
+    """
+    Turn every failure of a request into :class:`NotSent` or :class:`Lost`, but for a
+    cancellation and for errors that are kvd's own already.
+
+    :param seconds: time limit for the answer; None: there is none.
+    :param spent_seconds: part of that time that has passed already.
+    """
+
+    def failed(failure: Failure, why: str = "") -> Failure:
+        if isinstance(failure.value, KvdError):
+            return failure
+        error = NotSent if not_sent(failure) else Lost
+        return Failure(error(why or words_of(failure)))
+
+    def late(outcome: T | Failure, _: float) -> T | Failure:
+        why = f"no response within {seconds:g} s"
+        return failed(outcome, why) if isinstance(outcome, Failure) else outcome
+
+    if seconds is not None:
+        asked.addTimeout(max(0.0, seconds - spent_seconds), clock, late)
+    return cancellable(asked, failed)
+
+
+def not_sent(failure: Failure) -> bool:
+    """
+    True if the other end has certainly not seen a request that failed with this reason.
+    """
+    causes = [failure.value, *(each.value for each in _reasons(failure))]
+    return any(map(_is_before_sending, causes))
+
+
+def words_of(failure: Failure) -> str:
+    """Describe a failure by the reasons that Twisted has wrapped in it, if any."""
+    return "; ".join(map(_words, _reasons(failure)))
+
+
+def _reasons(failure: Failure) -> list[Failure]:
+    return getattr(failure.value, "reasons", None) or [failure]
+
+
+def _words(failure: Failure) -> str:
+    if isinstance(failure.value, OpenSslError):
+        return _openssl(failure.value)
+    return failure.getErrorMessage() or type(failure.value).__name__
+
+
+def _is_before_sending(cause: BaseException | None) -> bool:
+    if isinstance(cause, OpenSslError):
+        return _REJECTION.search(_openssl(cause).lower()) is not None
+    return isinstance(
+        cause,
+        ConnectError
+        | ConnectingCancelledError
+        | DNSLookupError
+        | NotSent
+        | RequestNotSent,
+    )
+
+
+def _openssl(error: OpenSslError) -> str:
+    try:
+        return "TLS: " + ", ".join(reason for _, _, reason in error.args[0])
+    except (IndexError, TypeError, ValueError):
+        return f"TLS: {error!r}"

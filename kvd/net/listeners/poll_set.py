@@ -1,0 +1,170 @@
+"""One reader for all connections of a port: they have a poll set of their own."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from twisted.internet.interfaces import IReadDescriptor
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from zope.interface import classImplements
+
+from kvd.base.reactor import Reactor
+from kvd.base.turn import AfterReading
+
+if TYPE_CHECKING:
+    from select import epoll
+
+    from kvd.net.listeners.tcp import PolledServer
+
+_log: Final = Logger(__name__)
+_EVENTS_MAX: Final = 256  # readable connections that one poll returns at most
+READ_SECONDS: Final = 0.01
+"""Time limit for reading in one turn: 64 TLS handshakes would take ten times as long."""
+
+_ANSWERS_MAX: Final = 16  # answers that are sent together at most
+_READABLE: Final = 1  # EPOLLIN
+
+
+class PollSet:
+    """
+    Polls the connections of a port; the reactor sees all of them as one reader.
+
+    Twisted's own way costs a small request a fourth of its time: a logging context and
+    several checks for each readable socket, and for each answer two changes to the
+    reactor's poll set and an event, to learn that the socket can be written, which
+    nearly every socket can. Here the readable sockets are read in one loop, and an
+    answer goes to its socket in the same turn. Only a socket that is full goes to the
+    reactor.
+
+    Small answers are sent together, a few at a time: each of them may wake a sleeping
+    client, and that costs the server more than the sending.
+
+    :param poller: the poller, which no other poll set uses.
+    :param read_seconds: time limit for reading in one turn.
+    :ivar turn: grows with each round of reading or writing.
+    """
+
+    def __init__(
+        self,
+        reactor: Reactor,
+        poller: epoll,
+        after_reading: AfterReading,
+        *,
+        read_seconds: float = READ_SECONDS,
+    ) -> None:
+        self._reactor = reactor
+        self._after_reading = after_reading
+        self._poller = poller
+        self._read_seconds = read_seconds
+        self._read: dict[int, PolledServer] = {}  # connections by descriptor
+        self._unwritten: list[PolledServer] = []
+        self._readable: list[tuple[int, int]] = []  # events, the next one at the end
+        self._answered: list[PolledServer] = []  # with an answer that waits
+        self._is_reading = False
+        self.turn = 0
+
+    # -- for the connections --------------------------------------------------------------
+
+    def add_reader(self, connection: PolledServer, descriptor: int) -> None:
+        self._poller.register(descriptor, _READABLE)  # fails at the kernel's limit
+        if not self._read:
+            self._reactor.addReader(self)
+        self._read[descriptor] = connection
+
+    def remove_reader(self, descriptor: int) -> None:
+        del self._read[descriptor]
+        self._poller.unregister(descriptor)
+        if not self._read:
+            self._reactor.removeReader(self)
+
+    def write_later(self, connection: PolledServer) -> None:
+        """Write what a connection has at the end of this turn of the reactor."""
+        if not self._unwritten:
+            self._reactor.callLater(0, self._write)
+        self._unwritten.append(connection)
+
+    def answer_later(self, connection: PolledServer) -> bool:
+        """
+        Let a connection's answer wait for those of others in this turn.
+
+        :return: false if there are no other connections.
+        """
+        if len(self._read) < 2:
+            return False
+        if len(self._answered) >= _ANSWERS_MAX:
+            self._answer()
+        if not (self._answered or self._is_reading):
+            self._after_reading.call(self._answer)
+        self._answered.append(connection)
+        return True
+
+    def _answer(self) -> None:
+        answered, self._answered = self._answered, []
+        for connection in answered:
+            try:
+                connection.answer_now()
+            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+                self._broken(connection, "internal error while writing to a connection")
+
+    def _write(self) -> None:
+        self.turn += 1
+        unwritten, self._unwritten = self._unwritten, []
+        for connection in unwritten:
+            try:
+                connection.write_now()
+            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+                self._broken(connection, "internal error while writing to a connection")
+
+    def _broken(self, connection: PolledServer, when: str) -> None:
+        _log.failure("{when}", when=when)
+        connection.abortConnection()
+
+    # -- for the reactor ------------------------------------------------------------------
+
+    def fileno(self) -> int:
+        return self._poller.fileno()
+
+    def logPrefix(self) -> str:
+        return "connections"
+
+    def doRead(self) -> None:
+        """
+        Read the connections that have something, for a bounded time; those that are left
+        come first in the next turn.
+        """
+        self._after_reading.read(self._read_some)
+
+    def _read_some(self) -> None:
+        self.turn += 1
+        if not self._readable:
+            self._readable = self._poller.poll(0, _EVENTS_MAX)
+            self._readable.reverse()
+        readable = self._readable
+        until = self._reactor.seconds() + self._read_seconds
+        self._is_reading = True
+        while readable:
+            connection = self._read.get(readable.pop()[0])
+            if connection is None:
+                continue  # closed by what another one sent
+            try:
+                connection.read_now()
+            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+                self._broken(
+                    connection, "internal error while reading from a connection"
+                )
+            if readable and self._reactor.seconds() >= until:
+                break
+        self._is_reading = False
+        self._answer()
+
+    def connectionLost(self, reason: Failure) -> None:
+        """Close all connections: the reactor stops."""
+        for connection in list(self._read.values()):
+            try:
+                connection.connectionLost(reason)
+            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+                self._broken(connection, "internal error while closing a connection")
+
+
+classImplements(PollSet, IReadDescriptor)

@@ -1,0 +1,163 @@
+"""The start and the end of a service that has ports: a member's or a proxy's."""
+
+# Twisted leaves MultiService and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from twisted.application.service import MultiService
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.completion import completion_of
+from kvd.base.process.descriptors import ConnectionLimits
+from kvd.base.process.host import Process, StallWatchdog
+from kvd.base.process.logs import log_start
+from kvd.base.reactor import Reactor
+from kvd.config import Config
+from kvd.errors import ConfigError
+from kvd.net.listeners.tls import PortTls
+
+_WATCH_INTERVAL_SECONDS: Final = 0.1  # other timers wake the process as often
+
+
+class PortService(MultiService):
+    """
+    A service that starts once, answers clients, and stops once.
+
+    ::
+
+        made -> starting -> serving -> stopping -> stopped
+
+    A subclass has the parts, and starts and stops them in :meth:`_start` and
+    :meth:`_stop`.
+
+    :param process: prepares the process for the service, and ends it with the service.
+    :param warnings: lines about the configuration, for the log.
+    :param source: origin of the configuration, for the log: a file, or empty for command line
+        and environment.
+    :ivar serving: fires when clients are answered.
+    """
+
+    _log: Logger
+
+    def __init__(
+        self,
+        reactor: Reactor,
+        config: Config,
+        process: Process,
+        warnings: Sequence[str],
+        source: str,
+    ) -> None:
+        super().__init__()
+        self.config = config
+        self.reactor = reactor
+        self.serving: Deferred[None] = Deferred()
+        self._process = process
+        self._warnings = tuple(warnings)
+        self._source = source
+        self._tls = PortTls(config, reactor)
+        stall_seconds = config.election_timeout / 4000
+        self._watchdog = StallWatchdog(
+            clock=reactor,
+            interval_seconds=min(_WATCH_INTERVAL_SECONDS, stall_seconds),
+            limit_seconds=stall_seconds,
+        )
+        self._starting: Deferred[None] | None = None
+        self._stopping = False
+        self._end_of_stop: Deferred[None] | None = None
+
+    # -- start ----------------------------------------------------------------------
+
+    def startService(self) -> None:
+        """Begin starting the service. Wait for ``serving`` to know when it is ready."""
+        super().startService()
+        self._starting = Deferred.fromCoroutine(self._start())
+        self._starting.addErrback(self._start_failed)
+
+    async def _start(self) -> None:
+        """Start everything; begins with :meth:`_prepare`."""
+        raise NotImplementedError
+
+    def _prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
+        """
+        Prepare the process, the log and TLS; see :meth:`Process.prepare`.
+
+        :raises ConfigError: what is configured cannot be had.
+        """
+        room = self._process.prepare(sockets_each=sockets_each)
+        self._watchdog.start()
+        log_start(self._log, self._source, self._warnings)
+        self._log_configuration()
+        if room is not None:
+            self._tls.limit_handshakes(room.handshakes)
+        self._tls.start()
+        self._process.on_hangup(self.reload)
+        return room
+
+    def _log_configuration(self) -> None:
+        """Log where the data and the ports are."""
+        raise NotImplementedError
+
+    def _announce(self) -> None:
+        """Tell process, log and embedding program that clients are answered."""
+        self._process.recovered()
+        self._log.info("ready to serve client requests")
+        self._process.serving()
+        self.serving.callback(None)
+
+    def _start_failed(self, failure: Failure) -> None:
+        error = failure.value
+        if self._stopping and isinstance(error, CancelledError):
+            return
+        lines = self._lines_about(error)
+        for line in lines:
+            self._log.critical("cannot start: {line}", line=line)
+        if not lines:
+            self._log.failure("cannot start because of an unexpected error", failure)
+        self._end()
+
+    def _lines_about(self, error: BaseException | None) -> Sequence[str]:
+        """Tell an operator why the service cannot start; empty for an error of ours."""
+        return error.problems if isinstance(error, ConfigError) else ()
+
+    def _end(self, status: int = 1) -> None:
+        """End the process, for the service cannot go on."""
+        self._process.end(status)
+
+    def reload(self) -> None:
+        """Reload certificates, keys and revocation lists, as on SIGHUP."""
+        self._tls.reload()
+
+    # -- stop -----------------------------------------------------------------------
+
+    def stopService(self) -> Deferred[None]:
+        """
+        Finish in-flight requests, and close all ports and files.
+
+        The Deferred fires when the service has stopped. It is safe to call this more
+        than once.
+        """
+        if self._end_of_stop is None:
+            self._stopping = True
+            self._log.info("stopping")
+            self._end_of_stop = Deferred()
+            stopping = Deferred.fromCoroutine(self._stop())
+            stopping.addErrback(lambda failure: self._log.failure("stopping", failure))
+            stopping.addCallback(lambda _: self._stopped())
+            stopping.addBoth(self._end_of_stop.callback)
+        return completion_of(self._end_of_stop)
+
+    async def _stop(self) -> None:
+        """Stop everything that has begun to start."""
+        raise NotImplementedError
+
+    def _stopped(self) -> None:
+        self._watchdog.stop()
+        self._tls.stop()
+        super().stopService()
+        self._log.info("stopped")

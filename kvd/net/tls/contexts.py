@@ -1,0 +1,170 @@
+"""Makes OpenSSL contexts, one for each reading of the files; they never change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias, cast
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from OpenSSL import SSL, crypto
+
+from kvd.errors import ConfigError
+from kvd.net.certificate_names import UNREADABLE, NameKey, name_key
+from kvd.net.tls.ciphers import SUITES_1_3, openssl_list
+from kvd.net.tls.material import Material, utc_now
+from kvd.net.tls.namesakes import is_vouched_for
+from kvd.net.tls.rejections import (
+    SIGNED_BY_ITSELF,
+    VerifiedConnection,
+    error_text,
+    reason_for,
+)
+from kvd.net.tls.settings import TlsSettings
+
+# A client that comes back within this time skips the costly part of a handshake. New
+# files mean a new context, with which no session of before is resumed: a certificate
+# that was revoked is of no use at once.
+_SESSION_SECONDS: Final = 300
+_VERSIONS: Final = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
+_HTTP: Final = b"http/1.1"
+_HTTP2: Final = b"h2"
+
+_Verify: TypeAlias = Callable[[SSL.Connection, crypto.X509, int, int, int], bool]
+
+
+def accepting_context(settings: TlsSettings, material: Material) -> SSL.Context:
+    """
+    Make the context for accepted connections.
+
+    :raises ConfigError: OpenSSL does not take the certificate, the key or the suites.
+    """
+    context = _context(settings, material)
+    context.set_session_id(b"kvd")
+    context.set_session_cache_mode(SSL.SESS_CACHE_SERVER)
+    context.set_timeout(_SESSION_SECONDS)
+    context.set_options(SSL.OP_CIPHER_SERVER_PREFERENCE)
+    context.set_alpn_select_callback(_select_protocol)
+    if settings.asks_for_certificates:
+        for authority in material.authorities:
+            context.add_client_ca(authority)
+        mode = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
+        context.set_verify(mode, _verifier(material))
+    return context
+
+
+def dialling_context(settings: TlsSettings, material: Material) -> SSL.Context:
+    """
+    Make the context for dialled connections: the other side must have a certificate
+    that our authorities vouch for, or, without any of ours, the machine's.
+
+    Certificates of our own making (``auto-tls``) have no common authority; then the
+    connection is encrypted but not authenticated, as in etcd.
+    """
+    context = _context(settings, material)
+    if settings.folder:
+        context.set_verify(SSL.VERIFY_NONE)
+        return context
+    if not material.authorities:
+        context.set_default_verify_paths()
+    context.set_verify(SSL.VERIFY_PEER, _verifier(material))
+    return context
+
+
+def _context(settings: TlsSettings, material: Material) -> SSL.Context:
+    context = SSL.Context(SSL.TLS_METHOD)
+    oldest, newest = settings.versions
+    if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
+        oldest = "TLS1.3"  # no cipher suite is left for an older version
+    context.set_min_proto_version(_VERSIONS.get(oldest, SSL.TLS1_2_VERSION))
+    context.set_max_proto_version(_VERSIONS.get(newest, 0))
+    context.set_options(SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION)
+    # A connection that waits, as most do, keeps no buffers: 32 KiB of it otherwise.
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    try:
+        context.set_cipher_list(openssl_list(settings.cipher_suites))
+        if material.chain and material.key is not None:
+            context.use_certificate(material.chain[0])
+            for certificate in material.chain[1:]:
+                context.add_extra_chain_cert(certificate)
+            # The cast names two kinds of keys; Ed25519 and all others that OpenSSL takes pass, too.
+            key = cast("rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey", material.key)
+            context.use_privatekey(key)
+            context.check_privatekey()
+    except (SSL.Error, crypto.Error, TypeError) as error:
+        option = settings.option("cert-file")
+        raise ConfigError(
+            [f"{option}: cannot use {settings.cert_file}: {error_text(error)}"]
+        ) from error
+    store = context.get_cert_store()
+    if store is not None:
+        for authority in material.authorities:
+            _trust(store, authority, settings)
+    return context
+
+
+def _trust(
+    store: crypto.X509Store, authority: x509.Certificate, settings: TlsSettings
+) -> None:
+    try:
+        store.add_cert(crypto.X509.from_cryptography(authority))
+    except crypto.Error as error:
+        option, path = settings.option("trusted-ca-file"), settings.trusted_ca_file
+        raise ConfigError(
+            [f"{option}: cannot use {path}: {error_text(error)}"]
+        ) from error
+
+
+def _verifier(material: Material) -> _Verify:
+    """
+    Make the callback that checks a certificate and records why it is refused.
+
+    It must not raise: that would be an error of ours, once for each handshake.
+    """
+    revoked = material.revoked
+
+    def is_namesake(certificate: x509.Certificate) -> bool:
+        authorities = (
+            each for each in material.authorities if _key_of(each) not in revoked
+        )
+        return is_vouched_for(certificate, authorities, now=utc_now())
+
+    def verify(
+        connection: SSL.Connection,
+        shown: crypto.X509,
+        error_number: int,
+        _depth: int,
+        ok: int,
+    ) -> bool:
+        reason = "" if ok else reason_for(error_number)
+        certificate = None
+        try:
+            certificate = shown.to_cryptography()
+            if error_number == SIGNED_BY_ITSELF and is_namesake(certificate):
+                reason = ""
+            if not reason and revoked and _key_of(certificate) in revoked:
+                reason = "it has been revoked"
+        except UNREADABLE:
+            reason = reason or "it cannot be parsed"
+        if reason and isinstance(connection, VerifiedConnection):
+            connection.rejection.against(certificate, reason)
+        return not reason
+
+    return verify
+
+
+def _key_of(certificate: x509.Certificate) -> tuple[NameKey, int]:
+    return name_key(certificate.issuer), certificate.serial_number
+
+
+def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the type of "none" is private
+    """
+    Choose HTTP/2 where the port speaks it, else HTTP/1.1; clients that offer nothing we
+    know speak that anyway.
+    """
+    speaks_http2 = (
+        isinstance(connection, VerifiedConnection) and connection.speaks_http2
+    )
+    if speaks_http2 and _HTTP2 in offered:
+        return _HTTP2
+    return _HTTP if _HTTP in offered else SSL.NO_OVERLAPPING_PROTOCOLS

@@ -1,0 +1,365 @@
+"""TLS of one port: secures accepted and dialled connections with the present files."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+from datetime import datetime
+from functools import cached_property
+from typing import Final, cast
+
+import attrs
+from OpenSSL import SSL
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
+    IOpenSSLServerConnectionCreator,
+    IProtocol,
+    IProtocolFactory,
+    IReactorTime,
+    IStreamClientEndpoint,
+    ISystemHandle,
+)
+from twisted.logger import Logger
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from kvd.base.twisted_compat import check_tls_transport
+from kvd.errors import PeerError
+from kvd.net.certificate_names import read_common_name
+from kvd.net.tls.contexts import accepting_context, dialling_context
+from kvd.net.tls.handshake import HandshakeFactory, HandshakeRules, InnerFactory
+from kvd.net.tls.material import Material, ReadFile, read_fingerprint, read_material
+from kvd.net.tls.rejections import VerifiedConnection, check_host, check_names
+from kvd.net.tls.settings import TlsSettings
+from kvd.net.tls.sniffer import SnifferFactory
+from kvd.net.tls.transports import PromptTransport, RecordTransport
+
+REFUSAL_SECONDS: Final = 60.0
+"""Time between two log lines with the same reason for a refused handshake."""
+
+REFUSALS_LOGGED_MAX: Final = 256
+"""
+Maximum number of log lines with different reasons in that time; clients can make up a new
+name for each.
+"""
+
+
+class HandshakeError(PeerError):
+    """A failed handshake of a dialled connection; the text has the reason."""
+
+
+@attrs.define(slots=False, eq=False)
+class _Current:
+    """The files as they were last read, and the contexts that are made from them."""
+
+    settings: TlsSettings
+    material: Material
+    accepting: SSL.Context | None
+
+    @cached_property
+    def dialling(self) -> SSL.Context:
+        """The context for dialled connections; most members without TLS never need it."""
+        return dialling_context(self.settings, self.material)
+
+
+@attrs.define(slots=False, eq=False)
+class TlsPort:
+    """
+    Secures the connections of the clients' or of the peers' port.
+
+    :meth:`load` reads the files; what was read before goes on serving if they are bad.
+    Connections keep what they began with.
+
+    :param what: name of the port for the log: ``client`` or ``peer``.
+    :param handshake_seconds: time limit for a handshake, from the first byte to the last.
+    :param pending_max: handshakes at one time, on each port that is opened.
+    """
+
+    _log = Logger()
+
+    settings: TlsSettings
+    _what: str
+    _read_file: ReadFile
+    _clock: IReactorTime
+    _handshake_seconds: float
+    pending_max: int
+    _current: _Current | None = attrs.field(default=None, init=False)
+    _refusals_logged: dict[str, float] = attrs.field(factory=dict, init=False)
+    _factories: list[HandshakeFactory] = attrs.field(factory=list, init=False)
+    refused: int = attrs.field(default=0, init=False)  # accepted connections only
+    accepted: int = attrs.field(default=0, init=False)
+
+    # -- files --------------------------------------------------------------------------
+
+    def load(self) -> bool:
+        """
+        Read the files; true if they have changed.
+
+        :raises ConfigError: they are bad; what was read before stays in force.
+        """
+        files, before = (self.settings, self._read_file), self._current
+        if before and before.material.fingerprint == read_fingerprint(*files):
+            return False
+        check_tls_transport()
+        material = read_material(*files)
+        accepting = None
+        if material.chain:
+            accepting = accepting_context(self.settings, material)
+        current = _Current(self.settings, material, accepting)
+        if material.chain or material.authorities:
+            _ = current.dialling  # else a bad file would show when a member is dialled
+        self._current = current
+        return True
+
+    @property
+    def material(self) -> Material:
+        """The content of the files as last read."""
+        return self._now().material
+
+    def files(self) -> list[tuple[str, list[datetime]]]:
+        """The option of each file of certificates, and when those in it expire."""
+        material = self.material
+        return [
+            (
+                self.settings.option(option),
+                [certificate.not_valid_after_utc for certificate in certificates],
+            )
+            for option, certificates in (
+                ("cert-file", material.chain),
+                ("trusted-ca-file", material.authorities),
+            )
+            if certificates
+        ]
+
+    def _now(self) -> _Current:
+        if self._current is None:
+            self.load()
+        assert self._current is not None  # noqa: S101 -- for the type checker
+        return self._current
+
+    # -- accepted connections ----------------------------------------------------------
+
+    def accept(
+        self, inner: InnerFactory, *, speaks_http2: bool = False
+    ) -> TLSMemoryBIOFactory:
+        """
+        Make a factory for a listening port, in front of the inner one.
+
+        :param speaks_http2: the inner one does, beside HTTP/1.
+        """
+        return self._accept(inner, self._rules(self.pending_max), speaks_http2)
+
+    def accept_either(
+        self, inner: InnerFactory, *, speaks_http2: bool = False
+    ) -> SnifferFactory:
+        """Make the same for a port that takes plain connections, too."""
+        # Half of them may be silent, half in the middle of a handshake.
+        rules = self._rules(max(self.pending_max // 2, 1))
+        secure = self._accept(inner, rules, speaks_http2)
+        return SnifferFactory(inner, secure, rules)
+
+    def _accept(
+        self, inner: InnerFactory, rules: HandshakeRules, speaks_http2: bool
+    ) -> TLSMemoryBIOFactory:
+        handshakes = HandshakeFactory(inner, rules)
+        self._factories.append(handshakes)
+        factory = _tls_factory(
+            _Creator(lambda: self._accepting_connection(speaks_http2)),
+            handshakes,
+            clock=self._clock,
+            dials=False,
+        )
+        factory.protocol = RecordTransport
+        return factory
+
+    @property
+    def handshakes(self) -> int:
+        """Accepted connections amid their handshake; of several ports the most of one."""
+        return max((len(each.pending) for each in self._factories), default=0)
+
+    def _rules(self, pending_max: int) -> HandshakeRules:
+        return HandshakeRules(
+            clock=self._clock,
+            seconds=self._handshake_seconds,
+            pending_max=pending_max,
+            check=self._check_client,
+            ended=self._refused,
+            done=self._accepted,
+        )
+
+    def _accepting_connection(self, speaks_http2: bool) -> SSL.Connection:
+        context = self._now().accepting
+        assert context is not None  # noqa: S101 -- options are checked before
+        connection = VerifiedConnection(context, speaks_http2=speaks_http2)
+        connection.set_accept_state()
+        return connection
+
+    def _check_client(self, connection: SSL.Connection) -> None:
+        check_names(
+            connection,
+            allowed_cn=self.settings.allowed_cn,
+            allowed_hostname=self.settings.allowed_hostname,
+        )
+
+    def names_of(self, transport: object) -> tuple[str, ...]:
+        """
+        The common name of the certificate that a client had to show; else none.
+
+        Of the certificate itself only, not of the authorities above it, as etcd does:
+        a user called like an authority would stand for every client.
+        """
+        return peer_names(transport) if self.settings.client_cert_auth else ()
+
+    def _accepted(self, _protocol: IProtocol) -> None:
+        self.accepted += 1
+
+    def _refused(self, address: str, why: str) -> None:
+        """Count a refused handshake; each reason is logged once in a while."""
+        self.refused += 1
+        now = self._clock.seconds()
+        logged = self._refusals_logged  # the oldest first
+        while logged and now - logged[next(iter(logged))] >= REFUSAL_SECONDS:
+            del logged[next(iter(logged))]
+        if why in logged or len(logged) >= REFUSALS_LOGGED_MAX:
+            return
+        logged[why] = now
+        self._log.warn(
+            "rejected a {what} connection from {address}: TLS handshake failed: {why}",
+            what=self._what,
+            address=address,
+            why=why,
+        )
+
+    # -- dialled connections -----------------------------------------------------------
+
+    def endpoint(self, plain: IStreamClientEndpoint, host: str) -> TlsEndpoint:
+        """
+        Make an endpoint with TLS over a plain one.
+
+        :param host: the name or the address that the other side must be.
+        """
+        return TlsEndpoint(plain, host, self, self._clock)
+
+    def dialling_connection(self, host: str) -> SSL.Connection:
+        """Make the OpenSSL side of a dialled connection, which sends the host's name (SNI)."""
+        connection = VerifiedConnection(self._now().dialling)
+        connection.set_connect_state()
+        if not _is_address(host):
+            connection.set_tlsext_host_name(host.encode("idna"))
+        return connection
+
+    def rules_for(
+        self,
+        host: str,
+        *,
+        ended: Callable[[str, str], None],
+        done: Callable[[IProtocol], None],
+    ) -> HandshakeRules:
+        """Make the rules for a connection to this host."""
+
+        def check(connection: SSL.Connection) -> None:
+            if not self.settings.folder:
+                check_host(connection, host)
+
+        return HandshakeRules(
+            clock=self._clock,
+            seconds=self._handshake_seconds,
+            pending_max=1,
+            check=check,
+            ended=ended,
+            done=done,
+        )
+
+
+@implementer(IStreamClientEndpoint)
+@attrs.define(eq=False)
+class TlsEndpoint:
+    """An endpoint with TLS over another one; connected when the handshake is done."""
+
+    _plain: IStreamClientEndpoint
+    _host: str
+    _port: TlsPort
+    _clock: IReactorTime
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        """
+        Connect; fails with :class:`HandshakeError`, or as the endpoint below does.
+        """
+
+        def cancel(_: object) -> None:
+            attempt.cancel()
+            for each in list(handshakes.pending):
+                each.give_up("the connection attempt was canceled")
+
+        secured: Deferred[IProtocol] = Deferred(cancel)
+
+        def ended(_address: str, why: str) -> None:
+            if not secured.called:
+                secured.errback(HandshakeError(f"TLS handshake failed: {why}"))
+
+        def done(protocol: IProtocol) -> None:
+            if not secured.called:
+                secured.callback(protocol)
+
+        rules = self._port.rules_for(self._host, ended=ended, done=done)
+        # A factory of Twisted's, though zope's interface does not look like one.
+        handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
+        factory = _tls_factory(
+            _Creator(lambda: self._port.dialling_connection(self._host)),
+            handshakes,
+            clock=self._clock,
+            dials=True,
+        )
+        factory.protocol = PromptTransport
+
+        def failed(failure: Failure) -> None:
+            if not secured.called:
+                secured.errback(failure)
+
+        attempt = self._plain.connect(factory)
+        attempt.addErrback(failed)
+        return secured
+
+
+@implementer(IOpenSSLServerConnectionCreator, IOpenSSLClientConnectionCreator)
+@attrs.define(eq=False)
+class _Creator:
+    """Makes the OpenSSL side of connections, with the context of this moment."""
+
+    _connection: Callable[[], SSL.Connection]
+
+    def serverConnectionForTLS(
+        self,
+        tlsProtocol: TLSMemoryBIOProtocol,  # noqa: ARG002 -- Twisted's
+    ) -> SSL.Connection:
+        return self._connection()
+
+    clientConnectionForTLS = serverConnectionForTLS
+
+
+def _tls_factory(
+    creator: object, handshakes: HandshakeFactory, *, clock: IReactorTime, dials: bool
+) -> TLSMemoryBIOFactory:
+    return TLSMemoryBIOFactory(creator, dials, handshakes, clock)  # type: ignore[arg-type]  # zope's interfaces
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def peer_names(transport: object) -> tuple[str, ...]:
+    """Return the common name in the peer's certificate, if it presented one."""
+    if not ISystemHandle.providedBy(transport):
+        return ()
+    handle = transport.getHandle()
+    if not isinstance(handle, SSL.Connection):
+        return ()
+    shown = handle.get_peer_certificate(as_cryptography=True)
+    name = read_common_name(shown) if shown is not None else ""
+    return (name,) if name else ()

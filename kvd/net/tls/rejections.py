@@ -1,0 +1,132 @@
+"""Reasons for which a certificate is refused, worded for the log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+from cryptography import x509
+from OpenSSL import SSL, crypto
+
+from kvd.net.certificate_names import dns_names, is_for, read_common_name, read_name
+
+SIGNED_BY_ITSELF: Final = 18
+"""OpenSSL's number for a self-signed certificate."""
+
+# OpenSSL's numbers (X509_V_ERR_...), which have no public table in Python.
+_WORDS: Final = {
+    2: "its issuer's certificate is missing",
+    7: "its signature is invalid",
+    9: "it is not yet valid",
+    10: "it has expired",
+    SIGNED_BY_ITSELF: "it is self-signed",
+    19: "it is signed by an untrusted CA",
+    20: "it is signed by an untrusted CA",
+    21: "it is signed by an untrusted CA",
+    22: "its chain is too long",
+    24: "it is signed by a certificate that is not a CA",
+    25: "its chain exceeds the CA's path length constraint",
+    26: "its key usage does not allow this purpose",
+    66: "its key is too weak",
+    67: "its CA's key is too weak",
+    68: "its signature uses a weak hash algorithm",
+    79: "it is signed by a certificate that is not a CA",
+}
+_TEXT_MAX: Final = 200
+
+
+@attrs.define
+class Rejection:
+    """
+    The reason for a refused certificate in one handshake.
+
+    :ivar name: name of the refused certificate's owner, empty for none.
+    """
+
+    name: str = ""
+    reason: str = ""
+
+    def against(self, certificate: x509.Certificate | None, reason: str) -> None:
+        """
+        Record why a certificate is refused; the first reason counts.
+
+        :param certificate: None: one that cannot be read.
+        """
+        if not self.reason:
+            self.name = read_name(certificate)
+            self.reason = reason
+
+
+class VerifiedConnection(SSL.Connection):
+    """
+    An OpenSSL connection that records why the other side's certificate was refused.
+
+    :param speaks_http2: the port behind it does.
+    """
+
+    def __init__(self, context: SSL.Context, *, speaks_http2: bool = False) -> None:
+        super().__init__(context, None)
+        self.speaks_http2 = speaks_http2
+        self.rejection = Rejection()
+
+
+class UnwantedCertificate(Exception):
+    """The other side's certificate is valid, but not one that is allowed here."""
+
+
+def reason_for(error_number: int) -> str:
+    """Describe a verification error of OpenSSL."""
+    return _WORDS.get(error_number, f"verification error {error_number}")
+
+
+def check_names(
+    connection: SSL.Connection,
+    *,
+    allowed_cn: Sequence[str],
+    allowed_hostname: Sequence[str],
+) -> None:
+    """
+    Check that the client's certificate has an allowed name.
+
+    :raises UnwantedCertificate: it does not.
+    """
+    if not allowed_cn and not allowed_hostname:
+        return
+    shown = connection.get_peer_certificate(as_cryptography=True)
+    if shown is None:
+        raise UnwantedCertificate("no certificate was presented")
+    name = read_common_name(shown)
+    if allowed_cn and name not in allowed_cn:
+        expected = " or ".join(map(repr, allowed_cn))
+        raise UnwantedCertificate(
+            f"the certificate's common name is {name!r}, expected {expected}"
+        )
+    if allowed_hostname and not any(is_for(shown, host) for host in allowed_hostname):
+        expected = " or ".join(map(repr, allowed_hostname))
+        names = ", ".join(dns_names(shown)) or "none"
+        raise UnwantedCertificate(
+            f"the certificate is not valid for {expected}; it is valid for: {names}"
+        )
+
+
+def check_host(connection: SSL.Connection, host: str) -> None:
+    """
+    Check that the server's certificate is for the host that was dialled.
+
+    :raises UnwantedCertificate: it is not.
+    """
+    shown = connection.get_peer_certificate(as_cryptography=True)
+    if shown is None or not is_for(shown, host):
+        whose = read_name(shown) if shown is not None else "an unknown server"
+        raise UnwantedCertificate(
+            f"the certificate of {whose} is not valid for host {host}"
+        )
+
+
+def error_text(error: BaseException) -> str:
+    """The last entry of OpenSSL's error stack, or the text of any other error."""
+    if isinstance(error, SSL.Error | crypto.Error) and error.args and error.args[0]:
+        entry = error.args[0][-1]
+        return str(entry[-1] or entry[0])[:_TEXT_MAX]
+    return (str(error) or type(error).__name__)[:_TEXT_MAX]

@@ -1,0 +1,247 @@
+"""Applies committed entries, in order, to the state machines they are for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+from kvd.base.value_class import ValueClass
+from kvd.errors import InvariantViolated, RequestError, StorageError, invariant
+from kvd.raft.messages import ConfigChange, Entry, EntryKind
+from kvd.replica.apply import checksums, revision_bump
+from kvd.replica.apply.request import RequestId, decode_request
+from kvd.replica.apply.sections import SectionReader, encode_sections
+from kvd.store.membership.feature_level import REVISION_BUMP
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.state_machine import (
+    Applying,
+    Bookkeeper,
+    Restoring,
+    StateMachine,
+    is_bookkeeper,
+    is_growing,
+)
+
+_UNKNOWN_MACHINE = 300
+
+
+class Outcome(ValueClass):
+    """
+    The result of an applied entry.
+
+    :ivar request: id of the request; None for no-ops, changes and unreadable entries.
+    :ivar value: the machine's answer; a refusal is a value, too.
+    """
+
+    __slots__ = ("request", "value")
+
+    def __init__(self, request: RequestId | None, value: object) -> None:
+        self.request: Final = request
+        self.value: Final = value
+
+
+class Applier:
+    """
+    Applies each position of the log once, in order, on every member alike.
+
+    Whatever it raises means that this member's state can no longer be trusted, or that
+    it takes a newer release to go on: the driver stops the member.
+
+    Machines take part from their feature level on. The feature level of the cluster
+    alone decides what is applied, not what this release could apply.
+
+    :ivar applied_index: the last position that is part of the machines' state.
+    :ivar checksums: the checksums of that state, which the members exchange.
+    """
+
+    def __init__(
+        self, machines: Sequence[StateMachine], cluster: ClusterMachine
+    ) -> None:
+        """:param machines: all machines in the order of their sections, ``cluster`` or not."""
+        self.applied_index = 0
+        self.checksums = checksums.Checksums()
+        self._cluster = cluster
+        self._known: dict[str, StateMachine] = {cluster.name: cluster}
+        for machine in machines:
+            known = self._known.setdefault(machine.name, machine)
+            invariant(known is machine, f"two state machines are named {machine.name}")
+        self._bookkeepers = {
+            name: machine
+            for name, machine in self._known.items()
+            if is_bookkeeper(machine)
+        }
+        self._growing = {
+            name: machine
+            for name, machine in self._known.items()
+            if is_growing(machine)
+        }
+        self._feature_level = 0
+        self._machines: dict[str, StateMachine] = {}  # those of the feature level
+        self._follow_feature_level()
+
+    def apply(self, entry: Entry) -> Outcome:
+        """Apply a NORMAL entry or a NOOP."""
+        index, _, kind, data = entry
+        self._check_next(index)
+        invariant(
+            kind != EntryKind.CHANGE,
+            "a membership change must be applied with apply_change()",
+        )
+        outcome = Outcome(None, None)
+        if kind == EntryKind.NORMAL:
+            outcome = self._request(index, data)
+        self.applied_index = index
+        return outcome
+
+    def apply_change(self, entry: Entry, change: ConfigChange) -> Outcome:
+        """Apply a membership change; the answer is a MemberRecord or a RefusedChange."""
+        self._check_next(entry.index)
+        invariant(
+            entry.kind == EntryKind.CHANGE,
+            "apply_change() accepts only membership changes",
+        )
+        value = self._cluster.change(change)
+        self._account(self._cluster)
+        self.applied_index = entry.index
+        return Outcome(None, value)
+
+    def takes(self, name: str, body: bytes) -> bool:
+        """
+        True if a request may be put into the log at the cluster's feature level.
+
+        A request to an unknown machine may, too: it is refused when it is applied.
+        """
+        if name not in self._machines:
+            return name not in self._known
+        growing = self._growing.get(name)
+        return (
+            growing is None or growing.needs_feature_level(body) <= self._feature_level
+        )
+
+    def _follow_feature_level(self) -> None:
+        """
+        Adjust the machines to the cluster's feature level, which may have changed.
+        """
+        level = self._cluster.feature_level
+        if level != self._feature_level:
+            self._feature_level = level
+            self._machines = {
+                name: machine
+                for name, machine in self._known.items()
+                if machine.since_feature_level <= level
+            }
+            for growing in self._growing.values():
+                growing.raised(level)
+
+    def _request(self, index: int, data: bytes) -> Outcome:
+        try:
+            request = decode_request(data)
+        except RequestError as refusal:
+            return Outcome(None, refusal)
+        name, request_id, body = request.machine, request.request_id, request.body
+        machine = self._machines.get(name)
+        if machine is None:
+            if name == checksums.NAME:
+                self.checksums.apply(
+                    index=index,
+                    member_id=request_id.member_id,
+                    body=body,
+                    machines=self._machines.values(),
+                )
+                return Outcome(request_id, None)
+            if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
+                steps = revision_bump.apply_bump(body, list(self._machines.values()))
+                return Outcome(request_id, Applying(steps))
+            unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
+            return Outcome(request_id, unknown)
+        growing = self._growing.get(name)
+        if growing and growing.needs_feature_level(body) > self._feature_level:
+            unknown = RequestError(
+                _UNKNOWN_MACHINE,
+                f"the cluster's feature level is too low for this {name!r} request",
+            )
+            return Outcome(request_id, unknown)
+        value = machine.apply(index=index, time_ns=request.time_ns, body=body)
+        bookkeeper = self._bookkeepers.get(name)
+        if bookkeeper is not None:
+            self._account(bookkeeper)
+            self._follow_feature_level()
+        return Outcome(request_id, value)
+
+    def _check_next(self, index: int) -> None:
+        if index != self.applied_index + 1:
+            raise InvariantViolated(
+                f"cannot apply Raft entry {index} after entry {self.applied_index}: "
+                "an entry was skipped or applied twice"
+            )
+
+    def _account(self, bookkeeper: Bookkeeper) -> None:
+        writes = bookkeeper.take_writes()
+        if writes:
+            for machine in self._machines.values():
+                machine.internal_writes(writes)
+
+    def publish(self) -> bool:
+        """
+        Send events to the watchers of all machines; after a batch, never amid it.
+
+        :returns: whether more watchers wait for the next call.
+        """
+        is_publishing = False
+        for machine in self._machines.values():
+            is_publishing |= machine.publish()
+        return is_publishing
+
+    def due(self, time_ns: int) -> list[tuple[str, bytes]]:
+        """The requests that a leader should propose now: machine names and bodies."""
+        return [
+            (name, body)
+            for name, machine in self._machines.items()
+            for body in machine.due(time_ns=time_ns)
+        ]
+
+    def snapshot(self) -> Iterator[bytes]:
+        """
+        Capture the state at this moment; encoded lazily, in chunks of at most 64 KiB.
+        """
+        sections = [machine.snapshot() for machine in self._machines.values()]
+        return encode_sections(applied_index=self.applied_index, sections=sections)
+
+    def restoring(self, chunks: Iterable[bytes]) -> Restoring:
+        """
+        Read a snapshot that is to replace the state of all machines, and the applied
+        index.
+
+        Entries must not be applied meanwhile.
+
+        :raises StorageError: damaged, or not of these machines; all state is as before.
+        :raises UpgradeRequired: it takes a newer release to read it.
+        """
+        reader = SectionReader(chunks)
+        missing = set(self._known)
+        replacing: list[Callable[[], None]] = []
+        for section in reader.sections():
+            if section.name not in missing:
+                raise StorageError(
+                    f"snapshot section {section.name!r} is unknown or repeated"
+                )
+            missing.remove(section.name)
+            machine = self._known[section.name]
+            replace = yield from machine.restoring(
+                version=section.version, chunks=section.chunks
+            )
+            replacing.append(replace)
+        for name in sorted(missing):
+            machine = self._known[name]
+            if machine.required:
+                raise StorageError(f"the snapshot is missing section {name!r}")
+            replacing.append((yield from machine.restoring(version=0, chunks=())))
+
+        def replace_all() -> None:
+            for replace in replacing:
+                replace()
+            self.applied_index = reader.applied_index
+            self._follow_feature_level()
+            self.checksums.forget()
+
+        return replace_all

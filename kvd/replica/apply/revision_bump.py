@@ -1,0 +1,47 @@
+"""
+The log entry that raises the v3 revision and the v2 index after a restore.
+
+See ``docs/design/revision-bump.rst``. The body is big-endian::
+
+    minimum:8 increment:8
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Generator, Sequence
+from typing import Final
+
+from kvd.errors import ErrorCode, RequestError
+from kvd.store.state_machine import StateMachine, is_revisioned
+
+NAME: Final = "revision-bump"
+"""The name in the request envelope. No state machine has this name."""
+
+_BODY: Final = struct.Struct(">QQ")
+
+
+def encode_bump(*, minimum: int, increment: int) -> bytes:
+    """
+    Encode a bump.
+
+    :param minimum: the new revision of a store that is below it.
+    :param increment: added to the revision of any other store; at least 1.
+    """
+    return _BODY.pack(minimum, increment)
+
+
+def apply_bump(
+    body: bytes, machines: Sequence[StateMachine]
+) -> Generator[None, None, object]:
+    """Bump every state machine that has revisions, in steps of about 1 ms."""
+    if len(body) != _BODY.size:
+        return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
+    minimum, increment = _BODY.unpack(body)
+    for machine in machines:
+        if is_revisioned(machine):
+            current = machine.revision
+            yield from machine.bump_revision(
+                minimum if current < minimum else current + increment
+            )
+    return None

@@ -1,0 +1,33 @@
+"""The context that the parts of a node share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.turn import AfterReading
+from kvd.raft.core import Raft
+from kvd.replica.node.interfaces import EntryApplier, Persistence, Transport
+from kvd.replica.node.settings import NodeSettings
+from kvd.store.membership.machine import ClusterMachine
+
+
+@attrs.frozen(kw_only=True)
+class NodeContext:
+    """
+    The Raft core, the state machines, the disk, the connections and the clocks of a node.
+
+    :ivar applier: has all state machines; ``cluster`` is the one that knows the members.
+    """
+
+    settings: NodeSettings
+    raft: Raft
+    applier: EntryApplier
+    cluster: ClusterMachine
+    persistence: Persistence
+    transport: Transport
+    clock: IReactorTime
+    after_reading: AfterReading
+    wall_time_ns: Callable[[], int]

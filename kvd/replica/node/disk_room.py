@@ -1,0 +1,214 @@
+"""The room on a member's disk, and how much of it each kind of proposal leaves free."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final
+
+from twisted.logger import Logger
+
+from kvd.errors import RequestError, Unavailable, UnavailableReason
+from kvd.raft.messages import EntryKind
+from kvd.replica.apply.checksums import NAME as CHECKSUMS
+from kvd.replica.apply.request import decode_request
+from kvd.replica.node.settings import least_free_bytes
+from kvd.store.membership.codec import load
+from kvd.store.mvcc.machine import puts_in
+from kvd.store.mvcc.messages import DecodeError, Request
+from kvd.store.v2.auth_codec import decode_auth_request
+from kvd.store.v2.commands import Op, decode_command
+
+_log: Final = Logger(__name__)
+MEMBERSHIP: Final = "membership"
+"""Stands in for a state machine's name where the proposal is a membership change."""
+
+_ENTRY_BYTES: Final = 200
+"""Approximate size on the disk of a proposal without its body."""
+
+
+class LeastFree(Enum):
+    """The free space that a proposal needs; a value divides the reserve on the disk."""
+
+    FLOOR = 1
+    """All of ``disk-reserve-bytes``: needed to add data."""
+
+    HALF = 2
+    """Half of the floor, 32 MiB at most: needed to make room, or to keep clients served."""
+
+    QUARTER = 4
+    """
+    A quarter of the floor, 16 MiB at most: needed for requests that operators make room with, and
+    that clients cannot repeat without end.
+    """
+
+    NOTHING = 0
+    """No free space: members publish their own records, once in a start or an election."""
+
+
+_FLOOR, _HALF, _QUARTER = LeastFree.FLOOR, LeastFree.HALF, LeastFree.QUARTER
+_NOTHING: Final = LeastFree.NOTHING
+
+PROPOSALS: Final[dict[tuple[str, str], LeastFree]] = {
+    ("cluster", "publish"): _NOTHING,
+    ("cluster", "version"): _NOTHING,
+    ("cluster", "level"): _NOTHING,
+    (MEMBERSHIP, ""): _QUARTER,  # a new member with a larger disk is a way out
+    (CHECKSUMS, ""): _HALF,
+    ("v2", "SET"): _FLOOR,
+    ("v2", "CREATE"): _FLOOR,
+    ("v2", "CREATE_IN_ORDER"): _FLOOR,
+    ("v2", "UPDATE"): _FLOOR,
+    ("v2", "COMPARE_AND_SWAP"): _FLOOR,
+    ("v2", "IMPORT"): _FLOOR,
+    ("v2", "refresh"): _HALF,  # keeps the lock of a living client
+    ("v2", "DELETE"): _HALF,
+    ("v2", "COMPARE_AND_DELETE"): _HALF,
+    ("v2", "SYNC"): _HALF,
+    ("auth", "PutUser"): _FLOOR,
+    ("auth", "PutRole"): _FLOOR,
+    ("auth", "RemoveUser"): _HALF,
+    ("auth", "RemoveRole"): _HALF,
+    ("auth", "Switch"): _HALF,
+    ("v3", "put"): _FLOOR,
+    ("v3", "txn that puts"): _FLOOR,
+    ("v3", "import_keys"): _FLOOR,
+    ("v3", "txn"): _HALF,
+    ("v3", "delete_range"): _HALF,
+    ("v3", "compaction"): _HALF,
+    ("v3", "lease_grant"): _FLOOR,
+    ("v3", "lease_revoke"): _HALF,
+    ("v3", "lease_checkpoint"): _FLOOR,
+    ("v3", "lease_checkpoint cleared"): _QUARTER,  # or a lease cannot be kept alive
+    ("v3", "alarm"): _HALF,
+    ("v3", "auth_enable"): _HALF,
+    ("v3", "auth_disable"): _HALF,
+    ("v3", "user_add"): _FLOOR,
+    ("v3", "user_delete"): _HALF,
+    ("v3", "user_change_password"): _HALF,
+    ("v3", "user_grant_role"): _FLOOR,
+    ("v3", "user_revoke_role"): _HALF,
+    ("v3", "role_add"): _FLOOR,
+    ("v3", "role_delete"): _HALF,
+    ("v3", "role_grant_permission"): _FLOOR,
+    ("v3", "role_revoke_permission"): _HALF,
+    ("v3", "issue_token"): _HALF,
+}
+"""The free space that each kind of proposal needs, by state machine; others add data."""
+
+
+def _kind_of(machine: str, body: bytes) -> str:
+    """
+    Find the kind of a proposal, as :data:`PROPOSALS` names it if it is known there.
+
+    :raises RequestError: and DecodeError: the body cannot be read.
+    """
+    if machine == "cluster":
+        return str(next(iter(load(body)), ""))
+    if machine == "auth":
+        return type(decode_auth_request(body).change).__name__
+    if machine == "v2":
+        command = decode_command(body)
+        # Older clients refresh a key by swapping its value for the same one.
+        is_refresh = command.refresh or (
+            command.op is Op.COMPARE_AND_SWAP and command.value == command.prev_value
+        )
+        return "refresh" if is_refresh else command.op.name
+    if machine == "v3":
+        request = Request.FromString(body)
+        kind = request.WhichOneof("request") or ""
+        if kind == "txn" and any(puts_in(request.txn)):
+            return "txn that puts"
+        if kind == "lease_checkpoint" and not any(
+            lease.remaining_TTL for lease in request.lease_checkpoint.checkpoints
+        ):
+            return "lease_checkpoint cleared"
+        return kind
+    return ""
+
+
+def least_free(machine: str, body: bytes) -> LeastFree:
+    """Find the free space without which a proposal to a state machine is refused."""
+    try:
+        return PROPOSALS.get((machine, _kind_of(machine, body)), LeastFree.FLOOR)
+    except (RequestError, DecodeError):
+        return LeastFree.FLOOR
+
+
+class DiskRoom:
+    """
+    Keeps proposals from filling a member's disk.
+
+    Free space is measured now and then, and what was proposed since is subtracted.
+
+    :ivar free_bytes: free space at the last check; None before the first one.
+    :ivar is_low: true if less than ``disk-reserve-bytes`` was free at the last check.
+    """
+
+    def __init__(self, floor_bytes: int) -> None:
+        self._floor_bytes = floor_bytes
+        self._left = 1 << 62
+        self.free_bytes: int | None = None
+        self.is_low = False
+
+    def measured(self, free_bytes: int) -> None:
+        """Note how much is free."""
+        is_low = free_bytes < self._floor_bytes
+        if is_low and not self.is_low:
+            _log.error(
+                "only {free} bytes of disk space are free, less than "
+                "disk-reserve-bytes ({floor}); rejecting writes until space is freed",
+                free=free_bytes,
+                floor=self._floor_bytes,
+            )
+        elif self.is_low and not is_low:
+            _log.info(
+                "{free} bytes of disk space are free; accepting writes again",
+                free=free_bytes,
+            )
+        self.free_bytes = self._left = free_bytes
+        self.is_low = is_low
+
+    def fits(self, size: int) -> bool:
+        """
+        True if there is room for a snapshot of ``size`` bytes.
+
+        It must leave ``disk-reserve-bytes`` free. Where less is free already, a snapshot may
+        use most of the reserve, which the log that it replaces would fill otherwise.
+        """
+        least = self._floor_bytes
+        if self.is_low:
+            least = least_free_bytes(least, LeastFree.QUARTER.value)
+        return self._left - size >= least
+
+    def take(self, machine: str, body: bytes) -> None:
+        """
+        Subtract the size of a proposal from the free space.
+
+        :raises Unavailable: there is no room for it.
+        """
+        if self._left < self._floor_bytes:
+            self._check(machine, body)
+        self._left -= len(body) + _ENTRY_BYTES
+
+    def take_entry(self, kind: EntryKind, data: bytes) -> bool:
+        """Like :meth:`take`, for an encoded log entry; false if there is no room for it."""
+        if self._left < self._floor_bytes:
+            try:
+                if kind is EntryKind.CHANGE:
+                    self._check(MEMBERSHIP, data)
+                else:
+                    request = decode_request(data)
+                    self._check(request.machine, request.body)
+            except (RequestError, Unavailable):
+                return False
+        self._left -= len(data)
+        return True
+
+    def _check(self, machine: str, body: bytes) -> None:
+        least = least_free(machine, body)
+        if least is LeastFree.FLOOR:
+            raise Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
+        if least is not LeastFree.NOTHING and self._left < (
+            least_free_bytes(self._floor_bytes, least.value)
+        ):
+            raise Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)

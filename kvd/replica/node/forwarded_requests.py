@@ -1,0 +1,118 @@
+"""Requests that other members forward to this one; each is taken once."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+
+from kvd.errors import InvariantViolated, PeerError, RequestError
+from kvd.raft.codec import decode_change
+from kvd.raft.messages import ChangeRefusal, ChangeRefused, EntryKind, Message, Propose
+from kvd.replica.apply import checksums
+from kvd.replica.apply.request import (
+    RequestId,
+    decode_request,
+    peek_request_id,
+    untag_change,
+)
+from kvd.replica.node.disk_room import DiskRoom
+
+SEEN_MAX = 65_536
+
+
+class ForwardedRequests:
+    """
+    Remembers the ids of the last ``SEEN_MAX`` forwarded requests, to drop repeated
+    ones.
+
+    A network that delivers twice must not make one request take effect twice, nor one
+    that was refused take effect after all.
+
+    :param room: the free space on this member's disk.
+    :param hold: keeps requests until there is a leader.
+    :param send: sends messages, as ``Transport.send``.
+    """
+
+    def __init__(
+        self,
+        *,
+        room: DiskRoom,
+        hold: Callable[[Propose], None],
+        send: Callable[[Sequence[Message]], None],
+    ) -> None:
+        self._room = room
+        self._hold = hold
+        self._send = send
+        self._seen: OrderedDict[RequestId, None] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._seen)
+
+    def admit(
+        self, message: Propose, *, handing_over: bool, in_doubt: bool = False
+    ) -> Propose | None:
+        """
+        The part of a forwarded message that the core is to see now, None if nothing.
+
+        While leadership is handed over, requests are held. Those for which the disk has no
+        room are dropped without an answer, since this leader is about to hand over. A
+        membership change is refused with an answer, so that its client may try again.
+
+        :param in_doubt: this member may have been deposed during a pause. Ordinary
+            requests are held then too.
+        """
+        kept, refused = [], []
+        for kind, data in self._fresh(message):
+            refusal = None
+            if not self._room.take_entry(kind, data):
+                refusal = ChangeRefusal.NO_SPACE
+            elif handing_over:
+                refusal = ChangeRefusal.TRANSFERRING
+            if refusal is not None and kind is EntryKind.CHANGE:
+                refused.append(
+                    ChangeRefused(message.sender, message.to, 0, refusal, data)
+                )
+            elif refusal is not ChangeRefusal.NO_SPACE:
+                kept.append((kind, data))
+        if refused:
+            self._send(refused)
+        if not kept:
+            return None
+        admitted = message._replace(proposals=tuple(kept))
+        if handing_over or (
+            in_doubt and all(kind is EntryKind.NORMAL for kind, _ in kept)
+        ):
+            self._hold(admitted)
+            return None
+        return admitted
+
+    def _fresh(self, message: Propose) -> list[tuple[EntryKind, bytes]]:
+        """
+        The requests of a message that were not seen before.
+
+        :raises PeerError: a request without an id.
+        """
+        seen = self._seen
+        fresh = []
+        for kind, data in message.proposals:
+            try:
+                if kind is EntryKind.CHANGE:
+                    request_id = untag_change(decode_change(data))[0]
+                else:
+                    request_id = peek_request_id(data)
+                    # A member's checksum is taken from that member alone.
+                    if (
+                        request_id.member_id != message.sender
+                        and decode_request(data).machine == checksums.NAME
+                    ):
+                        continue
+            except (RequestError, InvariantViolated) as error:
+                raise PeerError(
+                    f"cannot decode a request forwarded by a peer: {error}"
+                ) from error
+            if request_id not in seen:
+                seen[request_id] = None
+                fresh.append((kind, data))
+        while len(seen) > SEEN_MAX:
+            seen.popitem(last=False)
+        return fresh

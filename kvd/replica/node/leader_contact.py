@@ -1,0 +1,78 @@
+"""Decides whether proposals can go to the leader now, or should wait in the outbox."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.linearizable_reads import Reads
+
+PAUSE_SECONDS_MAX: Final = 1.0
+"""Longest pause that may be ignored; peers drop a connection after 1.5 s of silence."""
+
+
+class LeaderContact:
+    """
+    Tracks whether this member's view of the leader, and its connection, can be trusted.
+
+    A proposal is handed to Raft only once, so one that goes into a dead connection or
+    the log of a deposed leader is lost, and its client waits for the request timeout.
+    That is likely after the process was paused, or the connection to the leader failed.
+    Proposals then wait in the outbox until a probe, which can be retried safely, has
+    reached the leader and a quorum has confirmed it::
+
+        trusted -- pause, or leader unreachable --> in doubt
+           ^                                           |
+           +------------- probe confirmed -------------+
+
+    :param restored: called when the contact is trusted again.
+    """
+
+    def __init__(
+        self, context: NodeContext, reads: Reads, restored: Callable[[], None]
+    ) -> None:
+        settings = context.settings
+        self._raft = context.raft
+        self._reads = reads
+        self._restored = restored
+        self._pause_seconds = settings.tick_seconds + min(
+            settings.election_seconds / 2, PAUSE_SECONDS_MAX
+        )
+        self._checked_at = inf
+        self._in_doubt = False
+        self._probe: Deferred[int] | None = None
+
+    def check(self, *, now: float) -> bool:
+        """
+        True if the contact is trusted; otherwise make sure that a probe is in flight.
+
+        Must be called at least once a tick, because a longer gap counts as a pause.
+        """
+        if now - self._checked_at > self._pause_seconds and not self._raft.alone:
+            self._in_doubt = True
+        self._checked_at = now
+        if self._in_doubt and self._probe is None:
+            self._start_probe(now)
+        return not self._in_doubt
+
+    def lost(self) -> None:
+        """Note that messages to the leader were dropped."""
+        self._in_doubt = True
+
+    def _start_probe(self, now: float) -> None:
+        probe = self._probe = self._reads.wait(now=now, needs_apply=False)
+        probe.addBoth(self._probe_completed)
+
+    def _probe_completed(self, result: int | Failure) -> None:
+        self._probe = None
+        if not isinstance(result, Failure):
+            self._in_doubt = False
+            # The next check passes in any case, so that writes make progress even if
+            # every reactor iteration is as long as a pause.
+            self._checked_at = inf
+            self._restored()

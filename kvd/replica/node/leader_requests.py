@@ -1,0 +1,192 @@
+"""Requests that the leader, or any member, answers itself, without a log entry."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.errors import KvdError, PeerError, Unavailable, UnavailableReason
+from kvd.replica.node.context import NodeContext
+
+_log: Final = Logger(__name__)
+
+PENDING_MAX: Final = 256
+"""Maximum number of requests that wait for an answer; each has up to 60,000 bytes."""
+
+
+class _Pending:
+    """
+    A request without an answer.
+
+    :ivar began: clock time at which the request came; ``asked``: that of the last attempt.
+    :ivar attempt: the attempt under way; None if the last one failed or no leader is known.
+    """
+
+    __slots__ = ("answer", "asked", "attempt", "began", "body", "kind")
+
+    def __init__(self, kind: str, body: bytes, began: float) -> None:
+        self.kind: Final = kind
+        self.body: Final = body
+        self.began: Final = began
+        self.answer: Deferred[bytes] = Deferred()
+        self.asked = began
+        self.attempt: Deferred[bytes] | None = None
+
+
+class LeaderRequests:
+    """
+    Takes requests to the leader, which may be this member, and answers those of others.
+
+    ::
+
+        waits for a leader -- one is known --> asked -- answered --> done
+               ^                                 |
+               +-- the leader changed, or this attempt failed a while ago
+
+    After a failed attempt there is a pause, unless the leader changes before.
+    """
+
+    def __init__(self, context: NodeContext) -> None:
+        self._member_id = context.settings.member_id
+        self._raft = context.raft
+        self._transport = context.transport
+        self._now = context.clock.seconds
+        self._retry_seconds = context.settings.election_seconds / 2
+        self._functions: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
+        self._any_role: set[str] = set()  # kinds that any member answers
+        self._pending: dict[_Pending, None] = {}  # oldest first
+        self._stopped = False
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    # -- answering ------------------------------------------------------------------
+
+    def register(
+        self,
+        kind: str,
+        answer: Callable[[bytes], Deferred[bytes]],
+        *,
+        any_role: bool = False,
+    ) -> None:
+        """
+        Register the function for a kind; see ``Node.answer_as_leader``.
+
+        :param any_role: true if the function answers also while this member does not lead.
+        """
+        self._functions[kind] = answer
+        if any_role:
+            self._any_role.add(kind)
+
+    def answer(self, kind: str, body: bytes) -> Deferred[bytes]:
+        """
+        Answer a request of another member, or of our own.
+
+        :raises PeerError: this member does not lead, or does not know such requests.
+        """
+        function = self._functions.get(kind)
+        may_answer = kind in self._any_role or self._raft.leader == self._member_id
+        if self._stopped or not may_answer:
+            return fail(PeerError("this member is not the leader"))
+        if function is None:
+            return fail(PeerError("this member does not support the requested RPC"))
+        return maybeDeferred(function, body).addErrback(_log_fault)
+
+    # -- asking ---------------------------------------------------------------------
+
+    def ask(self, kind: str, body: bytes) -> Deferred[bytes]:
+        """See ``Node.ask_leader``."""
+        if self._stopped:
+            return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
+        if len(self._pending) >= PENDING_MAX:
+            too_many = UnavailableReason.TOO_MANY_REQUESTS
+            return fail(Unavailable(too_many, may_take_effect=False))
+        pending = _Pending(kind, body, self._now())
+        self._pending[pending] = None
+        answer: Deferred[bytes] = Deferred(lambda _: self._forget(pending))
+        pending.answer = answer
+        self._try(pending)
+        return answer
+
+    def leader_changed(self) -> None:
+        """Ask the new leader for everything that the old one has not answered."""
+        for pending in list(self._pending):
+            self._give_up(pending)
+            self._try(pending)
+
+    def tick(
+        self, *, before: float, reason: Callable[[float], UnavailableReason]
+    ) -> None:
+        """
+        Repeat requests whose attempt failed a while ago, and fail those that time out.
+
+        :param before: fail requests that came before this time.
+        :param reason: returns why a request that came at the given time has timed out.
+        """
+        retry_before = self._now() - self._retry_seconds
+        for pending in list(self._pending):
+            if pending.began <= before:
+                self._fail(pending, reason(pending.began))
+            elif pending.attempt is None and pending.asked <= retry_before:
+                self._try(pending)
+
+    def stop(self) -> None:
+        """Fail everything that waits, because the member stops."""
+        self._stopped = True
+        for pending in list(self._pending):
+            self._fail(pending, UnavailableReason.STOPPED)
+
+    def _try(self, pending: _Pending) -> None:
+        leader = self._raft.leader
+        if not leader or pending not in self._pending:
+            return
+        pending.asked = self._now()
+        if leader == self._member_id:
+            attempt = self.answer(pending.kind, pending.body)
+        else:
+            attempt = self._transport.ask(leader, pending.kind.encode(), pending.body)
+        pending.attempt = attempt
+        attempt.addCallbacks(
+            partial(self._answered, pending, attempt),
+            partial(self._failed, pending, attempt),
+        )
+
+    def _answered(
+        self, pending: _Pending, attempt: Deferred[bytes], answer: bytes
+    ) -> None:
+        if pending.attempt is attempt:
+            pending.attempt = None
+            self._forget(pending)
+            pending.answer.callback(answer)
+
+    def _failed(self, pending: _Pending, attempt: Deferred[bytes], _: Failure) -> None:
+        if pending.attempt is attempt:
+            pending.attempt = None
+
+    def _give_up(self, pending: _Pending) -> None:
+        """Note that the attempt under way does not count any more, and cancel it."""
+        attempt, pending.attempt = pending.attempt, None
+        if attempt is not None:
+            attempt.cancel()
+
+    def _fail(self, pending: _Pending, reason: UnavailableReason) -> None:
+        """Fail a request, unless it was given up when another one failed."""
+        if pending in self._pending:
+            self._forget(pending)
+            pending.answer.errback(Unavailable(reason, may_take_effect=True))
+
+    def _forget(self, pending: _Pending) -> None:
+        self._pending.pop(pending, None)
+        self._give_up(pending)
+
+
+def _log_fault(failure: Failure) -> Failure:
+    """Log a failure that is a fault of ours, where it happened."""
+    if not isinstance(failure.value, KvdError | CancelledError):
+        _log.failure("internal error while handling an RPC from a peer", failure)
+    return failure

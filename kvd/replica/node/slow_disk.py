@@ -1,0 +1,112 @@
+"""Detects a leader whose disk is persistently much slower than its followers' disks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.logger import Logger
+
+from kvd.raft.messages import NOBODY, Role
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.driver import Driver
+from kvd.replica.node.raft_traffic import RaftTraffic
+
+_log: Final = Logger(__name__)
+
+SLOW_ELECTIONS: Final = 0.2
+"""Shortest save that can count as slow, in election timeouts."""
+
+SLOWDOWN_FACTOR: Final = 4
+"""Ratio of a slow save to the time in which a fast follower acknowledges an append."""
+
+EVIDENCE_ELECTIONS: Final = 3
+"""Total time of consecutive slow saves before a transfer, in election timeouts."""
+
+COOLDOWN_ELECTIONS: Final = 60
+"""Minimum time between two transfers by this member, in election timeouts."""
+
+
+class SlowDiskDetector:
+    """
+    Transfers leadership when a quorum of followers saves much faster than the leader.
+
+    The leader applies an entry only once its own copy is durable, so its clients wait
+    for its disk even though the followers commit without it.
+
+    A transfer delays writes and extends leases, so it has to be rare. One save counts
+    for at most one election timeout, which keeps a single stall from causing a
+    transfer, and one fast save resets the evidence.
+
+    :param transfer: starts a leadership transfer to a member.
+    """
+
+    def __init__(
+        self,
+        context: NodeContext,
+        *,
+        driver: Driver,
+        traffic: RaftTraffic,
+        transfer: Callable[[int], object],
+    ) -> None:
+        self._raft = context.raft
+        self._clock = context.clock
+        self._election_seconds = context.settings.election_seconds
+        self._driver = driver
+        self._traffic = traffic
+        self._transfer = transfer
+        self._saves = 0  # the driver's count at the last tick
+        self._evidence_seconds = 0.0
+        self._next_transfer = 0.0
+
+    def tick(self) -> None:
+        """Examine the last save. A slow save spans several ticks, so none is missed."""
+        saves = self._driver.saves - self._saves
+        if not saves:
+            return
+        self._saves += saves
+        seconds = self._driver.last_save_seconds
+        is_slow = saves == 1 and seconds >= SLOW_ELECTIONS * self._election_seconds
+        target = self._faster_follower(seconds) if is_slow else NOBODY
+        if target == NOBODY:
+            self._evidence_seconds = 0.0
+            return
+        self._evidence_seconds += min(seconds, self._election_seconds)
+        now = self._clock.seconds()
+        if (
+            self._evidence_seconds >= EVIDENCE_ELECTIONS * self._election_seconds
+            and now >= self._next_transfer
+        ):
+            self._next_transfer = now + COOLDOWN_ELECTIONS * self._election_seconds
+            _log.warn(
+                "transferring leadership to member {target:x}: WAL writes take "
+                "{milliseconds:.0f} ms here, much longer than on the followers; check "
+                "this member's disk",
+                target=target,
+                milliseconds=seconds * 1000,
+            )
+            self._transfer(target)
+
+    def _faster_follower(self, save_seconds: float) -> int:
+        """
+        Choose the fastest follower, or ``NOBODY`` unless the fast ones form a quorum.
+
+        Otherwise every commit would still need a slow disk, and so would the election.
+        """
+        raft = self._raft
+        if raft.role is not Role.LEADER or raft.is_transferring or raft.is_leaving:
+            return NOBODY
+        status = raft.status()
+        voters = status.configuration.voters
+        fast: list[tuple[float, int]] = []
+        for progress in status.progress:
+            latency = self._traffic.followers.get(progress.member_id)
+            if (
+                progress.member_id in voters
+                and progress.writable
+                and progress.match >= raft.log.stable
+                and latency is not None
+                and latency.current / 1000 * SLOWDOWN_FACTOR <= save_seconds
+            ):
+                fast.append((latency.current, progress.member_id))
+        return min(fast)[1] if len(fast) > len(voters) // 2 else NOBODY

@@ -1,0 +1,212 @@
+"""Periodic work of a member: expiry of keys, its own record, free space on the disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.timers import Timers
+from kvd.errors import Unavailable
+from kvd.raft.messages import Role
+from kvd.replica.node.context import NodeContext
+from kvd.replica.node.disk_room import DiskRoom
+from kvd.replica.node.interfaces import Applied
+from kvd.store.membership.codec import encode_level, encode_publish, encode_version
+
+_log: Final = Logger(__name__)
+PUBLISH_RETRY_SECONDS = 0.5
+
+SEAL_SECONDS: Final = 0.2
+"""The interval at which the tail of the WAL is sealed if there were saves."""
+
+HANDOVER_PAUSE_ELECTIONS = 10
+"""Election timeouts between two attempts of a leader to hand over because of its disk."""
+
+
+class Upkeep:
+    """
+    Does the periodic work of a member; time enters the log here, and only from the
+    leader.
+
+    :param propose: puts a request into the log, as
+        :meth:`kvd.replica.node.node.Node.propose`.
+    :param submit: does so without waiting for an answer.
+    :param saving_seconds: returns for how long a save has been under way, 0 if none is.
+    :param yield_leadership: called when we lead with a disk that has too little room, or is
+        stuck in a save; returns whether another member can write.
+    :param published: called once, when this member's own record has been applied.
+    """
+
+    def __init__(
+        self,
+        context: NodeContext,
+        *,
+        room: DiskRoom,
+        propose: Callable[[str, bytes], Deferred[Applied]],
+        submit: Callable[[str, bytes], None],
+        published: Callable[[], None],
+        saving_seconds: Callable[[], float],
+        yield_leadership: Callable[[], bool],
+        failed: Callable[[Failure], None],
+    ) -> None:
+        self._context = context
+        self._settings = context.settings
+        self._cluster = context.cluster
+        self._clock = context.clock
+        self._room = room
+        self._propose = propose
+        self._submit = submit
+        self._published = published
+        self._saving_seconds = saving_seconds
+        self._yield_leadership = yield_leadership
+        self._failed = failed
+        self._running = False
+        self._timers = Timers(self._clock, failed)
+        self._raising = False
+        self._is_stuck = False
+        self._is_only_choice = False
+        self._next_handover = 0.0
+
+    def _is_leader(self) -> bool:
+        return self._context.raft.role is Role.LEADER
+
+    def start(self) -> None:
+        """Begin the periodic work; the disk is checked at once."""
+        self._running = True
+        self._timers.every(self._settings.expiry_seconds, self._expire)
+        self._timers.every(
+            self._settings.disk_check_seconds, self._check_disk, now=True
+        )
+        self._timers.every(self._settings.election_seconds, self._check_leadership)
+        self._timers.every(SEAL_SECONDS, self._context.persistence.seal_tail)
+        self._publish()
+
+    def stop(self) -> None:
+        self._running = False
+        self._timers.stop()
+
+    def leader_changed(self) -> None:
+        """Decide the cluster's version as a new leader, if it is undecided."""
+        if self._is_leader() and not self._cluster.version:
+            self._submit("cluster", encode_version(self._settings.cluster_version))
+
+    def tick(self) -> None:
+        """
+        Called once a tick: as the leader, raise the feature level when all members can
+        apply more.
+        """
+        if self._raising or not self._is_leader():
+            return
+        cluster = self._cluster
+        level = cluster.feature_level_due
+        # Until this member has published itself anew, its record may say the level of a
+        # newer release that it ran before.
+        if cluster.feature_level < level <= cluster.feature_level_max:
+            self._raising = True
+            self._propose("cluster", encode_level(level)).addCallbacks(
+                partial(self._raised, level), self._not_raised
+            )
+
+    def _raised(self, level: int, _: Applied) -> None:
+        self._raising = False
+        if self._cluster.feature_level >= level:
+            _log.info(
+                "the cluster is now at feature level {reached}; members can no longer "
+                "be downgraded to a release that does not support it "
+                "(docs/upgrades.rst, Upgrades and downgrades)",
+                reached=level,
+            )
+
+    def _not_raised(self, failure: Failure) -> None:
+        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
+        self._raising = False
+
+    def _expire(self) -> None:
+        if self._is_leader():
+            for machine, body in self._context.applier.due(
+                self._context.wall_time_ns()
+            ):
+                self._submit(machine, body)
+
+    def _publish(self) -> None:
+        if self._running:
+            body = encode_publish(
+                self._settings.member_id,
+                self._settings.name,
+                self._settings.client_urls,
+                self._settings.folder_id,
+                self._cluster.feature_level_max,
+            )
+            self._propose("cluster", body).addCallbacks(
+                lambda _: self._published(), self._publish_failed
+            )
+
+    def _publish_failed(self, failure: Failure) -> None:
+        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
+        if self._running:
+            self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish)
+
+    def _check_disk(self) -> Deferred[None]:
+        return self._context.persistence.free_bytes().addCallback(self._room.measured)
+
+    @property
+    def can_write(self) -> bool:
+        """
+        True if the disk has room and works; the leader chooses its successor by it.
+
+        A new leader must meet more than one that just stays (see :meth:`_check_save`), so
+        that it does not hand over soon after.
+        """
+        return (
+            not self._room.is_low
+            and self._saving_seconds() <= self._settings.election_seconds
+        )
+
+    def _check_leadership(self) -> None:
+        """
+        Hand leadership over while our disk is full or stuck, if another member's is
+        not.
+
+        Where all are as full, leadership would go round and round, and each change
+        writes to all of them. And a member that has room may be unable to lead for
+        another reason, and we are elected again: it is given a while each time.
+        """
+        self._check_save()
+        if not self._is_leader() or not (self._room.is_low or self._is_stuck):
+            self._is_only_choice = False
+            return
+        now = self._clock.seconds()
+        if now < self._next_handover:
+            return
+        if self._yield_leadership():
+            pause = HANDOVER_PAUSE_ELECTIONS * self._settings.election_seconds
+            self._next_handover = now + pause
+        elif not self._is_only_choice:
+            self._is_only_choice = True
+            _log.warn(
+                "cannot transfer leadership, because no other member is known to have "
+                "a working disk with free space; this member remains the leader"
+            )
+
+    def _check_save(self) -> None:
+        """
+        Find out if the disk is stuck in a save, and log it.
+
+        It counts as stuck, not as slow, once a save takes longer than any client waits.
+        Nothing is applied here meanwhile: our clients wait in vain, and the log in memory
+        grows.
+        """
+        seconds = self._saving_seconds()
+        was_stuck = self._is_stuck
+        self._is_stuck = seconds > self._settings.request_timeout_seconds
+        if self._is_stuck and not was_stuck:
+            _log.error(
+                "a write to the WAL has been in progress for {seconds:.0f} s; check "
+                "the disk",
+                seconds=seconds,
+            )

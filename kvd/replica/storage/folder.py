@@ -1,0 +1,78 @@
+"""
+The file ``folder``: the id of a data folder, and the ids of all founders' folders.
+
+::
+
+    kvd 1
+    folder 5c0f9d7a1b2e3d4f
+    founder 6ad1063bfbf8109a 5c0f9d7a1b2e3d4f
+    founder b97e3c6361bc17b8 e1187c02a94d6b35
+    level 4
+    crc32 f04681c1
+
+Text, so that an operator can read it. ``level`` is the feature level with which the
+cluster was founded; it is left out if it is the first.
+"""
+
+from __future__ import annotations
+
+from zlib import crc32
+
+import attrs
+
+from kvd.replica.storage.records import FORMAT_VERSION
+from kvd.store.membership.feature_level import FIRST
+from kvd.store.membership.folders import Founders
+
+FOLDER_BYTES_MAX = 1 << 20
+
+
+@attrs.frozen
+class Folder:
+    """
+    The random id that identifies a data folder, with those of the founders.
+
+    :ivar folder_id: a random number, never 0.
+    :ivar founders: all founding members, known once all of them were running at one time;
+        empty for a member that joins.
+    """
+
+    folder_id: int
+    founders: Founders = attrs.field(factory=lambda: Founders({}))
+
+
+def encode_folder(folder: Folder) -> bytes:
+    """Encode the content of the file."""
+    founders = folder.founders
+    lines = f"kvd {FORMAT_VERSION}\nfolder {folder.folder_id:x}\n" + "".join(
+        f"founder {member_id:x} {folder_id:x}\n"
+        for member_id, folder_id in sorted(founders.folder_ids.items())
+    )
+    if founders.feature_level > FIRST:
+        lines += f"level {founders.feature_level}\n"
+    return f"{lines}crc32 {crc32(lines.encode()):08x}\n".encode()
+
+
+def decode_folder(data: bytes) -> Folder:
+    """
+    Decode what :func:`encode_folder` was given.
+
+    :raises ValueError: for anything else.
+    """
+    problem = "the file with the data directory's ID is corrupt"
+    folder_id, level, folder_ids = 0, FIRST, {}
+    try:
+        for line in data.decode("ascii", "replace").splitlines():
+            match line.split():
+                case ["folder", own]:
+                    folder_id = int(own, 16)
+                case ["founder", member_id, other]:
+                    folder_ids[int(member_id, 16)] = int(other, 16)
+                case ["level", number]:
+                    level = int(number)
+    except ValueError:
+        raise ValueError(problem) from None
+    folder = Folder(folder_id, Founders(folder_ids, level))
+    if not folder_id or data != encode_folder(folder):
+        raise ValueError(problem)
+    return folder

@@ -1,0 +1,107 @@
+"""The state at the end of a log, against which each save is checked."""
+
+from __future__ import annotations
+
+from kvd.errors import invariant
+from kvd.raft.messages import NOBODY, HardState
+from kvd.replica.storage.records import Mark, Save
+
+
+class LogState:
+    """
+    The hard state and last entry of a log; checks saves alike when writing and when
+    reading back.
+
+    :ivar last_index: index of the newest entry, or of the snapshot that reset the log.
+    :ivar base_index: index of the newest snapshot that reset the log, 0 if none did.
+    :ivar mark_index: index of the newest snapshot that the log names, 0 if it names none.
+    """
+
+    def __init__(
+        self, hard_state: HardState, *, last_index: int, last_term: int
+    ) -> None:
+        self.hard_state = hard_state
+        self.last_index = last_index
+        self.last_term = last_term
+        self.base_index = 0
+        self.mark_index = 0
+
+    def advance(self, save: Save, *, is_complete: bool = True) -> None:
+        """
+        Check a save and take it in.
+
+        :param is_complete: false if earlier saves were unreadable, so that the hard
+            state and the last entry need not agree yet.
+        :raises InvariantViolated: it takes back a promise: a term, a vote, an entry
+            that is committed, or leaves a gap.
+        """
+        if save.mark is not None:
+            self._advance_mark(save.mark)
+        if save.entries:
+            self._advance_entries(save)
+        if save.hard_state is not None:
+            self._advance_hard_state(save.hard_state)
+        if not is_complete:
+            return
+        state = self.hard_state
+        invariant(
+            state.commit <= self.last_index,
+            "the commit index is beyond the end of the Raft log",
+        )
+        invariant(
+            self.last_term <= state.term,
+            "an entry's term is higher than the current term",
+        )
+
+    def raise_commit(self, index: int) -> None:
+        """Raise the commit index to that of a durable snapshot."""
+        if index > self.hard_state.commit:
+            self.hard_state = self.hard_state._replace(commit=index)
+
+    def _advance_mark(self, mark: Mark) -> None:
+        if mark.resets:
+            state = self.hard_state
+            invariant(
+                mark.index > state.commit,
+                "a snapshot from the leader must be newer than the commit index",
+            )
+            self.base_index = mark.index
+            self.last_index = mark.index
+            self.last_term = mark.term
+            # A newer term in which we have not voted: a vote is durable before it
+            # is given.
+            newer = mark.term > state.term
+            self.hard_state = HardState(
+                term=mark.term if newer else state.term,
+                vote=NOBODY if newer else state.vote,
+                commit=mark.index,
+            )
+        self.mark_index = max(self.mark_index, mark.index)
+
+    def _advance_entries(self, save: Save) -> None:
+        first, last = save.entries[0], save.entries[-1]
+        invariant(
+            first.index <= self.last_index + 1,
+            "the new entries would leave a gap in the Raft log",
+        )
+        invariant(
+            first.index > self.hard_state.commit,
+            "the new entries would overwrite committed entries",
+        )
+        if first.index == self.last_index + 1:
+            invariant(
+                first.term >= self.last_term,
+                "an entry's term is lower than that of the previous entry",
+            )
+        self.last_index = last.index
+        self.last_term = last.term
+
+    def _advance_hard_state(self, new: HardState) -> None:
+        old = self.hard_state
+        invariant(new.term >= old.term, "the current term decreased")
+        invariant(
+            new.term > old.term or old.vote in {NOBODY, new.vote},
+            "tried to vote twice in one term",
+        )
+        invariant(new.commit >= old.commit, "the commit index decreased")
+        self.hard_state = new

@@ -1,0 +1,75 @@
+"""Opens a member's storage: recovers what is on the disk, or begins anew."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
+from kvd.replica.storage.disk import Disk
+from kvd.replica.storage.persistence import Storage
+from kvd.replica.storage.recovery import Parts, Recovered, recover
+from kvd.replica.storage.worker import Worker
+
+__all__ = ["Identity", "Opened", "Recovered", "StorageSettings", "open_storage"]
+
+
+@attrs.frozen
+class Opened:
+    """An open storage, and what recovery found."""
+
+    persistence: Storage
+    recovered: Recovered
+
+
+def open_storage(
+    *,
+    disk: Disk,
+    worker: Worker,
+    settings: StorageSettings,
+    random_bytes: Callable[[int], bytes],
+    progress: Callable[[str], None],
+) -> Deferred[Opened]:
+    """
+    Lock the data folder and recover; everything blocking runs on the worker.
+
+    If that fails the lock is released and the worker stopped.
+
+    :param random_bytes: returns the given number of bytes, which no client can guess.
+    :param progress: called in the reactor's thread, a line for each 32 MiB read.
+    :raises StorageError: the member must not start; says which file and offset.
+    """
+    data = DataDir(disk, settings)
+    steps = recover(disk, data, settings, random_bytes)
+
+    def step() -> str | Parts:
+        try:
+            return next(steps)
+        except StopIteration as end:
+            parts: Parts = end.value
+            return parts
+        except OSError as error:
+            raise refused(error) from error
+
+    async def opened() -> Opened:
+        try:
+            while isinstance(result := await worker.call(step), str):
+                progress(result)
+        except Exception:
+            await worker.call(data.release)
+            await worker.stop()
+            raise
+        storage = Storage(
+            disk=disk,
+            worker=worker,
+            settings=settings,
+            data=data,
+            snapshots=result.snapshots,
+            wal=result.wal,
+            random_bytes=random_bytes,
+        )
+        return Opened(storage, result.recovered)
+
+    return Deferred.fromCoroutine(opened())

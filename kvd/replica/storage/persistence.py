@@ -1,0 +1,473 @@
+"""The storage of a member, whose calls run as jobs on the worker."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
+from zlib_ng.zlib_ng import crc32
+
+from kvd.errors import (
+    InvariantViolated,
+    KvdError,
+    NoRoom,
+    StorageError,
+    invariant,
+)
+from kvd.raft.messages import Entry, HardState, SnapshotMeta
+from kvd.replica.node.interfaces import SnapshotReader
+from kvd.replica.node.settings import least_free_bytes
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
+from kvd.replica.storage.disk import DISK_FULL, Disk
+from kvd.replica.storage.folder import Folder
+from kvd.replica.storage.records import Mark, Save
+from kvd.replica.storage.snapshots import (
+    READ_BYTES_MAX,
+    Draft,
+    SnapshotFile,
+    SnapshotFolder,
+    read_piece,
+)
+from kvd.replica.storage.wal import Wal
+from kvd.replica.storage.worker import Worker, WorkerLoad
+from kvd.store.membership.folders import Founders
+
+T = TypeVar("T")
+
+
+class Storage:
+    """
+    Provides :class:`kvd.replica.node.interfaces.Persistence`.
+
+    Long work is many jobs, so that a save waits for one of them at most. After the
+    first failure every call fails: what the disk holds is known again after a restart.
+
+    :ivar lacks_room: true if there was no room for the last snapshot.
+    """
+
+    def __init__(
+        self,
+        *,
+        disk: Disk,
+        worker: Worker,
+        settings: StorageSettings,
+        data: DataDir,
+        snapshots: SnapshotFolder,
+        wal: Wal | None,
+        random_bytes: Callable[[int], bytes],
+        seconds: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._disk = disk
+        self.busyness = WorkerLoad(seconds)
+        self._worker = worker
+        self._settings = settings
+        self._data = data
+        self._snapshots = snapshots
+        self._wal = wal
+        self._random_bytes = random_bytes
+        self._failure = ""
+        self._closed = False
+        self.lacks_room = False
+
+    # -- Persistence ------------------------------------------------------------
+
+    def save(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        snapshot: SnapshotMeta | None,
+    ) -> Deferred[None]:
+        """Save as :meth:`save_for`; fires when it is durable."""
+        return self.run(self._save, hard_state, tuple(entries), snapshot)
+
+    def save_for(
+        self,
+        saved: Callable[[Failure | None], None],
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        snapshot: SnapshotMeta | None,
+    ) -> None:
+        what = (hard_state, tuple(entries), snapshot)
+        job = partial(self._guarded, self._save, what)
+        self._worker.call_for(saved, self._counted(job))
+
+    def seal_tail(self) -> Deferred[None]:
+        wal = self._open_wal()
+        # A busy worker is left to its saves; the caller tries again soon.
+        if wal.is_tail_sealed or self.busyness.jobs:
+            return succeed(None)
+        return self.run(wal.seal_tail)
+
+    def create_snapshot(self, meta: SnapshotMeta) -> Writer:
+        return Writer(self, meta, own=True)
+
+    def receive_snapshot(self, meta: SnapshotMeta, size: int) -> Writer:
+        return Writer(self, meta, own=False, size=size)
+
+    def forget_received(self, meta: SnapshotMeta) -> Deferred[None]:
+        return self.run_always(partial(self._snapshots.forget_received, meta))
+
+    def open_snapshot(self) -> Deferred[SnapshotReader]:
+        return Deferred.fromCoroutine(self._open_snapshot())
+
+    def compact(self, index: int) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._compact(index))
+
+    def quarantine(self, why: str) -> Deferred[None]:
+        return self.run(self._data.quarantine, why)
+
+    def free_bytes(self) -> Deferred[int]:
+        return self.run(self._free_bytes)
+
+    # -- identity and folder ----------------------------------------------------
+
+    def initialise(self, identity: Identity) -> Deferred[None]:
+        """Make a fresh data folder this member's own; before the first save."""
+        return self.run(self._initialise, identity)
+
+    def folder(self) -> Deferred[Folder]:
+        """Read the id of the data folder; a folder without one gets it now."""
+        return self.run(self._folder)
+
+    def new_folder(self) -> Deferred[Folder]:
+        """
+        Give the data folder a new id, and forget the founders: it may be a copy of another
+        folder, or begins a new cluster.
+        """
+        return self.run(self._new_folder)
+
+    def keep_founders(self, founders: Founders) -> Deferred[None]:
+        """Store who the founding members are, before the others count on this one."""
+        return self.run(self._keep_founders, founders)
+
+    def register(self, place: str) -> Deferred[None]:
+        """Write down that a fresh member is about to register at this place."""
+        return self.run(self._data.write_registration, place)
+
+    def has_registered(self, place: str) -> Deferred[bool]:
+        """True if this member registered there in an attempt that was cut short."""
+        return self.run(self._data.has_registration, place)
+
+    def claim(self) -> Deferred[None]:
+        """Turn a backup into this member's own data from now on."""
+        return self.run(lambda: self._data.claim(self._open_wal().identity))
+
+    def close(self) -> Deferred[None]:
+        """Release the data folder and stop the worker; never fails."""
+        return Deferred.fromCoroutine(self._close())
+
+    @property
+    def log(self) -> Wal | None:
+        """The log with its counts; None while there is none."""
+        return self._wal
+
+    # -- for the writers and readers of snapshots ----------------------------------
+
+    def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
+        """Run a job on the worker; after a failure all later ones fail."""
+        return self._call(partial(self._guarded, job, args))
+
+    def _call(self, job: Callable[[], T]) -> Deferred[T]:
+        return self._worker.call(self._counted(job))
+
+    def _counted(self, job: Callable[[], T]) -> Callable[[], T]:
+        """Count a job as given now, and as under way while it runs."""
+        self.busyness.given += 1
+        return partial(self.busyness.during, job)
+
+    def draft(self, meta: SnapshotMeta, *, own: bool) -> Draft:
+        """Begin a snapshot file; on the worker."""
+        return self._snapshots.draft(meta, self._open_wal().identity, own=own)
+
+    def publish(self, draft: Draft) -> None:
+        """Give a finished snapshot its name; on the worker."""
+        if draft.own:
+            invariant(
+                draft.meta.index <= self._open_wal().state.last_index,
+                "the snapshot's index is beyond the end of the WAL",
+            )
+        self._snapshots.publish(draft)
+        self.lacks_room = False
+
+    def mark(self, meta: SnapshotMeta) -> None:
+        """Record a durable snapshot in the log; on the worker."""
+        wal = self._open_wal()
+        mark = Mark(meta.index, meta.term, resets=False)
+        # Restating these makes the records that the snapshot covers unnecessary.
+        wal.save(Save(wal.state.hard_state, (), mark, wal.state.last_index + 1))
+
+    def check_room(self, size: int) -> None:
+        """
+        Check for room before ``size`` bytes of a snapshot are written; on the worker.
+
+        :raises NoRoom: they would not leave enough free.
+        """
+        free = self._disk.free_bytes(self._data.snap_folder)
+        least = least_free_bytes(self._settings.floor_bytes, 4)
+        if free - size < least:
+            raise NoRoom(
+                f"cannot write {size} bytes: only {free} bytes are free, and {least} "
+                "must stay free"
+            )
+
+    async def purge(self) -> None:
+        while await self.run(self._snapshots.purge):
+            pass
+
+    def unpin(self, file: SnapshotFile) -> None:
+        self._snapshots.unpin(file)
+
+    def run_always(self, job: Callable[[], None]) -> Deferred[None]:
+        """Run a job even after a failure; fires with None whatever happens."""
+        done = self._call(job)
+        done.addErrback(_disregard)
+        return done
+
+    def read(self, file: SnapshotFile, offset: int, size: int) -> bytes:
+        """Read a piece of a snapshot's content; on the worker."""
+        return read_piece(self._disk, file, offset, size)
+
+    # -- jobs -------------------------------------------------------------------
+
+    def _guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
+        if self._failure:
+            raise StorageError(
+                f"storage is unavailable after an earlier failure: {self._failure}"
+            )
+        try:
+            return job(*args)
+        except NoRoom:
+            self.lacks_room = True
+            raise
+        except OSError as error:
+            failed = refused(error)
+            self._failure = str(failed)
+            raise failed from error
+        except Exception as error:
+            self._failure = str(error) or repr(error)
+            raise
+
+    def _open_wal(self) -> Wal:
+        if self._wal is None:
+            raise InvariantViolated(
+                "a new data directory must be initialized before it is used"
+            )
+        return self._wal
+
+    def _initialise(self, identity: Identity) -> None:
+        invariant(self._wal is None, "the data directory is already initialized")
+        folder = self._data.wal_folder
+        wal = Wal(self._disk, folder, identity, self._settings, self._random_bytes)
+        wal.begin()
+        self._data.write_identity(identity)
+        self._wal = wal
+
+    def _folder(self) -> Folder:
+        return self._data.read_folder() or self._new_folder()
+
+    def _new_folder(self) -> Folder:
+        folder = Folder(int.from_bytes(self._random_bytes(8), "big") or 1)
+        self._data.write_folder(folder)
+        return folder
+
+    def _keep_founders(self, founders: Founders) -> None:
+        self._data.write_folder(Folder(self._folder().folder_id, founders))
+
+    def _save(
+        self,
+        hard_state: HardState | None,
+        entries: tuple[Entry, ...],
+        snapshot: SnapshotMeta | None,
+    ) -> None:
+        wal = self._open_wal()
+        mark = None
+        if snapshot is not None:
+            self._snapshots.adopt(snapshot)
+            mark = Mark(snapshot.index, snapshot.term, resets=True)
+        wal.save(Save(hard_state, entries, mark))
+
+    def _release(self, index: int) -> None:
+        newest = self._snapshots.newest
+        invariant(
+            index <= (0 if newest is None else newest.meta.index),
+            "cannot release WAL entries that no durable snapshot covers",
+        )
+        self._open_wal().release(index)
+
+    def _free_bytes(self) -> int:
+        """Measure free space; if it is low, first remove one file that is not needed."""
+        free = self._measure()
+        if free < self._settings.floor_bytes and (
+            self._snapshots.purge(is_low=True)
+            or (self._wal is not None and self._wal.purge(is_low=True))
+        ):
+            free = self._measure()
+        return free
+
+    def _measure(self) -> int:
+        return min(
+            self._disk.free_bytes(self._data.data_folder),
+            self._disk.free_bytes(self._data.wal_folder),
+        )
+
+    def _pin_newest(self) -> SnapshotFile | None:
+        newest = self._snapshots.newest
+        if newest is not None:
+            self._snapshots.pin(newest)
+        return newest
+
+    def _end(self) -> None:
+        if not self._failure and self._wal is not None:
+            # What was promised is durable already: a failure here breaks no promise.
+            with suppress(OSError, KvdError):
+                self._wal.close()
+        self._failure = "closed"
+        self._data.release()
+
+    # -- chains of jobs ------------------------------------------------------------
+
+    async def _compact(self, index: int) -> None:
+        await self.run(self._release, index)
+        while await self.run(self._open_wal().purge):
+            pass
+        await self.purge()
+
+    async def _open_snapshot(self) -> SnapshotReader:
+        file = await self.run(self._pin_newest)
+        if file is None:
+            raise StorageError(
+                "no snapshot file was found", path=self._data.snap_folder
+            )
+        return Reader(self, file)
+
+    async def _close(self) -> None:
+        if not self._closed:
+            self._closed = True
+            await self._worker.call(self._end)
+        await self._worker.stop()
+
+
+def _disregard(failure: Failure) -> None:
+    """Ignore a failure to remove leftovers: the next start removes them."""
+    failure.trap(OSError, KvdError)  # type: ignore[no-untyped-call]  # Twisted's
+
+
+class Writer:
+    """
+    Writes a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotWriter`.
+
+    A snapshot that finds no room is removed before any other job runs, since a save that
+    finds none stops the member.
+
+    :param size: size of the content, 0 if it is not known.
+    """
+
+    def __init__(
+        self, storage: Storage, meta: SnapshotMeta, *, own: bool, size: int = 0
+    ) -> None:
+        self._storage = storage
+        self._meta = meta
+        self._own = own
+        self._missing = size
+        self._draft: Draft | None = None
+        self._over = False
+
+    def write(self, chunk: bytes) -> Deferred[None]:
+        return self._storage.run(self._write, chunk)
+
+    def commit(self) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._commit())
+
+    def abort(self) -> Deferred[None]:
+        return self._storage.run_always(self._discard)
+
+    def _write(self, chunk: bytes) -> None:
+        draft = self._begun()
+        with self._room(max(self._missing, len(chunk))):
+            draft.append(chunk)
+        self._missing -= len(chunk)
+
+    def _finish(self) -> Draft:
+        draft = self._begun()
+        with self._room(0):
+            draft.finish()
+        return draft
+
+    @contextmanager
+    def _room(self, size: int) -> Iterator[None]:
+        """
+        Discard the snapshot if ``size`` bytes have no room, or the disk turns out to be full.
+
+        :raises NoRoom: it was discarded.
+        """
+        try:
+            self._storage.check_room(size)
+            yield
+        except NoRoom:
+            self._discard()
+            raise
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            self._discard()
+            raise NoRoom(str(refused(error))) from error
+
+    async def _commit(self) -> None:
+        storage, run = self._storage, self._storage.run
+        draft = await run(self._finish)
+        await run(storage.publish, draft)
+        if self._own:
+            await run(storage.mark, self._meta)
+        await storage.purge()
+
+    def _discard(self) -> None:
+        draft, self._draft = self._draft, None
+        self._over = True
+        if draft is not None:
+            draft.discard()
+
+    def _begun(self) -> Draft:
+        invariant(
+            not self._over,
+            "cannot write to a snapshot that was already finished or aborted",
+        )
+        if self._draft is None:
+            self._draft = self._storage.draft(self._meta, own=self._own)
+        return self._draft
+
+
+class Reader:
+    """Reads a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotReader`."""
+
+    def __init__(self, storage: Storage, file: SnapshotFile) -> None:
+        self._storage = storage
+        self._file = file
+        self._offset = 0
+        self._crc = 0
+        self._open = True
+        self.meta = file.meta
+        self.size = file.size
+
+    def read(self, size: int) -> Deferred[bytes]:
+        return self._storage.run(self._read, min(size, READ_BYTES_MAX))
+
+    def close(self) -> None:
+        if self._open:
+            self._open = False
+            self._storage.unpin(self._file)
+
+    def _read(self, size: int) -> bytes:
+        file = self._file
+        data = self._storage.read(file, self._offset, size)
+        self._offset += len(data)
+        self._crc = crc32(data, self._crc)
+        if self._offset == file.size and self._crc != file.crc:
+            raise StorageError(
+                "checksum mismatch in the snapshot's contents", path=file.path
+            )
+        return data

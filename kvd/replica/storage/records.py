@@ -1,0 +1,336 @@
+"""
+Encodes and decodes the bytes of a log segment: its header, its records, and their
+saves.
+
+All numbers are little-endian and unsigned. ``docs/design/disk-format.rst`` is the
+specification; the layouts are repeated here beside the code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from struct import Struct, error
+from typing import Final, NamedTuple
+
+import attrs
+from zlib_ng.zlib_ng import crc32
+
+from kvd.base.value_class import ValueClass
+from kvd.errors import InvariantViolated, KvdError, invariant
+from kvd.raft.messages import Entry, EntryKind, HardState, new_entry
+
+FORMAT_VERSION: Final = 1  # of all files but segments
+SEGMENT_VERSION: Final = 2
+SEGMENT_MAGIC: Final = b"\x89kvdlog\n"
+
+# magic 8, version 4, member 8, cluster 8, sequence 8, first index 8, last term 8,
+# hard state (term, vote, commit) 24, previous 4; random 4, but not in version 1; then
+# the CRC of all that, 4
+_SEGMENT: Final = Struct("<8sIQQQQQQQQI")
+_VERSION: Final = Struct("<8sI")
+_CRC: Final = Struct("<I")
+RANDOM_BYTES: Final = 4
+SEGMENT_HEADER_BYTES: Final = _SEGMENT.size + RANDOM_BYTES + _CRC.size
+
+# salt 4, position 8, length of the body 4, type 1, zeros 3, previous 4, CRC of the
+# body 4; then the CRC of all that, 4, which is what the next record calls "previous"
+_RECORD: Final = Struct("<IQIB3sII")
+_ZEROS: Final = bytes(3)
+RECORD_HEADER_BYTES: Final = _RECORD.size + _CRC.size
+BODY_BYTES_MAX: Final = (1 << 32) - 1
+
+_HARD_STATE: Final = Struct("<QQQ")
+_MARK: Final = Struct("<QQ")
+_ENTRIES: Final = Struct("<QI")  # index of the first entry, number of entries
+_ENTRY: Final = Struct("<QBI")  # term, kind, length of the data
+
+EMPTY_SAVE_BYTES: Final = 1 + _ENTRIES.size
+
+_HAS_HARD_STATE: Final = 1
+_HAS_MARK: Final = 2
+_RESETS: Final = 4
+_FLAGS: Final = _HAS_HARD_STATE | _HAS_MARK | _RESETS
+_KINDS: Final = {int(kind): kind for kind in EntryKind}
+
+
+class BadBytes(KvdError):
+    """Damaged bytes; the caller, which knows the file, adds the place."""
+
+
+class RecordType(IntEnum):
+    """The type of a record's body."""
+
+    SAVE = 1
+    SEAL = 2  # the segment ends here, the next one exists
+
+
+class Mark(NamedTuple):
+    """
+    The record of a durable snapshot.
+
+    :ivar resets: true if it came from a leader, so that the log before it is void.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, unused
+    term: int
+    resets: bool
+
+
+class Save(ValueClass):
+    """
+    The content of one call of ``save``: a mark, then entries, then a hard state.
+
+    :ivar next_index: the index after the end of the log, in a save without entries;
+        0 if it is not stated.
+    """
+
+    __slots__ = ("hard_state", "entries", "mark", "next_index")
+
+    def __init__(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        mark: Mark | None,
+        next_index: int = 0,
+    ) -> None:
+        self.next_index: Final = next_index
+        self.hard_state: Final = hard_state
+        self.entries: Final = entries
+        self.mark: Final = mark
+
+
+EMPTY_SAVE: Final = Save(None, (), None)
+
+
+@attrs.frozen
+class SegmentHeader:
+    """
+    The header of a segment, enough to read it without the segments before it.
+
+    :ivar first_index: index of the segment's first entry, unless that replaces earlier ones.
+    :ivar last_term: term of the entry before ``first_index``.
+    :ivar hard_state: the hard state when the segment began.
+    :ivar previous: CRC of the record that ends the segment before, 0 in the first.
+    :ivar random: random bytes, so that no client knows the CRC of this header, which salts the
+        records; empty in a segment of version 1.
+    """
+
+    member_id: int
+    cluster_id: int
+    sequence: int
+    first_index: int
+    last_term: int
+    hard_state: HardState
+    previous: int
+    random: bytes
+
+    @property
+    def size(self) -> int:
+        """Size on the disk in bytes: the first record begins behind it."""
+        return _SEGMENT.size + len(self.random) + _CRC.size
+
+
+class RecordHeader(NamedTuple):
+    """A record's header that agrees with its own CRC."""
+
+    position: int
+    length: int
+    type: int
+    previous: int
+    body_crc: int
+    crc: int
+
+
+def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
+    """Encode a header; gives also its CRC, which salts the records of the segment."""
+    state = header.hard_state
+    head = _SEGMENT.pack(
+        SEGMENT_MAGIC,
+        SEGMENT_VERSION,
+        header.member_id,
+        header.cluster_id,
+        header.sequence,
+        header.first_index,
+        header.last_term,
+        state.term,
+        state.vote,
+        state.commit,
+        header.previous,
+    )
+    invariant(
+        len(header.random) == RANDOM_BYTES,
+        "the WAL segment header has the wrong number of random bytes",
+    )
+    head += header.random
+    crc = crc32(head)
+    return head + _CRC.pack(crc), crc
+
+
+def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
+    """
+    Decode a header and its CRC.
+
+    :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or all of it.
+    :raises BadBytes: another kind of file, a newer format, or damage.
+    """
+    version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
+    crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)
+    if len(data) < crc_at + _CRC.size:
+        raise BadBytes("the WAL segment header is truncated")
+    crc = crc32(data[:crc_at])
+    if crc != _CRC.unpack_from(data, crc_at)[0]:
+        raise BadBytes("checksum mismatch in the WAL segment header")
+    *place, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
+    hard_state = HardState(term, vote, commit)
+    random = data[_SEGMENT.size : crc_at]
+    # The fields stand in the order of the bytes.
+    return SegmentHeader(*(*place, hard_state, previous, random)), crc
+
+
+def check_magic(
+    data: bytes, magic: bytes, what: str, *, newest: int = FORMAT_VERSION
+) -> int:
+    """
+    Check the magic bytes and the format's version.
+
+    :raises BadBytes: another kind of file, or a version above ``newest``.
+    """
+    if len(data) < _VERSION.size:
+        raise BadBytes(f"the file is too short to be {what}")
+    found, version = _VERSION.unpack_from(data)
+    if found != magic:
+        raise BadBytes(f"the file is not {what} written by kvd")
+    if not 0 < version <= newest:
+        raise BadBytes(
+            f"unsupported format version {version}; this kvd reads versions up to "
+            f"{newest}"
+        )
+    return int(version)
+
+
+def encode_record(
+    *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
+) -> tuple[bytes, int]:
+    """Encode a record; gives also its CRC, which the next one names."""
+    invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
+    head = _RECORD.pack(salt, position, len(body), type_, _ZEROS, previous, crc32(body))
+    crc = crc32(head)
+    return b"".join((head, _CRC.pack(crc), body)), crc
+
+
+def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
+    """
+    Decode a record's header; None if these bytes are no header of a segment with this salt.
+    """
+    if len(data) != RECORD_HEADER_BYTES:
+        return None
+    crc = crc32(data[: _RECORD.size])
+    found, position, length, type_, zeros, previous, body_crc = _RECORD.unpack_from(
+        data
+    )
+    if (
+        crc != _CRC.unpack_from(data, _RECORD.size)[0]
+        or found != salt
+        or zeros != _ZEROS
+    ):
+        return None
+    return RecordHeader(position, length, type_, previous, body_crc, crc)
+
+
+def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
+    """Return whether an invalid header still has the expected salt or previous CRC."""
+    fields = _RECORD.unpack_from(data)
+    return bool(fields[0] == salt or fields[5] == previous)
+
+
+def find_salt(data: bytes) -> int:
+    """Return the salt of the first valid record in a segment's data, or -1."""
+    for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
+        salt, position = _RECORD.unpack_from(data, offset)[:2]
+        head = data[offset : offset + RECORD_HEADER_BYTES]
+        if position == offset and decode_record_header(head, salt) is not None:
+            return int(salt)
+    return -1
+
+
+def salt_bytes(salt: int) -> bytes:
+    """The bytes with which every record of the segment begins."""
+    return _CRC.pack(salt)
+
+
+def encode_save(save: Save) -> bytes:
+    """Encode the body of a save record."""
+    hard_state, entries, mark = save.hard_state, save.entries, save.mark
+    flags = 0
+    parts = [b""]
+    if hard_state is not None:
+        flags |= _HAS_HARD_STATE
+        parts.append(
+            _HARD_STATE.pack(hard_state.term, hard_state.vote, hard_state.commit)
+        )
+    if mark is not None:
+        flags |= _HAS_MARK | (_RESETS if mark.resets else 0)
+        parts.append(_MARK.pack(mark.index, mark.term))
+    parts[0] = flags.to_bytes(1, "big")
+    expected = entries[0].index if entries else save.next_index
+    parts.append(_ENTRIES.pack(expected, len(entries)))
+    pack, datas = _ENTRY.pack, []
+    for index, term, kind, data in entries:
+        if index != expected:  # written out: this is the hot path
+            raise InvariantViolated(
+                "the Raft entries to save do not have consecutive indexes"
+            )
+        expected += 1
+        parts.append(pack(term, kind, len(data)))
+        datas.append(data)
+    return b"".join(parts + datas)
+
+
+def decode_save(body: bytes) -> Save:
+    """
+    Decode what :func:`encode_save` was given.
+
+    :raises BadBytes: for anything else.
+    """
+    try:
+        return _decode_save(body)
+    except (error, IndexError, KeyError) as reason:
+        raise BadBytes("cannot decode the body of a WAL record") from reason
+
+
+def _decode_save(body: bytes) -> Save:
+    flags = body[0]
+    at = 1
+    hard_state = mark = None
+    if flags & ~_FLAGS:
+        raise BadBytes(f"a WAL record has unknown flags {flags:#x}")
+    if flags & _HAS_HARD_STATE:
+        term, vote, commit = _HARD_STATE.unpack_from(body, at)
+        hard_state = HardState(term=term, vote=vote, commit=commit)
+        at += _HARD_STATE.size
+    if flags & _HAS_MARK:
+        index, term = _MARK.unpack_from(body, at)
+        mark = Mark(index, term, bool(flags & _RESETS))
+        at += _MARK.size
+    first, count = _ENTRIES.unpack_from(body, at)
+    at += _ENTRIES.size
+    data_at = at + count * _ENTRY.size
+    if data_at > len(body):
+        raise BadBytes(
+            "a WAL record is too short for the number of entries it declares"
+        )
+    entries = []
+    for offset, (term, kind, length) in enumerate(
+        _ENTRY.iter_unpack(memoryview(body)[at:data_at])
+    ):
+        end = data_at + length
+        entries.append(
+            new_entry((first + offset, term, _KINDS[kind], body[data_at:end]))
+        )
+        data_at = end
+    if data_at != len(body):
+        raise BadBytes(
+            "the length of a WAL record does not match the entries it contains"
+        )
+    return Save(hard_state, tuple(entries), mark, 0 if entries else first)

@@ -1,0 +1,249 @@
+"""Reads the log after a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from typing import Final
+
+from kvd.errors import Damaged, InvariantViolated
+from kvd.raft.messages import Entry, HardState
+from kvd.replica.storage.data_dir import TEMPORARY, Identity
+from kvd.replica.storage.disk import Disk, Readable
+from kvd.replica.storage.log_state import LogState
+from kvd.replica.storage.records import Save, SegmentHeader
+from kvd.replica.storage.segments import Segment, SegmentReader, segment_name
+from kvd.replica.storage.tail import Position
+
+PROGRESS_BYTES = 32 << 20
+UNREADABLE: Final = -2
+"""Stands for the term of an entry that was in a corrupt record."""
+
+
+class Replay:
+    """
+    The log after a snapshot, read from its segments.
+
+    A corrupt record might have held a hard state, and entries that extend or replace
+    the log. It is skipped only if later records prove that neither is needed
+    (``docs/design/disk-format.rst``, Corrupt records that are not needed).
+
+    :param tail_seal: the WAL was durable up to this position, and must reach it.
+    :param writable: the disk on which the segment that a seal promises gets its final name;
+        None to change nothing, so that the log ends with the seal.
+    :ivar entries: the entries after the snapshot.
+    :ivar term_at_snapshot: the log's term at the snapshot's index, -1: not in it;
+        or ``UNREADABLE``.
+    :ivar skipped: the corrupt records that were skipped.
+    :ivar torn_at: offset of a torn record in the last segment, -1: there is none.
+    :ivar size: offset at which the records of the last segment end.
+    :ivar is_old: true if the last segment has a format that is not written any more.
+    :ivar promised: the segment's path that the seal at the end promises, empty if
+        there is none.
+    """
+
+    def __init__(
+        self,
+        disk: Readable,
+        folder: str,
+        identity: Identity,
+        segments: Sequence[Segment],
+        *,
+        snapshot_index: int,
+        tail_seal: Position,
+        writable: Disk | None,
+    ) -> None:
+        self._tail_seal = tail_seal
+        self._disk = disk
+        self._folder = folder
+        self._identity = identity
+        self._snapshot_index = snapshot_index
+        self._writable = writable
+        self._read_bytes = 0
+        self.segments = list(segments)
+        self.entries: list[Entry] = []
+        self.skipped: list[Damaged] = []
+        # The first skipped record whose hard state, or entries, may still be needed.
+        self._lost_hard_state: Damaged | None = None
+        self._lost_entries: Damaged | None = None
+        self._is_chain_known = False
+        self.term_at_snapshot = -1
+        self.torn_at = -1
+        self.is_old = False
+        self.promised = ""
+        self.chain = 0
+        self.salt = 0
+        self.size = 0
+        self.state = LogState(HardState(), last_index=0, last_term=0)
+
+    def run(self) -> Iterator[str]:
+        """Read all that is needed; yields a line of progress now and then."""
+        position = self._first_needed()
+        for segment in self.segments[:position]:
+            # It is not read; the snapshot covers all of its entries.
+            segment.max_index = self._snapshot_index
+        first = True
+        while position < len(self.segments):
+            last = position == len(self.segments) - 1
+            sealed = yield from self._read(self.segments[position], first, last)
+            if sealed and last:
+                self._adopt(self._writable)
+            first = False
+            position += 1
+        if lost := self._lost_entries or self._lost_hard_state:
+            raise lost
+        end = self.segments[-1]
+        if Position(end.sequence, self.size) < self._tail_seal:
+            sequence, offset = self._tail_seal
+            raise Damaged(
+                "the WAL is corrupt or truncated here; it was durable up to offset"
+                f" {offset} of segment {sequence:x}",
+                path=end.path,
+                offset=self.size,
+            )
+
+    def _first_needed(self) -> int:
+        wanted = self._snapshot_index + 1
+        for position in range(len(self.segments) - 1, -1, -1):
+            if self.segments[position].first_index <= wanted:
+                return position
+        oldest = self.segments[0]
+        raise Damaged(
+            f"entries are missing: the WAL starts at index {oldest.first_index}, but "
+            f"the newest readable snapshot ends at index {self._snapshot_index}",
+            path=oldest.path,
+        )
+
+    def _read(
+        self, segment: Segment, first: bool, last: bool
+    ) -> Generator[str, None, bool]:
+        reader = SegmentReader(
+            self._disk,
+            segment,
+            self._identity,
+            may_shrink=self._writable is None,
+        )
+        header = reader.header
+        if first:
+            self.state = LogState(
+                header.hard_state,
+                last_index=header.first_index - 1,
+                last_term=header.last_term,
+            )
+            if header.first_index == self._snapshot_index + 1:
+                self.term_at_snapshot = header.last_term
+        elif not self._continues(header):
+            raise self._lost_entries or reader.window.damaged(
+                "this WAL segment does not continue the previous one", 0
+            )
+        next_progress = PROGRESS_BYTES
+        for offset, save in reader.saves(last=last):
+            if isinstance(save, Damaged):
+                self.skipped.append(save)
+                self._lost_hard_state = self._lost_hard_state or save
+                self._lost_entries = self._lost_entries or save
+                segment.max_index = max(segment.max_index, self._snapshot_index)
+                continue
+            try:
+                self._advance(save)
+            except InvariantViolated as error:
+                raise reader.window.damaged(str(error), offset) from error
+            self._collect(save)
+            if save.entries:
+                segment.max_index = max(segment.max_index, save.entries[-1].index)
+            if offset >= next_progress:
+                next_progress = offset + PROGRESS_BYTES
+                yield self._progress(offset)
+        self._read_bytes += reader.end
+        self.chain, self.salt, self.size = reader.chain, reader.salt, reader.end
+        self._is_chain_known = reader.sealed
+        self.is_old = not header.random
+        if reader.torn:
+            self.torn_at = reader.end
+        return reader.sealed
+
+    def _continues(self, header: SegmentHeader) -> bool:
+        """Check the next segment's header, which restates the state of the log."""
+        state = self.state
+        if header.first_index != state.last_index + 1 or (
+            self._is_chain_known and header.previous != self.chain
+        ):
+            return False
+        if self._lost_entries and header.last_term != state.last_term:
+            return False
+        state.hard_state = header.hard_state
+        self._lost_entries = self._lost_hard_state = None
+        return True
+
+    def _advance(self, save: Save) -> None:
+        if save.hard_state is not None:
+            self._lost_hard_state = None
+        if self._lost_entries is not None:
+            if self._supersedes_lost_entries(save):
+                self._lost_entries = None
+            elif save.entries:
+                raise self._lost_entries
+        is_complete = self._lost_entries is None and self._lost_hard_state is None
+        self.state.advance(save, is_complete=is_complete)
+
+    def _supersedes_lost_entries(self, save: Save) -> bool:
+        """Return whether skipped entries are irrelevant; if so, position the log."""
+        state, base = self.state, self._snapshot_index
+        if save.mark is not None and save.mark.resets:
+            return True
+        next_index = save.entries[0].index if save.entries else save.next_index
+        if 0 < next_index <= base + 1:
+            # No entry after the snapshot is left from before this save.
+            state.last_index, state.last_term = next_index - 1, 0
+            self.entries.clear()
+            self.term_at_snapshot = UNREADABLE if next_index > base else -1
+            return True
+        # Both entries are from one leader, so nothing before them was replaced (Log
+        # Matching, Raft paper 5.3).
+        return (
+            bool(save.entries)
+            and next_index == state.last_index + 1
+            and save.entries[0].term == state.last_term
+        )
+
+    def _progress(self, offset: int) -> str:
+        mebibytes = (self._read_bytes + offset) >> 20
+        return f"read {mebibytes} MiB of the WAL, up to index {self.state.last_index}"
+
+    def _collect(self, save: Save) -> None:
+        base = self._snapshot_index
+        if save.mark is not None and save.mark.resets:
+            self.entries.clear()
+            self.term_at_snapshot = save.mark.term if save.mark.index == base else -1
+        if not save.entries:
+            return
+        first = save.entries[0].index
+        if first > base:
+            del self.entries[first - base - 1 :]
+            self.entries.extend(save.entries)
+            return
+        self.entries.clear()
+        self.term_at_snapshot = -1
+        if save.entries[-1].index >= base:
+            self.term_at_snapshot = save.entries[base - first].term
+            self.entries.extend(save.entries[base - first + 1 :])
+
+    def _adopt(self, disk: Disk | None) -> None:
+        """
+        Go on to the next segment: it exists since the last one was sealed, but may still
+        have its temporary name.
+        """
+        sealed = self.segments[-1]
+        sequence, first_index = sealed.sequence + 1, self.state.last_index + 1
+        path = f"{self._folder}/{segment_name(sequence, first_index)}"
+        if disk is None:
+            self.promised = path
+            return
+        if not disk.exists(path + TEMPORARY):
+            raise Damaged("this WAL segment is missing", path=path)
+        # The seal was read, which does not say that it was ever synced.
+        file = disk.append_to(sealed.path)
+        file.sync()
+        file.close()
+        disk.rename(path + TEMPORARY, path)
+        disk.sync_folder(self._folder)
+        self.segments.append(Segment(sequence, first_index, path))

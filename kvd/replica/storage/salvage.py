@@ -1,0 +1,266 @@
+"""Reads what is still intact in a corrupt data directory, without changing it."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from typing import Final
+
+from kvd.errors import Damaged, StorageError
+from kvd.raft.messages import Entry, EntryKind, SnapshotMeta
+from kvd.replica.storage.contents import Contents
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
+from kvd.replica.storage.disk import Disk, Readable
+from kvd.replica.storage.live_view import View
+from kvd.replica.storage.records import (
+    SEGMENT_HEADER_BYTES,
+    BadBytes,
+    Save,
+    decode_segment_header,
+)
+from kvd.replica.storage.recovery import NOTHING
+from kvd.replica.storage.segments import Segment, SegmentReader, list_segments
+from kvd.replica.storage.snapshots import SnapshotFile, durable_names, examine
+from kvd.replica.storage.tail import START, Position, sealed_position
+
+_BLOCK_BYTES: Final = 4096
+
+
+def read_intact(
+    disk: Disk, settings: StorageSettings, *, skip_lost: bool
+) -> Generator[str, None, Contents]:
+    """
+    Read the newest intact snapshot and the readable WAL; yield progress messages.
+
+    The notes of the result list the corruption and the entries that were left out.
+
+    :param skip_lost: replace lost entries with no-ops instead of stopping at the first.
+    :raises StorageError: nothing can be salvaged, or the directory is quarantined.
+    """
+    data = DataDir(disk, settings)
+    view = View(disk, data)
+    try:
+        return (yield from _read(disk, data, view, skip_lost=skip_lost))
+    except BaseException as error:
+        view.close()
+        if isinstance(error, OSError):
+            raise refused(error) from error
+        raise
+
+
+def _read(
+    disk: Disk, data: DataDir, view: View, *, skip_lost: bool
+) -> Generator[str, None, Contents]:
+    notes: list[str] = []
+    files = _BadBlocksAsZeros(view, notes)
+    names = disk.list(data.wal_folder)
+    segments = _segments(data.wal_folder, names)
+    identity = _identity(data, files, segments, notes)
+    paths = [
+        f"{data.snap_folder}/{name}"
+        for name in durable_names(disk.list(data.snap_folder))
+    ]
+    snapshot = yield from _newest_intact(files, paths, identity, notes)
+    log = _SparseLog(snapshot.meta, notes)
+    yield from log.read(files, segments, identity, sealed_position(names))
+    entries = log.select(skip_lost=skip_lost)
+    if snapshot is NOTHING and not entries:
+        problem = "there is no intact snapshot, and the first log entry is lost"
+        problem += "" if skip_lost else "; try --skip-lost-entries"
+        raise StorageError(problem, path=data.member_folder)
+    if snapshot is NOTHING and entries[0].kind is EntryKind.NOOP:
+        notes.append(
+            "the entries that bootstrapped the cluster are lost, so v3 writes that"
+            " depend on its feature level will not be applied"
+        )
+    file = None if snapshot is NOTHING else snapshot
+    distinct = tuple(dict.fromkeys(notes))
+    return Contents(identity, data.backup_of, file, entries, distinct, view)
+
+
+class _BadBlocksAsZeros:
+    """A :class:`Readable` on which an unreadable block is just more corruption."""
+
+    def __init__(self, files: Readable, notes: list[str]) -> None:
+        self._files = files
+        self._notes = notes
+
+    def size(self, path: str) -> int:
+        return self._files.size(path)
+
+    def read(self, path: str, offset: int, size: int) -> bytes:
+        try:
+            return self._files.read(path, offset, size)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+        end = min(offset + size, self.size(path))
+        starts = range(offset - offset % _BLOCK_BYTES, end, _BLOCK_BYTES)
+        blocks = b"".join(self._block(path, start) for start in starts)
+        return blocks[offset - starts.start : end - starts.start]
+
+    def _block(self, path: str, start: int) -> bytes:
+        try:
+            return self._files.read(path, start, _BLOCK_BYTES)
+        except OSError as error:
+            self._notes.append(f"{path} at offset {start}: {error.strerror}")
+            return bytes(_BLOCK_BYTES)
+
+
+def _segments(directory: str, names: list[str]) -> list[Segment]:
+    """List the WAL segments, tolerating missing ones and foreign files."""
+    segments = []
+    for name in names:
+        with suppress(StorageError):
+            segments += list_segments(directory, [name])
+    return segments
+
+
+def _identity(
+    data: DataDir, files: Readable, segments: list[Segment], notes: list[str]
+) -> Identity:
+    """Read the identity file, or the copy of the IDs in a segment header."""
+    try:
+        return data.identity_there()
+    except Damaged as error:
+        notes.append(str(error))
+        for segment in segments:
+            with suppress(BadBytes):
+                start = files.read(segment.path, 0, SEGMENT_HEADER_BYTES)
+                header, _ = decode_segment_header(start)
+                return Identity(header.member_id, header.cluster_id)
+        raise
+
+
+def _newest_intact(
+    files: Readable, paths: list[str], identity: Identity, notes: list[str]
+) -> Generator[str, None, SnapshotFile]:
+    for path in paths:
+        try:
+            file = yield from examine(files, path, identity, notes, content=True)
+        except Damaged as error:
+            notes.append(str(error))
+            continue
+        if file is not None:
+            return file
+    return NOTHING
+
+
+class _SparseLog:
+    """The entries after a snapshot, with holes where the WAL is unreadable."""
+
+    def __init__(self, snapshot: SnapshotMeta, notes: list[str]) -> None:
+        self._snapshot = snapshot
+        self._notes = notes
+        self._entries: dict[int, Entry] = {}
+        self._last_index = snapshot.index
+        self._commit = snapshot.index
+        self._is_after_gap = False
+        self._is_end_known = False
+        # Entries that a lost record may have replaced; later ones may not follow them.
+        self._doubtful: set[int] = set()
+
+    def read(
+        self,
+        files: Readable,
+        segments: list[Segment],
+        identity: Identity,
+        tail_seal: Position,
+    ) -> Iterator[str]:
+        """Read the segments after the snapshot; yield progress messages."""
+        end = START
+        wanted = self._snapshot.index + 1
+        covered = [item.sequence for item in segments if item.first_index <= wanted]
+        for segment in segments:
+            if covered and segment.sequence < covered[-1]:
+                continue
+            yield f"reading {segment.path}"
+            self._is_after_gap |= segment.sequence != end.sequence + 1
+            self._end_at(segment.first_index - 1)
+            end = Position(segment.sequence, 0)
+            try:
+                reader = SegmentReader(files, segment, identity, salvage=True)
+                for _, save in reader.saves(last=segment is segments[-1]):
+                    self._add(save)
+                end = Position(segment.sequence, reader.end)
+                self._notes.extend(
+                    f"{segment.path} at offset {offset}: corrected a flipped bit"
+                    for offset in reader.repaired
+                )
+            except Damaged as error:
+                self._add(error)
+        if end < tail_seal:
+            self._is_end_known = False
+
+    def _add(self, save: Save | Damaged) -> None:
+        if isinstance(save, Damaged):
+            self._notes.append(str(save))
+            self._is_after_gap, self._is_end_known = True, False
+            return
+        if save.mark is not None and save.mark.resets:
+            self._end_at(min(self._commit, save.mark.index))
+            self._end_at(save.mark.index)
+        if save.entries:
+            self._append(save)
+        elif save.next_index:
+            self._end_at(save.next_index - 1)
+        if save.hard_state is not None:
+            self._commit = max(self._commit, save.hard_state.commit)
+
+    def _append(self, save: Save) -> None:
+        first = save.entries[0]
+        self._end_at(first.index - 1)
+        previous = self._entries.get(first.index - 1)
+        if (
+            self._is_after_gap
+            and previous is not None
+            and previous.term != first.term
+            and previous.index > self._commit
+        ):
+            self._doubtful.add(previous.index)
+        self._is_after_gap = False
+        for entry in save.entries:
+            if entry.index > self._snapshot.index:
+                self._entries[entry.index] = entry
+        self._last_index = save.entries[-1].index
+
+    def _end_at(self, index: int) -> None:
+        for replaced in range(index + 1, self._last_index + 1):
+            self._entries.pop(replaced, None)
+            self._doubtful.discard(replaced)
+        self._last_index, self._is_end_known = index, True
+
+    def select(self, *, skip_lost: bool) -> tuple[Entry, ...]:
+        """Return the entries for the backup, and note what is left out."""
+        entries = tuple(self._consecutive(skip_lost=skip_lost))
+        first = self._snapshot.index + len(entries) + 1
+        if first <= self._last_index:
+            readable = sum(index >= first for index in self._entries)
+            self._notes.append(
+                f"left out log entries {first} to {self._last_index}, of which"
+                f" {readable} are readable"
+                + ("; --skip-lost-entries includes those" if readable else "")
+            )
+        if not self._is_end_known:
+            last = max(first - 1, self._last_index)
+            self._notes.append(f"left out any log entries after {last}: they are lost")
+        elif first > self._last_index and len(entries) == len(self._entries):
+            self._notes.append("no log entries were left out")
+        return entries
+
+    def _consecutive(self, *, skip_lost: bool) -> Iterator[Entry]:
+        previous, term = self._snapshot.index, self._snapshot.term
+        for index, entry in sorted(self._entries.items()):
+            if entry.term < term:
+                continue  # It was replaced by the snapshot or by a lost record.
+            if not skip_lost and (index > previous + 1 or previous in self._doubtful):
+                return
+            if index > previous + 1:
+                self._notes.append(
+                    f"left out log entries {previous + 1} to {index - 1}"
+                )
+            for lost in range(previous + 1, index):
+                yield Entry(lost, entry.term, EntryKind.NOOP, b"")
+            yield entry
+            previous, term = index, entry.term

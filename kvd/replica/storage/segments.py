@@ -1,0 +1,423 @@
+"""
+Reads the segment files of the log record by record, and judges a torn end.
+
+The tail rule (``docs/design/disk-format.rst``): a record is written only after the one
+before it was synced, so that a power cut can spoil the last record and no other. The
+end of the last segment is truncated only if nothing follows the bad record and it
+looks torn (:mod:`kvd.replica.storage.tail`). Anything else is corruption. Zeros up to
+the end of the file are preallocated space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import attrs
+from zlib_ng.zlib_ng import crc32
+
+from kvd.errors import Damaged, StorageError
+from kvd.raft.messages import HardState
+from kvd.replica.storage.data_dir import TEMPORARY, Identity, refused
+from kvd.replica.storage.disk import Readable
+from kvd.replica.storage.records import (
+    EMPTY_SAVE_BYTES,
+    RANDOM_BYTES,
+    RECORD_HEADER_BYTES,
+    SEGMENT_HEADER_BYTES,
+    BadBytes,
+    RecordHeader,
+    RecordType,
+    Save,
+    SegmentHeader,
+    decode_record_header,
+    decode_save,
+    decode_segment_header,
+    find_salt,
+    resembles_record_header,
+    salt_bytes,
+)
+from kvd.replica.storage.tail import (
+    SECTOR_BYTES,
+    lost_a_sector,
+    repair_bit,
+    zeroed_sectors,
+)
+
+WAL_SUFFIX = ".wal"
+# Names that may lie beside the log: our lock, and a file system's own folder.
+BESIDE = frozenset({"lock", "lost+found"})
+_WINDOW_BYTES = 1 << 20
+_SALT_SEARCH_BYTES: Final = 16 << 20
+# Other corruption of this many bytes passes for one flipped bit once in 8,192 times.
+_REPAIR_BYTES_MAX: Final = 64 << 10
+_CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
+# The CRC-32 of any data that ends with its own CRC, as a record header does.
+_CRC_RESIDUE: Final = 0x2144DF1C
+
+
+@attrs.define
+class Segment:
+    """
+    A file of the log.
+
+    :ivar max_index: the highest index of an entry that was ever written to it.
+    """
+
+    sequence: int
+    first_index: int
+    path: str
+    max_index: int = 0
+
+
+def segment_name(sequence: int, first_index: int) -> str:
+    return f"{sequence:016x}-{first_index:016x}{WAL_SUFFIX}"
+
+
+def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
+    """
+    List the segments in order, without reading them.
+
+    :param names: names of the files in the folder, sorted.
+
+    :raises StorageError: one is missing between two others, or a file is not ours.
+    """
+    segments: list[Segment] = []
+    for name in names:
+        if name in BESIDE or name.endswith(TEMPORARY):
+            continue
+        path = f"{folder}/{name}"
+        try:
+            sequence, first_index = int(name[:16], 16), int(name[17:33], 16)
+        except ValueError:
+            sequence = first_index = -1
+        if sequence < 0 or name != segment_name(sequence, first_index):
+            raise StorageError(
+                "unexpected file in the WAL directory; move it elsewhere", path=path
+            )
+        if segments and sequence != segments[-1].sequence + 1:
+            missing = segments[-1].sequence + 1
+            raise Damaged(
+                f"the previous WAL segment, {missing:x}, is missing", path=path
+            )
+        segments.append(Segment(sequence, first_index, path))
+    return segments
+
+
+class Window:
+    """
+    Reads a file forward in large pieces; errors name the file and the offset.
+
+    :param may_shrink: a running member may cut the file, so that a short read is no damage.
+    """
+
+    def __init__(self, disk: Readable, path: str, *, may_shrink: bool = False) -> None:
+        self._disk = disk
+        self._may_shrink = may_shrink
+        self.path = path
+        self._start = 0
+        self._data = b""
+        try:
+            self.size = disk.size(path)
+        except OSError as error:
+            raise refused(error, path) from error
+
+    def take(self, offset: int, size: int) -> bytes:
+        """Read ``size`` bytes, fewer at the end of the file."""
+        at = offset - self._start
+        if at >= 0 and at + size <= len(self._data):
+            return self._data[at : at + size]
+        size = max(0, min(size, self.size - offset))
+        if at < 0 or at + size > len(self._data):
+            wanted = max(size, min(_WINDOW_BYTES, self.size - offset))
+            self._data = self._read(offset, wanted)
+            self._start, at = offset, 0
+        return self._data[at : at + size]
+
+    def rest(self, offset: int) -> bytes:
+        """
+        Give what was read already from the offset on, or else read the next piece.
+
+        A member at work writes into allocated space: a second look at the same place
+        would not see the same.
+        """
+        at = offset - self._start
+        if 0 <= at < len(self._data):
+            return self._data[at:]
+        return self.take(offset, _WINDOW_BYTES)
+
+    def _read(self, offset: int, size: int) -> bytes:
+        try:
+            data = self._disk.read(self.path, offset, size)
+        except OSError as error:
+            why = error.strerror or str(error)
+            raise StorageError(why, path=self.path, offset=offset) from error
+        if len(data) != size:
+            if not self._may_shrink:
+                raise Damaged("the file is truncated", path=self.path, offset=offset)
+            self.size = offset + len(data)
+        return data
+
+    def damaged(self, problem: str, offset: int) -> Damaged:
+        return Damaged(problem, path=self.path, offset=offset)
+
+
+def is_unused(window: Window, offset: int) -> bool:
+    """True if there is nothing but zeros from the offset to the end of the file."""
+    while offset < window.size:
+        piece = window.rest(offset)
+        if piece.count(0) != len(piece):
+            return False
+        offset += len(piece)
+    return True
+
+
+def find_record(window: Window, offset: int, *, salt: int, chain: int) -> int:
+    """
+    Find a record of this segment at or after ``offset``; returns where it begins, or -1.
+
+    A header that names another position than its own is a copy inside a client's value,
+    unless it continues the last good record: no client can have read that one to copy it.
+
+    :param chain: CRC of the last good record.
+    """
+    mark = salt_bytes(salt)
+    overlap = RECORD_HEADER_BYTES - 1
+    while offset < window.size:
+        piece = window.take(offset, _WINDOW_BYTES)
+        at = piece.find(mark)
+        while at >= 0:
+            head = window.take(offset + at, RECORD_HEADER_BYTES)
+            header = decode_record_header(head, salt)
+            if header is not None and (
+                header.position == offset + at or header.previous == chain
+            ):
+                return offset + at
+            at = piece.find(mark, at + 1)
+        if offset + len(piece) == window.size:
+            break
+        offset += len(piece) - overlap
+    return -1
+
+
+class SegmentReader:
+    """
+    Reads one segment's records.
+
+    :ivar end: offset behind the last good record; what follows is unused space, or a
+        torn record.
+    :ivar torn: true if a torn record follows the last good one.
+    :ivar chain: CRC of the last good record.
+    :ivar repaired: offsets of the records in which a bit was corrected.
+    :ivar sealed: true if the last good record says that another segment follows.
+    """
+
+    def __init__(
+        self,
+        disk: Readable,
+        segment: Segment,
+        identity: Identity,
+        *,
+        may_shrink: bool = False,
+        salvage: bool = False,
+    ) -> None:
+        """
+        :param may_shrink: see :class:`Window`.
+        :param salvage: read the records even if the segment's header is corrupt, and
+            correct single flipped bits in them.
+        """
+        self.window = Window(disk, segment.path, may_shrink=may_shrink)
+        try:
+            start = self.window.take(0, SEGMENT_HEADER_BYTES)
+            self.header, self.salt = decode_segment_header(start)
+        except BadBytes as error:
+            salt = find_salt(self.window.take(0, _SALT_SEARCH_BYTES)) if salvage else -1
+            if salt < 0:
+                raise self.window.damaged(str(error), 0) from error
+            self.header, self.salt = _assumed_header(segment, identity), salt
+        header = self.header
+        if (header.cluster_id, header.member_id) != (
+            identity.cluster_id,
+            identity.member_id,
+        ):
+            raise self.window.damaged(
+                f"this WAL belongs to member {header.member_id:x} of cluster "
+                f"{header.cluster_id:x}",
+                0,
+            )
+        if (header.sequence, header.first_index) != (
+            segment.sequence,
+            segment.first_index,
+        ):
+            raise self.window.damaged(
+                "the WAL segment's header does not match its file name", 0
+            )
+        self.end = header.size
+        self.chain = self.salt
+        self.torn = False
+        self._salvage = salvage
+        self.repaired: list[int] = []
+        self.sealed = False
+
+    def saves(self, *, last: bool) -> Iterator[tuple[int, Save | Damaged]]:
+        """
+        Yield each save with its offset; afterwards :attr:`end` is the offset of the
+        end.
+
+        A corrupt record is yielded as an error, and reading resumes at the next valid
+        header. The caller decides whether it can do without what was skipped.
+
+        :param last: true for the last of all segments, whose end may be torn.
+        """
+        while self.end < self.window.size:
+            offset = self.end
+            header = self._next_header(offset)
+            body = None if header is None else self._whole_body(offset, header)
+            if header is None or body is None:
+                corruption = self._corruption_at(offset, header, last=last)
+                if corruption is not None:
+                    yield offset, corruption
+                    if self._skip(offset, header):
+                        continue
+                return
+            self.end = offset + RECORD_HEADER_BYTES + header.length
+            self.chain = header.crc
+            if header.type == RecordType.SEAL:
+                self.sealed = True
+                if self.end != self.window.size:
+                    raise self.window.damaged(
+                        "unexpected data after the end of the WAL segment", self.end
+                    )
+            elif header.type == RecordType.SAVE:
+                try:
+                    yield offset, decode_save(body)
+                except BadBytes as error:
+                    raise self.window.damaged(str(error), offset) from error
+            else:
+                raise self.window.damaged(
+                    f"unknown WAL record type {header.type}", offset
+                )
+        if not last and not self.sealed:
+            raise self.window.damaged(
+                "the WAL segment's end marker is missing", self.end
+            )
+
+    def _corruption_at(
+        self, offset: int, header: RecordHeader | None, *, last: bool
+    ) -> Damaged | None:
+        """Return the error for an invalid record, or None if the log ends here."""
+        try:
+            self.torn = self._judge_tail(offset, header, last=last)
+        except Damaged as corruption:
+            return corruption
+        return None
+
+    def _skip(self, offset: int, header: RecordHeader | None) -> bool:
+        """Move to the record after a corrupt one; return whether there is one."""
+        after = offset + (1 if header is None else RECORD_HEADER_BYTES + header.length)
+        found = find_record(self.window, after, salt=self.salt, chain=self.chain)
+        if found < 0:
+            return False
+        head = self.window.take(found, RECORD_HEADER_BYTES)
+        follower = decode_record_header(head, self.salt)
+        if follower is None or follower.position != found:
+            return False
+        self.end, self.chain = found, follower.previous
+        return True
+
+    def _next_header(self, offset: int) -> RecordHeader | None:
+        head = self.window.take(offset, RECORD_HEADER_BYTES)
+        if self._salvage:
+            head = self._repair(head, _CRC_RESIDUE, offset)
+        header = decode_record_header(head, self.salt)
+        if header is not None and (
+            header.position != offset or header.previous != self.chain
+        ):
+            raise self.window.damaged(
+                "this WAL record does not follow the previous one", offset
+            )
+        return header
+
+    def _whole_body(self, offset: int, header: RecordHeader) -> bytes | None:
+        body = self.window.take(offset + RECORD_HEADER_BYTES, header.length)
+        if self._salvage:
+            body = self._repair(body, header.body_crc, offset)
+        whole = len(body) == header.length and crc32(body) == header.body_crc
+        return body if whole else None
+
+    def _repair(self, data: bytes, crc: int, offset: int) -> bytes:
+        if crc32(data) == crc or len(data) > _REPAIR_BYTES_MAX:
+            return data
+        repaired = repair_bit(data, crc)
+        if repaired != data:
+            self.repaired.append(offset)
+        return repaired
+
+    def _judge_tail(
+        self, offset: int, header: RecordHeader | None, *, last: bool
+    ) -> bool:
+        """
+        Check that the bytes here can only be a torn write or unused space; True for a
+        torn write.
+        """
+        damaged = self.window.damaged
+        if not last:
+            raise damaged("corrupt record before the end of the WAL", offset)
+        if header is not None:
+            # All up to the record's end is its body, whatever a client's bytes look like.
+            end = offset + RECORD_HEADER_BYTES + header.length
+            if not is_unused(self.window, end):
+                raise damaged("corrupt WAL record, followed by more data", offset)
+            if not _is_torn_body(self.window, offset, header):
+                raise damaged(_CORRUPT_TAIL, offset)
+            return True
+        if is_unused(self.window, offset):
+            return False
+        follower = find_record(
+            self.window, offset + 1, salt=self.salt, chain=self.chain
+        )
+        if follower >= 0:
+            raise damaged(
+                f"corrupt WAL record, followed by another record at offset {follower}",
+                offset,
+            )
+        if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):
+            raise damaged(_CORRUPT_TAIL, offset)
+        return True
+
+
+def _assumed_header(segment: Segment, identity: Identity) -> SegmentHeader:
+    return SegmentHeader(
+        member_id=identity.member_id,
+        cluster_id=identity.cluster_id,
+        sequence=segment.sequence,
+        first_index=segment.first_index,
+        last_term=0,
+        hard_state=HardState(),
+        previous=0,
+        random=bytes(RANDOM_BYTES),
+    )
+
+
+def _is_torn_body(window: Window, offset: int, header: RecordHeader) -> bool:
+    """Return whether the last record, whose body is invalid, may be truncated."""
+    start = offset + RECORD_HEADER_BYTES
+    body = window.take(start, header.length)
+    if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
+        return True
+    # The sector that holds the end of the valid header was written.
+    written = -start % SECTOR_BYTES
+    zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
+    return lost_a_sector(zeroed, body, header.body_crc)
+
+
+def _is_torn_header(window: Window, offset: int, *, salt: int, chain: int) -> bool:
+    """Return whether the last record, whose header is invalid, may be truncated."""
+    end = offset + RECORD_HEADER_BYTES
+    if is_unused(window, end):
+        return True  # Only an empty save has a body of zeros.
+    sectors = window.take(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
+    if not resembles_record_header(sectors, salt=salt, previous=chain):
+        return True  # The sector was not written, and shows zeros or stale data.
+    zeroed = zeroed_sectors(sectors, offset)
+    return lost_a_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)

@@ -1,0 +1,415 @@
+"""
+The snapshot files of a member: written aside, synced, renamed; the newest few are kept.
+
+::
+
+    <index>-<term>.<n>.tmp       being written
+    <index>-<term>.received      a leader's, whole and synced, until a save names it
+    <index>-<term>.snap          durable
+    <index>-<term>.snap.damaged  found so by a start that could do without it
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from struct import Struct, error
+
+import attrs
+from zlib_ng.zlib_ng import crc32
+
+from kvd.errors import StorageError, invariant
+from kvd.raft.messages import Configuration, SnapshotMeta
+from kvd.replica.storage.data_dir import TEMPORARY, Identity
+from kvd.replica.storage.disk import AppendFile, Disk, Readable
+from kvd.replica.storage.records import FORMAT_VERSION, BadBytes, check_magic
+from kvd.replica.storage.segments import Window
+
+SNAPSHOT_SUFFIX = ".snap"
+RECEIVED_SUFFIX = ".received"
+DAMAGED_SUFFIX = ".damaged"
+SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
+READ_BYTES_MAX = 1 << 20
+# Bytes that are written between two syncs: a save waits for one of these syncs at most.
+SYNC_BYTES = 1 << 20
+# The WAL is kept back to the second newest snapshot, so older ones serve only for
+# debugging. Each is a copy of the whole store; they stay while all fit in this size.
+KEPT_BYTES_MAX = 64 << 20
+_USEFUL_SNAPSHOTS = 2
+
+# magic 8, version 4, length of the header with its CRC 4, member 8, cluster 8, index 8,
+# term 8, origin 1, zeros 3, voters 4, learners 4; then ids, 8 each; then the CRC, 4
+_HEADER = Struct("<8sIIQQQQB3xII")
+_LENGTH_END = 16
+_LENGTH = Struct("<I")
+_LENGTH_AT = 12
+# length of the content 8, its CRC 4, the header's CRC 4; then the CRC of these, 4
+_TRAILER = Struct("<QII")
+_CRC = Struct("<I")
+TRAILER_BYTES = _TRAILER.size + _CRC.size
+_HEADER_BYTES_MAX = 1 << 20
+_OURS, _RECEIVED = 0, 1
+
+
+@attrs.frozen
+class SnapshotFile:
+    """
+    A snapshot on the disk, whose header and trailer agree with each other.
+
+    :ivar own: made by this member, so that its log once reached the index.
+    """
+
+    path: str
+    meta: SnapshotMeta
+    own: bool
+    content_at: int
+    size: int
+    crc: int
+
+
+def encode_header(meta: SnapshotMeta, identity: Identity, *, own: bool) -> bytes:
+    """Encode everything before the content."""
+    voters = sorted(meta.configuration.voters)
+    learners = sorted(meta.configuration.learners)
+    ids = Struct(f"<{len(voters) + len(learners)}Q").pack(*voters, *learners)
+    head = _HEADER.pack(
+        SNAPSHOT_MAGIC,
+        FORMAT_VERSION,
+        _HEADER.size + len(ids) + _CRC.size,
+        identity.member_id,
+        identity.cluster_id,
+        meta.index,
+        meta.term,
+        _OURS if own else _RECEIVED,
+        len(voters),
+        len(learners),
+    )
+    return head + ids + _CRC.pack(crc32(head + ids))
+
+
+def _check_header_crc(data: bytes) -> None:
+    if (
+        len(data) < _HEADER.size
+        or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
+    ):
+        raise BadBytes("checksum mismatch in the snapshot header")
+
+
+def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
+    """
+    Decode what :func:`encode_header` was given.
+
+    :raises BadBytes: for anything else.
+    """
+    _check_header_crc(data)
+    (_, _, _, member, cluster, index, term, origin, voters, learners) = (
+        _HEADER.unpack_from(data)
+    )
+    try:
+        ids = Struct(f"<{voters + learners}Q").unpack(data[_HEADER.size : -_CRC.size])
+    except error as reason:
+        raise BadBytes(
+            "cannot decode the cluster membership in the snapshot header"
+        ) from reason
+    configuration = Configuration(
+        voters=frozenset(ids[:voters]), learners=frozenset(ids[voters:])
+    )
+    meta = SnapshotMeta(index=index, term=term, configuration=configuration)
+    identity = Identity(member_id=member, cluster_id=cluster)
+    return meta, identity, origin == _OURS
+
+
+def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
+    """
+    Read and check a snapshot's header and trailer, not the content.
+
+    :raises BadBytes: it is damaged.
+    :raises StorageError: it cannot be read, is another member's, or of a newer format.
+    """
+    window = Window(disk, path)
+    start = window.take(0, _LENGTH_END)
+    if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
+        raise BadBytes("the file does not start with a snapshot header")
+    content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
+    header = window.take(0, content_at)
+    # The checksum comes first: a flipped bit in the version is not a newer format.
+    _check_header_crc(header)
+    try:
+        check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
+    except BadBytes as reason:
+        raise window.damaged(str(reason), 0) from reason
+    meta, owner, own = decode_header(header)
+    if owner != identity:
+        raise window.damaged(
+            f"this snapshot belongs to member {owner.member_id:x} of cluster"
+            f" {owner.cluster_id:x}",
+            0,
+        )
+    size = window.size - content_at - TRAILER_BYTES
+    if size < 0:
+        raise BadBytes("the snapshot file is shorter than its header and trailer")
+    trailer = window.take(content_at + size, TRAILER_BYTES)
+    length, crc, header_crc = _TRAILER.unpack_from(trailer)
+    if (
+        _CRC.unpack_from(trailer, _TRAILER.size)[0] != crc32(trailer[: _TRAILER.size])
+        or header_crc != _CRC.unpack(header[-_CRC.size :])[0]
+        or length != size
+    ):
+        raise BadBytes("the snapshot's trailer is corrupt or missing")
+    return SnapshotFile(path, meta, own, content_at, size, crc)
+
+
+def verify(disk: Readable, file: SnapshotFile) -> Iterator[int]:
+    """
+    Read all of the content, one piece a step; yields the bytes read so far.
+
+    :raises BadBytes: it does not agree with its checksum.
+    :raises StorageError: it cannot be read.
+    """
+    window = Window(disk, file.path)
+    crc = 0
+    for offset in range(0, file.size, READ_BYTES_MAX):
+        size = min(READ_BYTES_MAX, file.size - offset)
+        crc = crc32(window.take(file.content_at + offset, size), crc)
+        yield offset + size
+    if crc != file.crc:
+        raise BadBytes("checksum mismatch in the snapshot's contents")
+
+
+def read_piece(disk: Readable, file: SnapshotFile, offset: int, size: int) -> bytes:
+    """
+    Read up to ``size`` bytes of a snapshot's content, fewer only at its end.
+
+    :raises StorageError: the file ends early.
+    """
+    size = min(size, file.size - offset)
+    data = disk.read(file.path, file.content_at + offset, size)
+    if len(data) != size:
+        raise StorageError("the file is truncated", path=file.path, offset=offset)
+    return data
+
+
+def examine(
+    disk: Readable,
+    path: str,
+    identity: Identity,
+    notes: list[str],
+    *,
+    content: bool,
+    fate: str = "skipping this snapshot",
+) -> Generator[str, None, SnapshotFile | None]:
+    """
+    Check a snapshot; None and one more note if it is damaged; yields lines of progress.
+
+    :param content: read the content, too, and check it.
+    :param fate: ends the note on a damaged snapshot: what becomes of it.
+    """
+    try:
+        file = load(disk, path, identity)
+        if content:
+            for done in verify(disk, file):
+                if done % (32 * READ_BYTES_MAX) == 0:
+                    yield f"verified {done >> 20} MiB of {path}"
+    except BadBytes as reason:
+        notes.append(f"{path}: {reason}; {fate}")
+        return None
+    return file
+
+
+class Draft:
+    """A snapshot being written; blocking, for the worker."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        stem: str,
+        temporary: str,
+        meta: SnapshotMeta,
+        header: bytes,
+        *,
+        own: bool,
+    ) -> None:
+        self._disk = disk
+        self._temporary = temporary
+        self._header = header
+        self._file: AppendFile | None = None
+        self._size = 0
+        self._crc = 0
+        self._unsynced = 0
+        self.path = stem + (SNAPSHOT_SUFFIX if own else RECEIVED_SUFFIX)
+        self.meta = meta
+        self.own = own
+
+    def append(self, chunk: bytes) -> None:
+        """Append the next piece of content."""
+        file = self._open()
+        file.append(chunk)
+        self._size += len(chunk)
+        self._crc = crc32(chunk, self._crc)
+        self._unsynced += len(chunk)
+        if self._unsynced >= SYNC_BYTES:
+            file.sync()
+            self._unsynced = 0
+
+    def finish(self) -> None:
+        """Write the trailer and sync; the file keeps its temporary name."""
+        file = self._open()
+        header_crc = _CRC.unpack(self._header[-_CRC.size :])[0]
+        trailer = _TRAILER.pack(self._size, self._crc, header_crc)
+        file.append(trailer + _CRC.pack(crc32(trailer)))
+        file.sync()
+        file.close()
+
+    def publish(self, folder: str) -> SnapshotFile:
+        """Rename the file to its final name, durably."""
+        self._disk.rename(self._temporary, self.path)
+        self._disk.sync_folder(folder)
+        content_at = len(self._header)
+        return SnapshotFile(
+            self.path, self.meta, self.own, content_at, self._size, self._crc
+        )
+
+    def discard(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._disk.remove(self._temporary)
+
+    def _open(self) -> AppendFile:
+        if self._file is None:
+            self._file = self._disk.create(self._temporary)
+            self._file.append(self._header)
+        return self._file
+
+
+class SnapshotFolder:
+    """
+    The snapshots of a member; blocking, for the worker.
+
+    :ivar files: durable snapshots that passed their check or were written here, oldest
+        first.
+    :ivar damaged: paths of damaged snapshots that are still to be renamed.
+    """
+
+    def __init__(self, disk: Disk, folder: str, *, keep: int) -> None:
+        self._disk = disk
+        self._keep = keep
+        self._drafts = 0
+        self._received: dict[SnapshotMeta, SnapshotFile] = {}
+        self._pinned: list[str] = []
+        self.folder = folder
+        self.files: list[SnapshotFile] = []
+        self.damaged: list[str] = []
+
+    @property
+    def newest(self) -> SnapshotFile | None:
+        return self.files[-1] if self.files else None
+
+    def names(self) -> list[str]:
+        """The names of durable snapshots, newest first."""
+        return durable_names(self._disk.list(self.folder))
+
+    def find_newest(self, identity: Identity, notes: list[str]) -> Iterator[str]:
+        """
+        Find the newest snapshot that checks out, and the older ones that may stay.
+
+        Each damaged one becomes a note, and is to be set aside if the member can do without
+        it; what else is wrong is a StorageError. Yields lines of progress.
+        """
+        good: list[SnapshotFile] = []
+        for name in self.names():
+            path = f"{self.folder}/{name}"
+            kept = name + DAMAGED_SUFFIX
+            fate = f"renaming it to {kept} and skipping it"
+            file = yield from examine(
+                self._disk, path, identity, notes, content=not good, fate=fate
+            )
+            if file is not None:
+                good.insert(0, file)
+            else:
+                self.damaged.append(path)
+        self.files = good
+
+    def set_aside(self) -> None:
+        """Rename damaged files, which are kept for the operator and ignored here."""
+        for path in self.damaged:
+            self._disk.rename(path, path + DAMAGED_SUFFIX)
+            self._disk.sync_folder(self.folder)
+        self.damaged.clear()
+
+    def draft(self, meta: SnapshotMeta, identity: Identity, *, own: bool) -> Draft:
+        """Prepare a new snapshot; touches nothing yet."""
+        self._drafts += 1
+        stem = f"{self.folder}/{meta.index:016x}-{meta.term:016x}"
+        temporary = f"{stem}.{self._drafts}{TEMPORARY}"
+        header = encode_header(meta, identity, own=own)
+        return Draft(self._disk, stem, temporary, meta, header, own=own)
+
+    def publish(self, draft: Draft) -> None:
+        """
+        Turn a finished draft into a snapshot, or keep it for a save that names it.
+        """
+        file = draft.publish(self.folder)
+        if file.own:
+            self._add(file)
+        else:
+            self._received[file.meta] = file
+
+    def adopt(self, meta: SnapshotMeta) -> None:
+        """Make a received snapshot the newest."""
+        invariant(
+            meta in self._received,
+            "a WAL write refers to a snapshot that has not been received",
+        )
+        received = self._received.pop(meta)
+        path = received.path.removesuffix(RECEIVED_SUFFIX) + SNAPSHOT_SUFFIX
+        self._disk.rename(received.path, path)
+        self._disk.sync_folder(self.folder)
+        self._add(attrs.evolve(received, path=path))
+
+    def forget_received(self, meta: SnapshotMeta) -> None:
+        """Remove a received snapshot, unless a save has made it one of ours."""
+        received = self._received.pop(meta, None)
+        if received is not None:
+            self._disk.remove(received.path)
+
+    def purge(self, *, is_low: bool = False) -> bool:
+        """
+        Remove one file that is no longer needed; False if there is none.
+
+        :param is_low: the disk has little room: keep none but the newest.
+        """
+        newest = self.newest
+        if newest is None:
+            return False
+        overtaken = [m for m in self._received if m.index <= newest.meta.index]
+        if overtaken:
+            self._disk.remove(self._received.pop(overtaken[0]).path)
+            return True
+        keep = self._keep or len(self.files)
+        if is_low and self._keep:
+            keep = 1
+        elif sum(file.size for file in self.files) > KEPT_BYTES_MAX:
+            keep = min(keep, _USEFUL_SNAPSHOTS)
+        for file in self.files[:-keep]:
+            if file.path not in self._pinned:
+                self._disk.remove(file.path)
+                self._disk.sync_folder(self.folder)
+                self.files.remove(file)
+                return True
+        return False
+
+    def pin(self, file: SnapshotFile) -> None:
+        """Keep a file that is being read."""
+        self._pinned.append(file.path)
+
+    def unpin(self, file: SnapshotFile) -> None:
+        self._pinned.remove(file.path)
+
+    def _add(self, file: SnapshotFile) -> None:
+        self.files = [known for known in self.files if known.path != file.path]
+        self.files.append(file)
+        self.files.sort(key=lambda known: (known.meta.index, known.meta.term))
+
+
+def durable_names(names: list[str]) -> list[str]:
+    """Choose the durable snapshots of these sorted names; newest first."""
+    return [name for name in reversed(names) if name.endswith(SNAPSHOT_SUFFIX)]

@@ -1,0 +1,109 @@
+"""
+Distinguishes a torn write at the end of the WAL from corruption.
+
+Two kinds of evidence are used (``docs/design/disk-format.rst``, The tail rule):
+
+* The *tail seal* is an empty file whose name is a position in the WAL. Everything
+  before that position was fsynced, so none of it can be torn.
+* After that position, only a record with a missing or zeroed sector can be torn.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from zlib_ng.zlib_ng import crc32
+
+from kvd.replica.storage.data_dir import TEMPORARY
+
+SECTOR_BYTES: Final = 512
+"""The smallest unit that a disk writes atomically."""
+
+# kvd 1.0 ignores and removes temporary files, and rejects any other unknown name.
+_SEAL_SUFFIX: Final = ".seal" + TEMPORARY
+_SEAL_NAME: Final = re.compile(
+    r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_SEAL_SUFFIX)
+)
+_ALL_BITS: Final = 0xFFFFFFFF
+
+
+class Position(NamedTuple):
+    """A byte offset in the WAL segment with a sequence number; ordered."""
+
+    sequence: int
+    offset: int
+
+
+START: Final = Position(0, 0)
+
+
+def seal_name(position: Position) -> str:
+    """Return the file name of a tail seal at ``position``."""
+    return f"{position.sequence:016x}-{position.offset:016x}{_SEAL_SUFFIX}"
+
+
+def sealed_position(names: Iterable[str]) -> Position:
+    """Return the highest tail seal among file names, or ``START`` if there is none."""
+    matches = filter(None, map(_SEAL_NAME.fullmatch, names))
+    positions = [Position(int(match[1], 16), int(match[2], 16)) for match in matches]
+    return max(positions, default=START)
+
+
+def zeroed_sectors(data: bytes, offset: int) -> list[range]:
+    """
+    Return the parts of ``data`` that are all zeros within their sector.
+
+    :param offset: the file offset of ``data``, which determines sector boundaries.
+    """
+    parts = [
+        range(max(start, 0), min(start + SECTOR_BYTES, len(data)))
+        for start in range(-(offset % SECTOR_BYTES), len(data), SECTOR_BYTES)
+    ]
+    return [part for part in parts if data.count(0, part.start, part.stop) == len(part)]
+
+
+def flipped_bit(data: bytes, expected_crc: int) -> int:
+    """
+    Locate the single flipped bit that explains a CRC mismatch.
+
+    CRC-32 is linear: the mismatch depends only on the flipped bit and its distance
+    from the end. Feeding a zero byte to the mismatch moves that bit one byte toward
+    the start, so the search takes one step per byte.
+
+    :returns: 8 times the index of its byte plus its number in that byte, or -1 if no
+        single bit explains the mismatch.
+    """
+    rest = bytes(max(len(data) - 1, 0))
+    baseline = crc32(rest, crc32(b"\0"))
+    in_first_byte = {
+        crc32(rest, crc32(bytes([1 << bit]))) ^ baseline: bit for bit in range(8)
+    }
+    mismatch = crc32(data) ^ expected_crc
+    for index in range(len(data)):
+        if mismatch in in_first_byte:
+            return 8 * index + in_first_byte[mismatch]
+        mismatch = crc32(b"\0", mismatch ^ _ALL_BITS) ^ _ALL_BITS
+    return -1
+
+
+def repair_bit(data: bytes, expected_crc: int) -> bytes:
+    """Undo a single flipped bit that explains a CRC mismatch, if there is one."""
+    index, bit = divmod(flipped_bit(data, expected_crc), 8)
+    if index < 0:
+        return data
+    return data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
+
+
+def lost_a_sector(zeroed: list[range], data: bytes, expected_crc: int) -> bool:
+    """
+    Return whether zeroed sectors are the likely cause of a CRC mismatch.
+
+    Values may contain zeros, so a zeroed sector proves nothing if a flipped bit
+    elsewhere explains the mismatch.
+    """
+    if not zeroed:
+        return False
+    index = flipped_bit(data, expected_crc) // 8
+    return index < 0 or any(index in part for part in zeroed)

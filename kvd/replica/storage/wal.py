@@ -1,0 +1,289 @@
+"""The write-ahead log: one record and one sync a save, cut into segments."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kvd.base.histogram import Histogram, Peak, doubling
+from kvd.errors import InvariantViolated, StorageError
+from kvd.raft.messages import HardState
+from kvd.replica.storage.data_dir import TEMPORARY, Identity, StorageSettings
+from kvd.replica.storage.disk import DISK_FULL, AppendFile, Disk
+from kvd.replica.storage.log_state import LogState
+from kvd.replica.storage.records import (
+    EMPTY_SAVE,
+    RANDOM_BYTES,
+    SEGMENT_HEADER_BYTES,
+    RecordType,
+    Save,
+    SegmentHeader,
+    encode_record,
+    encode_save,
+    encode_segment_header,
+)
+from kvd.replica.storage.replay import Replay
+from kvd.replica.storage.segments import Segment, segment_name
+from kvd.replica.storage.tail import START, Position, seal_name
+
+FSYNC_SECONDS = doubling(0.001, 14)  # etcd's bounds
+_UNALLOCATED: Final = sys.maxsize
+
+
+class Wal:
+    """
+    The write-ahead log in append-only segments; blocking, for the worker.
+
+    ``ahead_bytes`` are allocated whenever a record does not fit into the allocated space; if
+    they are 0, the file grows with each record.
+
+    :param random_bytes: returns the given number of bytes, which no client can guess.
+    :ivar fsync_seconds: durations of the syncs after each record.
+    :ivar slowest_sync: longest duration of a sync since this was last read.
+    :ivar written_bytes: size of all records written since the log was opened.
+
+    ::
+
+        save    [allocate -] append(record) - sync
+        cut     create N+1.tmp - append(header) - sync - sync folder [- trim N]
+                - append(seal) to N - sync - rename N+1 - sync folder
+
+    A seal says that the next segment exists; from then on it must. The next one is
+    whole before that, so that no power cut leaves half of it. What is allocated and not
+    used is given back before the seal, so that only the last segment has any.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        folder: str,
+        identity: Identity,
+        settings: StorageSettings,
+        random_bytes: Callable[[int], bytes],
+        *,
+        seconds: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._disk = disk
+        self._seconds = seconds
+        self.fsync_seconds = Histogram(FSYNC_SECONDS)
+        self.slowest_sync = Peak()
+        self.written_bytes = 0
+        self._folder = folder
+        self.identity = identity
+        # A segment holds one record at least.
+        self._segment_bytes = max(settings.segment_bytes, SEGMENT_HEADER_BYTES + 1)
+        self._ahead_bytes = min(settings.ahead_bytes, self._segment_bytes)
+        # Where the file ends if space was allocated ahead, 0 if not; _UNALLOCATED if it
+        # could not be, and is not tried again in this segment.
+        self._allocated_end = 0
+        self._keep = settings.wals_keep
+        self._random_bytes = random_bytes
+        self._segments: list[Segment] = []
+        self._file: AppendFile | None = None
+        self._size = 0
+        self._salt = 0
+        self._chain = 0
+        self._released_index = 0
+        # The end of the last save that is not empty. No tail seal lies beyond it.
+        self._saved_sequence = 0
+        self._saved_offset = 0
+        self._tail_seal = START
+        self.state = LogState(HardState(), last_index=0, last_term=0)
+
+    def begin(self) -> None:
+        """
+        Begin the first segment of a new member, or of a log that begins in
+        :attr:`state`.
+        """
+        segment, salt = self._create(sequence=0, previous=0)
+        self._name(segment, salt)
+
+    def resume(self, replay: Replay) -> None:
+        """
+        Continue the log that was read.
+
+        A torn end is cut, and a new segment begins, so that nothing is ever written
+        where something lay before. Unused space is cut off, too: what will lie there
+        then is newly allocated. Nothing is added to a segment of an old format.
+        """
+        self.state = replay.state
+        self._segments = replay.segments
+        self._chain, self._salt = replay.chain, replay.salt
+        self._size = replay.size
+        path = self._segments[-1].path
+        if self._disk.size(path) > self._size:
+            self._disk.truncate(path, self._size)
+        self._file = self._disk.append_to(path)
+        # That the segment could be read does not mean that it was ever synced, and nothing may be
+        # written behind a record that is not synced.
+        self._file.sync()
+        self._note_saved()
+        if replay.torn_at >= 0 or replay.is_old:
+            self.cut()
+
+    def save(self, save: Save) -> None:
+        """Write a save; it is durable on return."""
+        if self._size >= self._segment_bytes:
+            self.cut()
+        self.state.advance(save)
+        self._write(RecordType.SAVE, encode_save(save))
+        if save is not EMPTY_SAVE:
+            self._note_saved()
+        if save.entries:
+            segment = self._segments[-1]
+            segment.max_index = max(segment.max_index, save.entries[-1].index)
+
+    @property
+    def is_tail_sealed(self) -> bool:
+        """True if the tail seal covers every save; any thread may read this."""
+        return self._tail_seal == Position(self._saved_sequence, self._saved_offset)
+
+    def seal_tail(self) -> None:
+        """
+        Record that every save so far is durable, so that it is never taken for torn.
+
+        This is one rename without an fsync. A power failure may bring back an earlier
+        seal, which is still true. On a full disk, the earlier seal stays.
+        """
+        if self.is_tail_sealed:
+            return
+        position = Position(self._saved_sequence, self._saved_offset)
+        previous = f"{self._folder}/{seal_name(self._tail_seal)}"
+        path = f"{self._folder}/{seal_name(position)}"
+        try:
+            if self._disk.exists(previous):
+                self._disk.rename(previous, path)
+            else:
+                self._disk.create(path).close()
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            return
+        self._tail_seal = position
+
+    def _note_saved(self) -> None:
+        self._saved_sequence = self._segments[-1].sequence
+        self._saved_offset = self._size
+
+    def cut(self) -> None:
+        """End this segment and begin the next."""
+        old = self._segments[-1]
+        seal, chain = self._encode(RecordType.SEAL, b"")
+        segment, salt = self._create(sequence=old.sequence + 1, previous=chain)
+        file = self._open_file()
+        self._trim(file)
+        file.append(seal)
+        file.sync()
+        file.close()
+        self._name(segment, salt)
+
+    def release(self, index: int) -> None:
+        """Allow the removal of entries up to ``index``."""
+        self._released_index = max(self._released_index, index)
+
+    def purge(self, *, is_low: bool = False) -> bool:
+        """
+        Remove the oldest segment if it may go; False if it must stay.
+
+        :param is_low: the disk has little room: keep none that is not needed.
+        """
+        keep = min(self._keep, 1) if is_low else self._keep
+        if keep == 0 or len(self._segments) <= keep:
+            return False
+        oldest = self._segments[0]
+        if oldest.max_index > self._released_index:
+            return False
+        self._disk.remove(oldest.path)
+        # Sync each removal: a power cut must not bring back a segment before a missing one.
+        self._disk.sync_folder(self._folder)
+        del self._segments[0]
+        return True
+
+    def close(self) -> None:
+        """Record a clean end; never called after a failure."""
+        self.save(EMPTY_SAVE)
+        file = self._open_file()
+        self._trim(file)
+        file.close()
+        self.seal_tail()
+        self._disk.sync_folder(self._folder)
+
+    def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
+        """Encode the next record; gives also its CRC."""
+        return encode_record(
+            salt=self._salt,
+            position=self._size,
+            type_=type_,
+            previous=self._chain,
+            body=body,
+        )
+
+    def _write(self, type_: RecordType, body: bytes) -> None:
+        data, chain = self._encode(type_, body)
+        file = self._open_file()
+        try:
+            if self._ahead_bytes and self._size + len(data) > self._allocated_end:
+                self._allocate(file, len(data) + self._ahead_bytes)
+            file.append(data)
+            began = self._seconds()
+            file.sync()
+        except OSError as error:
+            raise StorageError(
+                error.strerror or str(error),
+                path=self._segments[-1].path,
+                offset=self._size,
+            ) from error
+        seconds = self._seconds() - began
+        self.fsync_seconds.observe(seconds)
+        self.slowest_sync.observe(seconds)
+        self.written_bytes += len(data)
+        self._chain = chain
+        self._size += len(data)
+
+    def _allocate(self, file: AppendFile, size: int) -> None:
+        end = max(self._allocated_end, self._size) + size
+        self._allocated_end = end if file.allocate(size) else _UNALLOCATED
+
+    def _trim(self, file: AppendFile) -> None:
+        if self._allocated_end:
+            file.trim()
+            self._allocated_end = 0
+
+    def _create(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
+        """
+        Make a segment under its temporary name, whole and durable; gives also its salt.
+        """
+        first_index = self.state.last_index + 1
+        header = SegmentHeader(
+            member_id=self.identity.member_id,
+            cluster_id=self.identity.cluster_id,
+            sequence=sequence,
+            first_index=first_index,
+            last_term=self.state.last_term,
+            hard_state=self.state.hard_state,
+            previous=previous,
+            random=self._random_bytes(RANDOM_BYTES),
+        )
+        data, salt = encode_segment_header(header)
+        path = f"{self._folder}/{segment_name(sequence, first_index)}"
+        file = self._disk.create(path + TEMPORARY)
+        file.append(data)
+        file.sync()
+        file.close()
+        self._disk.sync_folder(self._folder)
+        return Segment(sequence, first_index, path), salt
+
+    def _name(self, segment: Segment, salt: int) -> None:
+        self._disk.rename(segment.path + TEMPORARY, segment.path)
+        self._disk.sync_folder(self._folder)
+        self._segments.append(segment)
+        self._file = self._disk.append_to(segment.path)
+        self._size = self._disk.size(segment.path)
+        self._salt = self._chain = salt
+
+    def _open_file(self) -> AppendFile:
+        if self._file is None:
+            raise InvariantViolated("the WAL is not open")
+        return self._file

@@ -1,0 +1,361 @@
+"""
+An accepted connection: checks the Hello of the member that dialled, then receives.
+"""
+
+# Twisted leaves amp and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import attrs
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.protocols import amp
+
+from kvd.errors import PeerError
+from kvd.raft.messages import InstallSnapshot, Message
+from kvd.replica.transport.commands import (
+    CHUNKS_IN_FLIGHT_MAX,
+    PIECE_BYTES_MAX,
+    Batch,
+    Hello,
+    Members,
+    Number,
+    Ping,
+    Purpose,
+    Question,
+    Received,
+    Refusal,
+    SnapshotChunk,
+    SnapshotEnd,
+    SnapshotStart,
+    Urgent,
+    Values,
+    encode_founders,
+)
+from kvd.replica.transport.message_connection import MessageConnection
+from kvd.replica.transport.message_stream import whole_batches
+from kvd.replica.transport.peer_counts import PeerCounts
+from kvd.replica.transport.send_queue import SendQueue
+from kvd.replica.transport.settings import (
+    OLDEST_VERSION,
+    PROTOCOL_VERSION,
+    PeerIdentity,
+    PeerSettings,
+)
+
+if TYPE_CHECKING:
+    from kvd.replica.transport.listener import PeerListener
+    from kvd.replica.transport.snapshot_receiver import SnapshotStream
+
+PING_SECONDS_MAX = 60.0
+
+_SNAPSHOT_RPCS = {
+    rpc.commandName for rpc in (SnapshotStart, SnapshotChunk, SnapshotEnd)
+}
+
+
+@attrs.frozen
+class HelloFields:
+    """
+    The fields of a Hello whose protocol version fits.
+
+    :ivar expected: id of the member that the sender means to reach.
+    :ivar folder_id: id of the sender's data folder; 0 if an older release did not send it.
+    :ivar expected_folder_id: id of the expected member's data folder; 0 if the sender does
+        not know it.
+    """
+
+    cluster_id: int
+    member_id: int
+    expected: int
+    purpose: Purpose
+    folder_id: int = 0
+    expected_folder_id: int = 0
+
+
+@attrs.frozen
+class HelloRejection:
+    """A refused Hello: the refusal, and its reason for the logs of both sides."""
+
+    refusal: Refusal
+    reason: str
+
+
+class AcceptedConnection(MessageConnection):
+    """
+    A connection that another member dialled, or an unknown client that claims to be
+    one.
+
+    ::
+
+        stranger -- Hello accepted --> messages | snapshot | founding -- anything wrong
+           |                                                                --> closed
+           +-- Members --> further pieces of the list of members, nothing else
+
+    :ivar member_id: id of the other member; 0 until its Hello was accepted, and no byte of
+        Raft is decoded before.
+    :ivar folder_id: id of the data folder that the Hello named.
+    :ivar process_id: random number of the other process; 0 if its Hello had none.
+    :ivar refusal: the refusal of the Hello; None if it was not refused.
+    :ivar member_list: the encoded list of members, as it was when the other side first asked
+        for it; empty if it did not.
+    """
+
+    def __init__(
+        self,
+        *,
+        clock: IReactorTime,
+        settings: PeerSettings,
+        identity: PeerIdentity,
+        listener: PeerListener,
+    ) -> None:
+        super().__init__(clock=clock, settings=settings, identity=identity)
+        self._listener = listener
+        self._incoming_snapshot: SnapshotStream | None = None
+        self._hello_call: IDelayedCall | None = None
+        self.member_id = 0
+        self.folder_id = self.process_id = 0
+        self.refusal: Refusal | None = None
+        self.member_list = b""
+
+    @property
+    def address(self) -> str:
+        """The other side's address, for the log."""
+        peer = self.transport.getPeer()
+        host = getattr(peer, "host", None)
+        return f"{host}:{peer.port}" if host is not None else str(peer)
+
+    def connectionMade(self) -> None:
+        self.transport.setTcpNoDelay(True)
+        self.transport.setTcpKeepAlive(True)
+        self.transport.registerProducer(self, True)
+        self._hello_call = self._clock.callLater(
+            self._settings.hello_seconds,
+            self.drop,
+            "timed out waiting for the peer handshake (Hello)",
+        )
+
+    def receive_boxes(self, data: bytes) -> None:
+        # Nearly all boxes are batches. Where a box begins, whole batches are cut out here, at
+        # a fifth of the cost of Twisted's parser, which gets the rest.
+        if self.member_id and self.state == "init" and not self.recvd:
+            pieces, data = whole_batches(data)
+            for piece in pieces:
+                self.piece_received(piece)
+                if self.closed:
+                    return
+        if data:
+            super().receive_boxes(data)
+
+    def command_received(self, name: bytes, box: amp.AmpBox) -> None:
+        if not self.member_id:
+            is_hello = name == Hello.commandName and not self.member_list
+            if amp.ASK not in box or not (is_hello or name == Members.commandName):
+                raise PeerError(
+                    "expected a peer handshake (Hello), but received another command"
+                )
+            self.dispatch(box)
+        elif name == Batch.commandName:
+            self.piece_received(box.get(b"piece", b""))
+        elif name == Urgent.commandName:
+            self.urgent_received(box.get(b"message", b""))
+        elif name == Received.commandName and self.send_queue is not None:
+            pass  # it only shows that the connection works
+        elif name in (Ping.commandName, Question.commandName) or (
+            name in _SNAPSHOT_RPCS and self.purpose is Purpose.SNAPSHOT
+        ):
+            self.dispatch(box)
+        else:
+            raise PeerError(
+                "the peer sent a command that is not valid on this connection"
+            )
+
+    @Ping.responder
+    def _ping_received(self) -> Values:
+        self.count_unread()
+        return {}
+
+    # -- Hello ---------------------------------------------------------------------
+
+    def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
+        """
+        Reject a stranger without a common protocol version before parsing its request.
+
+        Only ``newest`` and ``oldest`` are guaranteed to have the same form in every
+        version.
+        """
+        if self.member_id:
+            return super().dispatchCommand(box)
+        newest = Number().fromString(box.get(b"newest", b""))
+        oldest = Number().fromString(box.get(b"oldest", b""))
+        if min(newest, PROTOCOL_VERSION) >= max(oldest, OLDEST_VERSION):
+            return super().dispatchCommand(box)
+        reason = (
+            f"no common peer protocol version: {oldest} to {newest} offered, "
+            f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported"
+        )
+        if box[amp.COMMAND] == Hello.commandName:
+            rejection = self._refuse(HelloRejection(Refusal.VERSION, reason))
+            return succeed(Hello.makeResponse(rejection, self))
+        self.after_dispatch(partial(self.finish, reason))
+        empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
+        return succeed(Members.makeResponse(empty, self))
+
+    @Hello.responder
+    def _hello_received(self, **values: Any) -> Values:  # noqa: ANN401 -- see Values
+        try:
+            purpose = Purpose(values["purpose"])
+        except ValueError:
+            raise PeerError(
+                "the peer handshake requested an unknown connection type"
+            ) from None
+        hello = HelloFields(
+            cluster_id=values["cluster"],
+            member_id=values["member"],
+            expected=values["expected"],
+            purpose=purpose,
+            folder_id=values["folder"] or 0,
+            expected_folder_id=values["expected_folder"] or 0,
+        )
+        problem = self._listener.check_hello(hello)
+        if problem is not None:
+            return self._refuse(problem)
+        self._end_hello()
+        self.member_id = hello.member_id
+        self.folder_id = hello.folder_id
+        self.process_id = values["process"] or 0
+        self.purpose = purpose
+        self.version = min(values["newest"], PROTOCOL_VERSION)
+        if purpose is Purpose.MESSAGES:
+            self.send_queue = SendQueue(
+                self,
+                member_id=hello.member_id,
+                settings=self._settings,
+                counts=PeerCounts(),
+            )
+        self.start_ticks(
+            min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
+            # One more silent ping than the dialler allows, so that it notices first and says why.
+            self._settings.silent_pings_max + 1,
+        )
+        # The listener may send Raft messages at once. They must follow the response.
+        self.after_dispatch(partial(self._listener.hello_accepted, self))
+        return self._hello_response(self.version)
+
+    def _refuse(self, problem: HelloRejection) -> Values:
+        self.refusal = problem.refusal
+        self.after_dispatch(partial(self.finish, problem.reason))
+        return self._hello_response(PROTOCOL_VERSION, problem)
+
+    def _hello_response(
+        self, version: int, problem: HelloRejection | None = None
+    ) -> Values:
+        """
+        Build the response to a Hello. Only a member learns the data directory ID, since
+        that ID identifies this member.
+        """
+        founding: dict[str, object] = {}
+        if problem is None and self.purpose is Purpose.FOUNDING:
+            state = self._listener.founder_state()
+            ids = encode_founders(state.founders.folder_ids)
+            # An older release takes each answer with ``founders`` for "it has begun".
+            founding = {"founders": ids} if state.begun else {"known": ids}
+            founding["level"] = state.founders.feature_level
+        return {
+            "version": version,
+            "cluster": self._identity.cluster_id,
+            "member": self._identity.member_id,
+            "refusal": problem.refusal.value if problem is not None else b"",
+            "reason": problem.reason if problem is not None else "",
+            "folder": self._identity.folder_id if problem is None else None,
+            **founding,
+        }
+
+    def _end_hello(self) -> None:
+        if self._hello_call is not None and self._hello_call.active():
+            self._hello_call.cancel()
+
+    # -- requests for the list of members ------------------------------------------
+
+    @Members.responder
+    def _members_requested(self, newest: int, start: int, **_: int) -> Values:
+        """
+        Send a piece of the list of members; the connection still counts as a
+        stranger's.
+        """
+        if not self.member_list:
+            self.member_list = self._listener.facts()
+        if start >= len(self.member_list):
+            raise PeerError(
+                "the peer requested an offset past the end of the member list"
+            )
+        return {
+            "version": min(newest, PROTOCOL_VERSION),
+            "size": len(self.member_list),
+            "piece": self.member_list[start : start + PIECE_BYTES_MAX],
+        }
+
+    # -- messages ------------------------------------------------------------------
+
+    def other_member(self) -> int:
+        return self.member_id
+
+    def message_received(self, message: Message) -> None:
+        self._listener.message_received(self, message)
+
+    def question_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+        return self._listener.question_received(self, kind, body)
+
+    def tell(self, command: type[amp.Command], **arguments: object) -> None:
+        if command is Received:
+            self.count_unread()
+        super().tell(command, **arguments)
+
+    # -- snapshots -----------------------------------------------------------------
+
+    @SnapshotStart.responder
+    def _snapshot_started(self, message: bytes, size: int) -> Values:
+        if self._incoming_snapshot is not None:
+            raise PeerError("the peer started a second snapshot on the same connection")
+        decoded = self.decoded(message)
+        if not isinstance(decoded, InstallSnapshot):
+            raise PeerError(
+                "the snapshot transfer did not start with an InstallSnapshot message"
+            )
+        self._incoming_snapshot = self._listener.snapshot_offered(self, decoded, size)
+        return {"window": CHUNKS_IN_FLIGHT_MAX}
+
+    @SnapshotChunk.responder
+    def _snapshot_chunk_received(self, content: bytes) -> Deferred[Values]:
+        response: Deferred[Values] = Deferred()
+        # The stream may decline the chunk and close the connection in one step.
+        self.after_dispatch(partial(self._snapshot().chunk, content, response))
+        return response
+
+    @SnapshotEnd.responder
+    def _snapshot_ended(self, checksum: bytes) -> Deferred[Values]:
+        response: Deferred[Values] = Deferred()
+        self.after_dispatch(partial(self._snapshot().end, checksum, response))
+        return response
+
+    def _snapshot(self) -> SnapshotStream:
+        if self._incoming_snapshot is None:
+            raise PeerError(
+                "the peer sent snapshot data before starting a snapshot transfer"
+            )
+        return self._incoming_snapshot
+
+    # -- ends ----------------------------------------------------------------------
+
+    def pauseProducing(self) -> None:
+        if self.send_queue is None:
+            self.drop("the peer is not reading its responses")
+        super().pauseProducing()
+
+    def connection_closed(self, why: str) -> None:
+        self._end_hello()
+        self._listener.connection_ended(self, why)

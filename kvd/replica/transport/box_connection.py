@@ -1,0 +1,294 @@
+"""The base of all peer connections: AMP with limits, timeouts and orderly closing."""
+
+# Twisted leaves amp and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.protocol import connectionDone
+from twisted.logger import Logger
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvd.errors import PeerError
+from kvd.replica.transport.commands import DECLINED, Values
+from kvd.replica.transport.settings import PeerSettings
+
+BOX_KEYS_MAX = 64
+"""
+Maximum number of keys in one box. A Hello of ours has twelve; later releases may add some, and
+members of this one must still read it.
+"""
+
+BOX_BYTES_MAX = 64 << 10
+"""Maximum size of a box's values before its last value; any single value is smaller."""
+
+REQUESTS_PER_READ_MAX = 256
+"""
+Maximum number of requests in one read, which bounds the CPU time that a read takes.
+A correct peer never has more in flight than a window of snapshot chunks and a ping.
+"""
+
+REASON_CHARACTERS_MAX = 300
+
+_log = Logger()
+
+_HTTP = "received HTTP on the peer port; clients must connect to listen-client-urls"
+# Other protocols by their first two bytes, which stand where a box has a key's length.
+_OTHER_PROTOCOLS = {
+    **dict.fromkeys((b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), _HTTP),
+    b"\x16\x03": "received a TLS handshake, but this URL in listen-peer-urls uses http",
+}
+
+
+def printable(reason: str) -> str:
+    """Make another member's text fit for a line of the log."""
+    return "".join(
+        sign if sign.isprintable() else "?" for sign in reason[:REASON_CHARACTERS_MAX]
+    )
+
+
+class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator):
+    """
+    An AMP connection to a peer that is not trusted to follow the protocol.
+
+    RPCs use ``callRemote`` and responders. The class combines the same parts as
+    ``amp.AMP``, but omits its ``StartTLS`` responder and its log lines. A protocol
+    violation is a :class:`PeerError`, which drops this connection without a traceback.
+    A responder raises ``Declined`` to fail one RPC and keep the connection. Nothing is
+    sent or delivered once the connection is ``closed``.
+    """
+
+    transport: Any  # TCP, TLS or a test's; their common interface is not declared
+
+    def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
+        amp.BinaryBoxProtocol.__init__(self, boxReceiver=self)
+        amp.BoxDispatcher.__init__(self, locator=self)
+        self._clock = clock
+        self._settings = settings
+        self._box_keys = self._box_bytes = 0  # of the box that is being parsed
+        self._requests_in_read = 0
+        self._after_dispatch: Callable[[], object] | None = None
+        self._tick_call: IDelayedCall | None = None
+        self._abort_call: IDelayedCall | None = None
+        self._silent_ticks = 0
+        self._end_waiters: list[Deferred[None]] = []
+        self._lost = False
+        self.closed = False
+        self.close_reason = ""
+        self.bytes_received = 0
+
+    # -- for the subclasses ------------------------------------------------
+
+    def command_received(self, name: bytes, box: amp.AmpBox) -> None:
+        """
+        Handle a one-way message, or pass an RPC to :meth:`dispatch`.
+
+        :raises PeerError: the command is not valid in the connection's state.
+        """
+        raise NotImplementedError
+
+    def connection_closed(self, why: str) -> None:
+        """Called once when the stream has ended, for whatever reason."""
+        raise NotImplementedError
+
+    def tick(self) -> None:
+        """
+        Called after each interval of :meth:`start_ticks` while the other side lives.
+        """
+
+    # -- sending -------------------------------------------------------------------
+
+    def callRemote(
+        self, commandType: type[amp.Command], *args: object, **arguments: object
+    ) -> Deferred[Values]:
+        """Make an RPC, which fails with :class:`PeerError` if the connection closes."""
+        if self.closed:
+            return fail(PeerError(self.close_reason))
+        response: Deferred[Values] = super().callRemote(commandType, *args, **arguments)
+        return response
+
+    def tell(self, command: type[amp.Command], **arguments: object) -> None:
+        """Send a one-way message of the replication path."""
+        box = command.makeArguments(arguments, self)
+        box[amp.COMMAND] = command.commandName
+        self.sendBox(box)
+
+    def sendBox(self, box: amp.AmpBox) -> None:
+        if not self.closed:
+            super().sendBox(box)
+
+    # -- receiving -----------------------------------------------------------------
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.closed:
+            return
+        self._silent_ticks = 0
+        self._requests_in_read = 0
+        self.bytes_received += len(data)
+        try:
+            self.receive_boxes(data)
+        except PeerError as problem:
+            self.drop(str(problem))
+
+    def receive_boxes(self, data: bytes) -> None:
+        """
+        Cut boxes out of received data; a subclass may have a shorter way for some.
+        """
+        super().dataReceived(data)
+
+    def proto_init(self, string: bytes) -> str:
+        self._box_keys = self._box_bytes = 0
+        return str(super().proto_init(string))
+
+    def proto_key(self, string: bytes) -> str:
+        if string and self._box_keys >= BOX_KEYS_MAX:
+            raise PeerError("an AMP message from the peer has too many keys")
+        if string and self._box_bytes > BOX_BYTES_MAX:
+            raise PeerError("an AMP message from the peer is too large")
+        return str(super().proto_key(string))
+
+    def proto_value(self, string: bytes) -> str:
+        self._box_keys += 1
+        self._box_bytes += len(string)
+        return str(super().proto_value(string))
+
+    def lengthLimitExceeded(self, length: int) -> None:
+        raise PeerError(
+            _OTHER_PROTOCOLS.get(length.to_bytes(2, "big"))
+            or f"an AMP key from the peer is too long: {length} bytes"
+        )
+
+    def ampBoxReceived(self, box: amp.AmpBox) -> None:
+        if self.closed:
+            return
+        if amp.COMMAND in box and amp.ANSWER not in box and amp.ERROR not in box:
+            self.command_received(box[amp.COMMAND], box)
+            return
+        if amp.ERROR in box:
+            # AMP requires both fields, and the description ends up in the server log.
+            why = box.get(amp.ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
+            why = printable(why) or "the peer returned an error without a description"
+            box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
+        try:
+            super().ampBoxReceived(box)
+        except (KeyError, amp.NoEmptyBoxes):  # an unknown tag, or none
+            raise PeerError(
+                "an AMP message from the peer is neither a command nor a response to "
+                "one"
+            ) from None
+
+    def dispatch(self, box: amp.AmpBox) -> None:
+        """
+        Pass an RPC to its responder, whose result AMP sends as the response.
+
+        :raises PeerError: the request has no tag, or too many arrived at once.
+        """
+        if amp.ASK not in box:
+            raise PeerError("the peer sent a command without a request tag")
+        self._requests_in_read += 1
+        if self._requests_in_read > REQUESTS_PER_READ_MAX:
+            raise PeerError("the peer sent too many requests at once")
+        super().ampBoxReceived(box)
+        action, self._after_dispatch = self._after_dispatch, None
+        if action is not None:
+            action()
+
+    def after_dispatch(self, action: Callable[[], object]) -> None:
+        """
+        Run an action as soon as AMP has taken the current responder's result.
+
+        A responder uses this for anything that must not overtake its response, such as
+        closing the connection.
+        """
+        self._after_dispatch = action
+
+    def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
+        response: Deferred[amp.AmpBox] = super().dispatchCommand(box)
+        return response.addErrback(self._responder_failed)
+
+    def _responder_failed(self, failure: Failure) -> amp.AmpBox:
+        if failure.check(amp.RemoteAmpError):  # declined
+            failure.raiseException()
+        if not failure.check(PeerError):
+            _log.failure("internal error while serving a peer's RPC", failure)
+        self.drop(failure.getErrorMessage())
+        return amp.AmpBox()  # never sent
+
+    def unhandledError(self, failure: Failure) -> Failure:  # type: ignore[override]  # an errback
+        """
+        Leave a failed RPC's error in its Deferred.
+
+        AMP would replace it with None, and a caller that pipelines requests and awaits
+        them later would take the error for an acknowledgment.
+        """
+        return failure
+
+    # -- silence -------------------------------------------------------------------
+
+    def start_ticks(self, interval_seconds: float, silent_max: int) -> None:
+        """Call :meth:`tick` regularly; drop after ``silent_max`` without a byte."""
+        self._silent_ticks = 0
+
+        def passed() -> None:
+            self._silent_ticks += 1
+            if self._silent_ticks > silent_max:
+                self.drop(
+                    f"nothing received for {silent_max * interval_seconds:g} seconds"
+                )
+                return
+            self._tick_call = self._clock.callLater(interval_seconds, passed)
+            self.tick()
+
+        self._tick_call = self._clock.callLater(interval_seconds, passed)
+
+    # -- ends ----------------------------------------------------------------------
+
+    def drop(self, why: str) -> None:
+        """End at once; what was not sent yet is lost."""
+        if not self.closed:
+            self._close(why)
+        self.transport.abortConnection()
+
+    def finish(self, why: str) -> Deferred[None]:
+        """End after what was written has left, within ``close_seconds``; fires then."""
+        ended: Deferred[None] = Deferred()
+        if self._lost:
+            ended.callback(None)
+            return ended
+        self._end_waiters.append(ended)
+        if self.closed:
+            return ended
+        self._close(why)
+        self._abort_call = self._clock.callLater(
+            self._settings.close_seconds, self.transport.abortConnection
+        )
+        self.transport.loseConnection()
+        return ended
+
+    def _close(self, why: str) -> None:
+        self.closed = True
+        self.close_reason = why
+        if self._tick_call is not None and self._tick_call.active():
+            self._tick_call.cancel()
+        # A registered producer would keep the transport from ever closing.
+        self.transport.unregisterProducer()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._lost:
+            return
+        if not self.closed:
+            self._close(f"connection lost: {reason.getErrorMessage()}")
+        if self._abort_call is not None and self._abort_call.active():
+            self._abort_call.cancel()
+        self._lost = True
+        self.connection_closed(self.close_reason)
+        self.failAllOutgoing(PeerError(self.close_reason))
+        waiters, self._end_waiters = self._end_waiters, []
+        for waiter in waiters:
+            waiter.callback(None)

@@ -1,0 +1,132 @@
+"""
+The peer port of a founding member without data: exchanges its state with the other
+founders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.completion import completion_of
+from kvd.errors import NOTHING_HERE, DataLost, PeerError
+from kvd.replica.node.interfaces import Persistence
+from kvd.replica.transport.commands import Purpose, Refusal
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.dialled_connection import Dialler, HelloRefused
+from kvd.replica.transport.listener import PeerListener
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.folders import UNKNOWN, FolderIds, Founders, FounderState
+from kvd.store.membership.machine import ClusterMachine
+
+_LOST: Final = {
+    Refusal.BOOTSTRAPPED: NOTHING_HERE,
+    Refusal.REMOVED: (
+        "; add the member again if you have not yet done so, then start it with "
+        "initial-cluster-state: existing (docs/clusters.rst, Replacing a dead member)"
+    ),
+}
+
+
+class FoundingTransport:
+    """
+    Asks the other founders for their state over AMP and answers their requests, until a
+    member may begin.
+
+    :param urls: the peer URLs of all founding members, by id.
+    :ivar factory: makes the protocols of the connections that other members dial.
+    """
+
+    def __init__(
+        self,
+        *,
+        connect: Connect,
+        clock: IReactorTime,
+        identity: PeerIdentity,
+        urls: Mapping[int, tuple[str, ...]],
+        founders: Founders,
+        persistence: Persistence,
+    ) -> None:
+        self._connect = connect
+        self._clock = clock
+        self._urls = urls
+        self._folders = FolderIds(
+            founders=founders,
+            begun=False,
+            own_id=identity.member_id,
+            cluster=ClusterMachine(),
+        )
+        settings = PeerSettings()
+        facts = ClusterFacts(identity.cluster_id, "", ())
+        self._listener = PeerListener(
+            clock=clock,
+            settings=settings,
+            identity=identity,
+            snapshot_receiver=SnapshotReceiver(
+                persistence=persistence,
+                delivered=lambda _: None,
+                clock=clock,
+                settings=settings,
+            ),
+            peers={},
+            is_removed=lambda _: False,
+            may_go=lambda: False,
+            folders=self._folders,
+            may_lead=lambda _: False,
+            facts=lambda: facts,
+            deliver=lambda _: None,
+        )
+        self.factory = self._listener.factory
+
+    def tell(self, founders: Founders) -> None:
+        """Tell the others these founders from now on, this member's folder among them."""
+        identity = self._listener.identity
+        folder_id = founders.folder_ids[identity.member_id]
+        self._listener.identity = attrs.evolve(identity, folder_id=folder_id)
+        self._folders.founders = founders
+
+    def start(self) -> None:
+        """Accept connections from now on."""
+        self._listener.start()
+
+    def stop(self) -> Deferred[None]:
+        """Accept no more connections; fires when all have ended."""
+        return completion_of(DeferredList(self._listener.stop()))
+
+    def ask(self, member_id: int) -> Deferred[FounderState]:
+        """
+        Fetch the state of another founder; see
+        :class:`kvd.server.bootstrap.founding.Founding`.
+        """
+        return Deferred.fromCoroutine(self._ask(member_id))
+
+    async def _ask(self, member_id: int) -> FounderState:
+        problems: list[str] = []
+        dialler = Dialler(
+            connect=self._connect,
+            clock=self._clock,
+            settings=PeerSettings(),
+            identity=self._listener.identity,
+            folder_of=lambda _: UNKNOWN,
+        )
+        for url in self._urls[member_id]:
+            try:
+                connection = await dialler.dial(
+                    url, expected=member_id, purpose=Purpose.FOUNDING
+                )
+            except HelloRefused as refused:
+                if refused.refusal in _LOST:
+                    raise DataLost(f"{refused}{_LOST[refused.refusal]}") from None
+                problems.append(str(refused))
+            except PeerError as problem:
+                problems.append(str(problem))
+            else:
+                connection.drop("the request completed")
+                return connection.founder_state
+        raise PeerError("; ".join(problems))

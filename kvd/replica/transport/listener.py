@@ -1,0 +1,399 @@
+"""The peer port: checks and keeps the connections that other members dial."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import attrs
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.protocol import Factory
+from twisted.logger import Logger
+
+from kvd.errors import PeerError
+from kvd.raft.messages import NOBODY, InstallSnapshot, Message
+from kvd.replica.transport.accepted_connection import (
+    AcceptedConnection,
+    HelloFields,
+    HelloRejection,
+)
+from kvd.replica.transport.commands import OTHER_FOLDER, Purpose, Refusal
+from kvd.replica.transport.peer import Peer
+from kvd.replica.transport.send_queue import SendQueue
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from kvd.replica.transport.snapshot_receiver import SnapshotReceiver, SnapshotStream
+from kvd.store.membership.facts import ClusterFacts, encode_facts
+from kvd.store.membership.folders import UNKNOWN, FolderIds, FounderState
+
+REFUSAL_SECONDS = 60.0
+"""Time between two log lines with the same reason for a refused Hello."""
+
+REFUSALS_REMEMBERED_MAX = 256
+
+RETURNS_MAX = 2
+"""
+Number of times that a process may connect again after another one has taken its place, without
+being taken for a copy: connections that it made before may arrive late.
+"""
+
+RETURNS_LOGGED = 100
+"""Number of times that two copies take each other's place between two log lines about it."""
+
+REMOTES_MAX = 16
+"""Maximum number of connected members that our list of members does not have."""
+
+
+class PeerFactory(Factory):
+    """Makes the protocol of each accepted connection; the service listens with it."""
+
+    noisy = False
+
+    def __init__(self, accept: Callable[[], AcceptedConnection | None]) -> None:
+        self._accept = accept
+
+    def buildProtocol(self, addr: IAddress | None) -> AcceptedConnection | None:  # noqa: ARG002 -- Twisted's
+        return self._accept()
+
+
+@attrs.define(kw_only=True, eq=False, slots=False)
+class PeerListener:
+    """
+    Accepts connections of other members and decides which of them may stay.
+
+    :param peers: the other members as known at the moment; the owner changes it.
+    :ivar identity: identity of this member; a founder gets its folder id late.
+    :param is_removed: returns true if a member of this id was removed from the cluster.
+    :param folders: ids of the members' data folders, by which members are recognised.
+    :param may_go: returns true if removed members are not needed any more.
+    :param may_lead: returns true if an unknown member could be our leader, because we hear no
+        other.
+    :param facts: returns the list of members, for any process that asks.
+    :param deliver: takes each message of an accepted member.
+    :param answer: answers each question of a member; None: questions are declined.
+    :param bootstrapped: called when we know of no peer, and one dials us as the owner of
+        another data folder; None: that is found out elsewhere.
+    """
+
+    _log = Logger()
+
+    _clock: IReactorTime
+    _settings: PeerSettings
+    identity: PeerIdentity
+    _snapshot_receiver: SnapshotReceiver
+    _peers: Mapping[int, Peer]
+    _is_removed: Callable[[int], bool]
+    _may_go: Callable[[], bool]
+    _folders: FolderIds
+    _may_lead: Callable[[int], bool]
+    _facts: Callable[[], ClusterFacts]
+    _deliver: Callable[[Message], None]
+    _answer: Callable[[bytes, bytes], Deferred[bytes]] | None = None
+    _bootstrapped: Callable[[str], None] | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self._running = False
+        self._accepted: set[AcceptedConnection] = set()
+        self._strangers: dict[AcceptedConnection, None] = {}
+        self._incoming: dict[int, AcceptedConnection] = {}
+        self._remotes: set[int] = set()  # connected members that are not in _peers
+        # For each member: its last processes, the present one at the end, and the number of
+        # times that one has come back.
+        self._processes: dict[int, tuple[list[int], int]] = {}
+        self._refusals_logged: dict[str, float] = {}
+        self._received_bytes: dict[int, int] = {}  # on connections that have ended
+        self.factory = PeerFactory(self._accept)
+
+    def start(self) -> None:
+        """Accept from now on."""
+        self._running = True
+
+    def stop(self) -> list[Deferred[None]]:
+        """Accept no more; returns a Deferred for the end of each connection."""
+        self._running = False
+        return [
+            each.finish("this member is stopping") for each in tuple(self._accepted)
+        ]
+
+    def received_bytes(self, member_id: int) -> int:
+        """Bytes received from this member since the start."""
+        return self._received_bytes.get(member_id, 0) + sum(
+            connection.bytes_received
+            for connection in self._accepted
+            if connection.member_id == member_id
+        )
+
+    def forget(self, member_id: int) -> None:
+        """End the connections of a member that was removed."""
+        self._received_bytes.pop(member_id, None)
+        self._processes.pop(member_id, None)
+        for connection in tuple(self._accepted):
+            if connection.member_id == member_id:
+                connection.finish("the peer is no longer a member")
+
+    def _accept(self) -> AcceptedConnection | None:
+        if not self._running:
+            return None
+        if len(self._strangers) >= self._settings.strangers_max:
+            oldest = next(iter(self._strangers))
+            del self._strangers[oldest]
+            oldest.drop("too many connections are waiting for a peer handshake (Hello)")
+        connection = AcceptedConnection(
+            clock=self._clock,
+            settings=self._settings,
+            identity=self.identity,
+            listener=self,
+        )
+        self._strangers[connection] = None
+        self._accepted.add(connection)
+        return connection
+
+    def check_hello(self, hello: HelloFields) -> HelloRejection | None:
+        """
+        Check a Hello before anything else is read; None if the sender may talk to us.
+        """
+        ours = self.identity
+        if hello.cluster_id != ours.cluster_id:
+            return HelloRejection(
+                Refusal.OTHER_CLUSTER,
+                f"cluster ID mismatch: member {hello.member_id:x} of cluster "
+                f"{hello.cluster_id:x} tried to connect to cluster {ours.cluster_id:x}",
+            )
+        if hello.expected != ours.member_id or hello.member_id in {
+            ours.member_id,
+            NOBODY,
+        }:
+            return HelloRejection(
+                Refusal.OTHER_MEMBER,
+                f"member ID mismatch: member {hello.member_id:x} expected member "
+                f"{hello.expected:x} but reached {ours.member_id:x}",
+            )
+        if (
+            not self._peers
+            and self._bootstrapped is not None
+            and hello.expected_folder_id not in {UNKNOWN, ours.folder_id}
+        ):
+            # We know no member that we could dial, and that would refuse us for this.
+            self._bootstrapped(_lost_data(ours.member_id))
+        if self._is_removed(hello.member_id):
+            if self._may_go():
+                return HelloRejection(
+                    Refusal.REMOVED,
+                    f"member {hello.member_id:x} was removed from the cluster",
+                )
+            if hello.member_id not in self._peers or hello.purpose is Purpose.FOUNDING:
+                return self._stranger(hello)
+        if self._has_lost_its_data(hello):
+            return HelloRejection(
+                Refusal.BOOTSTRAPPED,
+                _lost_data(hello.member_id),
+            )
+        if hello.purpose is Purpose.FOUNDING:
+            return None
+        peer = self._peers.get(hello.member_id)
+        if self._is_recognised(hello) and (peer is not None or self._is_remote(hello)):
+            return None
+        if peer is not None:
+            peer.dial_now()  # we connect to it instead
+        return self._stranger(hello)
+
+    def _stranger(self, hello: HelloFields) -> HelloRejection:
+        return HelloRejection(
+            Refusal.STRANGER,
+            f"member {hello.member_id:x} is not yet known to member "
+            f"{self.identity.member_id:x}",
+        )
+
+    def _has_lost_its_data(self, hello: HelloFields) -> bool:
+        """True if the sender has another data folder than the one that took part."""
+        if hello.purpose is Purpose.FOUNDING:
+            return not self._folders.may_begin(hello.member_id, hello.folder_id)
+        return self._is_other_folder(hello.member_id, hello.folder_id)
+
+    def _is_other_folder(self, member_id: int, folder_id: int) -> bool:
+        return self._folders.of(member_id) not in {UNKNOWN, folder_id}
+
+    def _is_recognised(self, hello: HelloFields) -> bool:
+        """
+        True if the sender's data folder is known here, or the sender knows ours.
+
+        Of two members the one that has applied more of the log knows the other's folder,
+        so that one of them can always connect, and both talk on that connection. Before
+        we have published ours no member can know it.
+        """
+        ours = self.identity
+        return (
+            self._folders.of(hello.member_id) != UNKNOWN
+            or hello.expected_folder_id == ours.folder_id
+            or self._folders.published(ours.member_id) == UNKNOWN
+        )
+
+    def _is_remote(self, hello: HelloFields) -> bool:
+        """
+        True if the sender may be a member that was added later than our log tells.
+
+        Such a member is heard only while we have no other leader: that one would send us the
+        whole list of members.
+        """
+        known = hello.member_id in self._remotes
+        return known or (
+            hello.purpose is Purpose.MESSAGES
+            and len(self._remotes) < REMOTES_MAX
+            and self._may_lead(hello.member_id)
+        )
+
+    def incoming(self, member_id: int) -> AcceptedConnection | None:
+        """The connection on which this member talks to us, None without one."""
+        connection = self._incoming.get(member_id)
+        return None if connection is None or connection.closed else connection
+
+    def reply_queue(self, member_id: int) -> SendQueue | None:
+        """The send queue of the connection on which this member talks to us, or None."""
+        connection = self.incoming(member_id)
+        return None if connection is None else connection.send_queue
+
+    def peers_changed(self) -> None:
+        """Check all connections again after the list of members has changed."""
+        self._remotes -= self._peers.keys()
+        for member_id in tuple(self._remotes):
+            if self._is_removed(member_id):
+                self.forget(member_id)
+        for connection in tuple(self._accepted):
+            if self._is_other_folder(connection.member_id, connection.folder_id):
+                connection.drop(OTHER_FOLDER)
+
+    def founder_state(self) -> FounderState:
+        """The founders as we know them, for one that asks whether it may begin."""
+        return FounderState(self._folders.founders, self._folders.begun)
+
+    def facts(self) -> bytes:
+        """The encoded list of members, for a process that is no member."""
+        return encode_facts(self._facts())
+
+    def hello_accepted(self, connection: AcceptedConnection) -> None:
+        """
+        Register a connection whose Hello was accepted; it replaces an older one of the
+        same member.
+        """
+        self._strangers.pop(connection, None)
+        if connection.purpose is Purpose.MESSAGES:
+            before = self._incoming.get(connection.member_id)
+            self._incoming[connection.member_id] = connection
+            if before is not None:
+                before.drop("replaced by a newer connection from the same member")
+                self._look_for_copies(before, connection)
+            peer = self._peers.get(connection.member_id)
+            if peer is None:
+                self._remotes.add(connection.member_id)
+                self._log.info(
+                    "accepted a connection from member {member_id:x} at {address}, "
+                    "which is not yet in this member's member list",
+                    member_id=connection.member_id,
+                    address=connection.address,
+                )
+                return
+            if connection.send_queue is not None:
+                connection.send_queue.counts = peer.counts
+            peer.dial_now()
+
+    def _look_for_copies(
+        self, before: AcceptedConnection, connection: AcceptedConnection
+    ) -> None:
+        """
+        Log that a data folder was copied and runs twice.
+
+        A process that has ended never connects again. Two that run as one member take each
+        other's place for ever.
+        """
+        member_id, process_id = connection.member_id, connection.process_id
+        if not process_id or process_id == before.process_id:
+            return
+        earlier, returns = self._processes.get(member_id, ([before.process_id], 0))
+        returns += process_id in earlier
+        others = [other for other in earlier if other != process_id]
+        self._processes[member_id] = [*others[-1:], process_id], returns
+        if returns % RETURNS_LOGGED == RETURNS_MAX + 1:
+            self._log.error(
+                "member {member_id:x} is running twice, at {before} and at {address}; "
+                "one uses a copy of the other's data directory. Stop both, remove the "
+                "member and add it again (docs/clusters.rst, Replacing a lost disk)",
+                member_id=member_id,
+                before=before.address,
+                address=connection.address,
+            )
+
+    def message_received(
+        self, connection: AcceptedConnection, message: Message
+    ) -> None:
+        """Deliver a message of a known member, addressed to us."""
+        if connection.member_id in self._peers or connection.member_id in self._remotes:
+            self._deliver(message)
+
+    def question_received(
+        self, connection: AcceptedConnection, kind: bytes, body: bytes
+    ) -> Deferred[bytes]:
+        """Answer a question of a known member."""
+        if self._answer is None or connection.member_id not in self._peers:
+            return fail(PeerError("the sender is not a known member"))
+        return self._answer(kind, body)
+
+    def snapshot_offered(
+        self, connection: AcceptedConnection, message: InstallSnapshot, size: int
+    ) -> SnapshotStream:
+        """Begin to receive a member's snapshot."""
+        return self._snapshot_receiver.offered(connection, message, size)
+
+    def connection_ended(self, connection: AcceptedConnection, why: str) -> None:
+        """Forget an accepted connection that has ended."""
+        self._accepted.discard(connection)
+        if connection.member_id in self._peers:
+            earlier_bytes = self._received_bytes.get(connection.member_id, 0)
+            self._received_bytes[connection.member_id] = (
+                earlier_bytes + connection.bytes_received
+            )
+        stranger = connection in self._strangers
+        self._strangers.pop(connection, None)
+        self._snapshot_receiver.ended(connection, why)
+        if self._incoming.get(connection.member_id) is connection:
+            del self._incoming[connection.member_id]
+            self._remotes.discard(connection.member_id)
+            if connection.member_id not in self._peers:
+                self._processes.pop(connection.member_id, None)
+        if not self._running or connection.purpose is Purpose.FOUNDING:
+            return
+        if stranger:
+            if connection.bytes_received and not connection.member_list:
+                self._log_refusal(connection, why)
+            return
+        self._log.info(
+            "connection from member {member_id:x} at {address} closed: {why}",
+            member_id=connection.member_id,
+            address=connection.address,
+            why=why,
+        )
+
+    def _log_refusal(self, connection: AcceptedConnection, why: str) -> None:
+        """
+        Log a refused connection and the reason, each reason once in a while.
+
+        A member that is unknown here is usually known a moment later, as at each
+        founding. So its refusal is a warning only if it still tries much later.
+        """
+        now = self._clock.seconds()
+        is_new = why not in self._refusals_logged and (
+            connection.refusal is Refusal.STRANGER
+        )
+        if now - self._refusals_logged.get(why, -REFUSAL_SECONDS) < REFUSAL_SECONDS:
+            return
+        if len(self._refusals_logged) >= REFUSALS_REMEMBERED_MAX:
+            del self._refusals_logged[next(iter(self._refusals_logged))]
+        self._refusals_logged[why] = now
+        log = self._log.info if is_new else self._log.warn
+        log(
+            "rejected a peer connection from {address}: {why}",
+            address=connection.address,
+            why=why,
+        )
+
+
+def _lost_data(member_id: int) -> str:
+    return f"member {member_id:x} has already been bootstrapped"

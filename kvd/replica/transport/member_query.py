@@ -1,0 +1,133 @@
+"""Fetches the list of members from a cluster, for a process that is no member."""
+
+# Twisted leaves amp and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.protocols import amp
+
+from kvd.errors import PeerError, RequestError
+from kvd.replica.transport.box_connection import BoxConnection
+from kvd.replica.transport.commands import FACTS_BYTES_MAX, Members, Values
+from kvd.replica.transport.connector import Connect, dial
+from kvd.replica.transport.settings import (
+    OLDEST_VERSION,
+    PROTOCOL_VERSION,
+    PeerSettings,
+)
+from kvd.store.membership.facts import ClusterFacts, decode_facts
+
+ASK_SECONDS: Final = 3.0
+"""Time limit for one URL: to connect, and for the whole answer."""
+
+
+async def ask_members(
+    connect: Connect,
+    clock: IReactorTime,
+    urls: Iterable[str],
+    *,
+    seconds: float = ASK_SECONDS,
+) -> ClusterFacts:
+    """
+    Fetch the list of members from the first of these peer URLs that has one; each is
+    tried in turn.
+
+    The caller does not become a member by it. Cancelling gives up at once.
+
+    :param connect: makes an endpoint for a URL, for example
+        ``partial(kvd.net.listeners.listeners.endpoint, reactor)``.
+    :param seconds: time limit for each URL.
+    :raises PeerError: none has it; with the reason of each.
+    """
+    problems = []
+    for url in urls:
+        try:
+            return await dial(
+                connect,
+                url,
+                new_connection=lambda: _MembersConnection(
+                    clock=clock, settings=PeerSettings()
+                ),
+                outcome=lambda connection: connection.facts,
+                clock=clock,
+                seconds=seconds,
+            )
+        except PeerError as problem:
+            problems.append(f"{url}: {problem}")
+    raise PeerError("; ".join(problems) or "no peer URL is known")
+
+
+class _MembersConnection(BoxConnection):
+    """
+    A connection that fetches the document piece after piece, and hangs up.
+
+    :ivar facts: fires once; fails with :class:`PeerError`.
+    """
+
+    def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
+        super().__init__(clock=clock, settings=settings)
+        self._document = bytearray()
+        self.facts: Deferred[ClusterFacts] = Deferred(
+            lambda _: self.drop("the request was canceled")
+        )
+
+    def connectionMade(self) -> None:
+        self._ask()
+
+    def _ask(self) -> None:
+        self.callRemote(
+            Members,
+            newest=PROTOCOL_VERSION,
+            oldest=OLDEST_VERSION,
+            start=len(self._document),
+        ).addCallbacks(self._answered, lambda _: None)
+
+    def _answered(self, values: Values) -> None:
+        try:
+            self._take(values)
+        except PeerError as problem:
+            self._end(problem)
+
+    def _take(self, values: Values) -> None:
+        version, size, piece = values["version"], values["size"], values["piece"]
+        if not OLDEST_VERSION <= version <= PROTOCOL_VERSION:
+            raise PeerError(f"the peer uses unsupported protocol version {version}")
+        if size > FACTS_BYTES_MAX:
+            raise PeerError(f"the peer's member list is too large: {size} bytes")
+        self._document += piece
+        if not piece or len(self._document) > size:
+            raise PeerError("the peer's member list does not match its declared size")
+        if len(self._document) < size:
+            self._ask()
+            return
+        try:
+            facts = decode_facts(bytes(self._document))
+        except RequestError:
+            raise PeerError("cannot decode the peer's member list") from None
+        if not facts.members:
+            raise PeerError(
+                "the peer returned an empty member list; it may still be starting"
+            )
+        self._end(facts)
+
+    def _end(self, outcome: ClusterFacts | PeerError) -> None:
+        if isinstance(outcome, PeerError):
+            self.facts.errback(outcome)
+        else:
+            self.facts.callback(outcome)
+        self.drop("the request completed")
+
+    def command_received(self, name: bytes, box: amp.AmpBox) -> None:  # noqa: ARG002 -- the other sides use it
+        raise PeerError(
+            "the peer sent an unexpected command during a member list request"
+        )
+
+    def connection_closed(self, why: str) -> None:
+        if not self.facts.called:
+            self.facts.errback(PeerError(why))

@@ -1,0 +1,125 @@
+"""The bounded queue of messages for one connection; urgent ones overtake."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from twisted.logger import Logger
+
+from kvd.raft.codec import Data
+from kvd.replica.transport.commands import PIECE_BYTES_MAX, Urgent
+from kvd.replica.transport.message_stream import frame
+from kvd.replica.transport.peer_counts import PeerCounts
+from kvd.replica.transport.settings import PeerSettings
+
+if TYPE_CHECKING:
+    from kvd.replica.transport.message_connection import MessageConnection
+
+_log: Final = Logger(__name__)
+
+OVERTAKING_MAX: Final = 100
+"""Maximum number of urgent messages written to a full buffer before it is empty again."""
+
+
+class SendQueue:
+    """
+    The queue of messages in front of one connection, which it does not outlive.
+
+    An old append that arrives after a new one only costs time, and Raft sends better
+    ones later.
+
+    :ivar counts: the counts of the member to which the messages go; the owner of the
+        connection may replace them.
+    """
+
+    def __init__(
+        self,
+        connection: MessageConnection,
+        *,
+        member_id: int,
+        settings: PeerSettings,
+        counts: PeerCounts,
+    ) -> None:
+        self._connection = connection
+        self._member_id = member_id
+        self._settings = settings
+        self.counts = counts
+        self._queue: deque[bytes] = deque()
+        self._rest: Data = b""
+        self._queued_bytes = 0
+        self._overtaking = 0
+
+    @property
+    def waiting_bytes(self) -> int:
+        """Bytes of messages that the connection has not taken yet."""
+        return self._queued_bytes + len(self._rest)
+
+    def enqueue(self, message: bytes) -> bool:
+        """Queue a message for :meth:`flush`; false if it was dropped."""
+        size = len(message)
+        waiting = self._queued_bytes + len(self._rest)
+        if size > self._settings.message_bytes_max:
+            _log.error(
+                "dropped a Raft message to member {member_id:x} because it is too "
+                "large: {size} bytes",
+                size=size,
+                member_id=self._member_id,
+            )
+        elif not waiting or waiting + size <= self._settings.queue_bytes_max:
+            self._queue.append(message)
+            self._queued_bytes += size
+            return True
+        return False
+
+    def enqueue_urgent(self, message: bytes) -> bool:
+        """
+        Queue an urgent message, or write it ahead of all others if the connection's buffer is
+        full; false if it was dropped.
+
+        A heartbeat behind megabytes on a slow line would come after the election that
+        it was to prevent.
+        """
+        connection = self._connection
+        if connection.closed or not connection.full:
+            return self.enqueue(message)
+        if self._overtaking >= OVERTAKING_MAX:
+            return False
+        self._overtaking += 1
+        self.counts.sent_bytes += len(message)
+        connection.tell(Urgent, message=message)
+        return True
+
+    def flush(self) -> None:
+        """Write what waits, as far as the transport takes it without buffering."""
+        connection = self._connection
+        while (self._rest or self._queue) and not (
+            connection.closed or connection.full
+        ):
+            piece = self._rest or self._next_messages()
+            self._rest = b""
+            if len(piece) > PIECE_BYTES_MAX:
+                whole = memoryview(piece)
+                piece, self._rest = whole[:PIECE_BYTES_MAX], whole[PIECE_BYTES_MAX:]
+            self.counts.sent_bytes += len(piece)
+            connection.send_piece(piece)
+
+    def resume(self) -> None:
+        """Go on writing: the transport's buffer is empty again."""
+        self._overtaking = 0
+        self.flush()
+
+    def _next_messages(self) -> bytes:
+        """Take messages off the queue: one, or several that fit into one piece."""
+        frames: list[bytes] = []
+        size = 0
+        while self._queue:
+            message = self._queue[0]
+            if frames and size + len(message) > PIECE_BYTES_MAX:
+                break
+            self._queue.popleft()
+            self._queued_bytes -= len(message)
+            framed = frame(message)
+            frames.append(framed)
+            size += len(framed)
+        return frames[0] if len(frames) == 1 else b"".join(frames)

@@ -1,0 +1,318 @@
+"""Receives snapshots: one at a time, straight to the disk, delivered when durable."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.completion import completion_of
+from kvd.errors import NoRoom, PeerError, StorageError
+from kvd.raft.messages import InstallSnapshot
+from kvd.replica.node.interfaces import Persistence, SnapshotWriter
+from kvd.replica.transport.accepted_connection import AcceptedConnection
+from kvd.replica.transport.box_connection import printable
+from kvd.replica.transport.commands import (
+    CHUNKS_IN_FLIGHT_MAX,
+    Declined,
+    Received,
+    Values,
+)
+from kvd.replica.transport.settings import PeerSettings
+
+
+@attrs.define(kw_only=True, eq=False, slots=False)
+class SnapshotStream:
+    """
+    One snapshot that another member sends, on its way to our disk.
+
+    Chunks that arrive while the disk writes are gathered, at most a window of them,
+    and go down in one write; each is acknowledged once it is written.
+
+    ::
+
+        opening -> receiving <-> writing -> committing -> done
+           |           |            |           |
+           +-----------+--- aborted +-----------+
+
+    :param ready: fires when the snapshot before it has been cleaned away.
+    :param delivered: called once the snapshot is durable.
+    :param without_room: called if it does not fit on the disk.
+    """
+
+    _log = Logger()
+
+    _persistence: Persistence
+    _connection: AcceptedConnection
+    message: InstallSnapshot
+    size: int
+    _ready: Deferred[None]
+    _delivered: Callable[[InstallSnapshot], None]
+    _without_room: Callable[[SnapshotStream, NoRoom], None]
+    _clock: IReactorTime
+    _settings: PeerSettings
+
+    def __attrs_post_init__(self) -> None:
+        self.member_id = self._connection.member_id
+        self._stall_seconds = self._settings.snapshot_stall_seconds
+        self._stall_call: IDelayedCall | None = None
+        self._writer: SnapshotWriter | None = None
+        self._waiting: list[tuple[bytes, Deferred[Values]]] = []
+        self._unwritten = 0
+        self._busy = True
+        self._begun = False
+        self._over = False
+        self._released = False
+        self._digest = hashlib.sha256()
+        self._received_bytes = 0
+        self._ending: Deferred[Values] | None = None
+        self.idle: Deferred[None] = Deferred()
+        """Fires, once, when this receiver has left the disk alone for good."""
+        self._ready.addCallback(self._open)
+
+    def _open(self, _: object) -> None:
+        self._busy = False
+        if self._over:
+            self._release()
+            return
+        meta = self.message.meta
+        self._writer = self._persistence.receive_snapshot(meta, self.size)
+        self._go_on()
+
+    def chunk(self, content: bytes, response: Deferred[Values]) -> None:
+        """Take a chunk; ``response`` fires when it is written."""
+        self._unwritten += 1
+        self._received_bytes += len(content)
+        if (
+            self._unwritten > CHUNKS_IN_FLIGHT_MAX
+            or self._received_bytes > self.size
+            or self._ending is not None
+            or not content
+        ):
+            raise PeerError(
+                "the peer sent a snapshot chunk that is empty, out of order or past "
+                "the end"
+            )
+        self._digest.update(content)
+        self._waiting.append((content, response))
+        if self._busy:
+            # On a slow link the sender's pings wait behind the rest of the window.
+            self._connection.tell(Received, size=len(content))
+        self._go_on()
+
+    def end(self, checksum: bytes, response: Deferred[Values]) -> None:
+        """
+        Check that all has arrived; ``response`` fires when all is durable.
+        """
+        if self._received_bytes != self.size or self._ending is not None:
+            raise PeerError(
+                f"the snapshot transfer ended after {self._received_bytes} of "
+                f"{self.size} bytes"
+            )
+        if checksum != self._digest.digest():
+            raise PeerError("checksum mismatch in the received snapshot")
+        self._ending = response
+        self._go_on()
+
+    def abort(self, why: str) -> None:
+        """The stream ended too early; :attr:`idle` fires when all of it is gone."""
+        if not self._over:
+            self._over = True
+            self._stop_stall()
+            self._log.warn(
+                "receiving a snapshot from member {member_id:x} failed after "
+                "{received} of {size} bytes: {why}",
+                member_id=self.member_id,
+                received=self._received_bytes,
+                size=self.size,
+                why=why,
+            )
+            if not self._busy:
+                self._release()
+
+    def _go_on(self) -> None:
+        """Take the next step: a write, the commit, or waiting for the sender."""
+        self._stop_stall()
+        if self._busy or self._writer is None:
+            return
+        if self._waiting:
+            chunks, self._waiting = self._waiting, []
+            self._busy = True
+            first = chunks[0][1]
+            self._writer.write(b"".join(content for content, _ in chunks)).addCallbacks(
+                self._written,
+                self._failed,
+                callbackArgs=(chunks,),
+                errbackArgs=(first,),
+            ).addErrback(self._failed, first)
+        elif self._ending is not None:
+            self._busy = True
+            self._writer.commit().addCallback(self._committed).addErrback(
+                self._failed, self._ending
+            )
+        else:
+            self._stall_call = self._clock.callLater(
+                self._stall_seconds,
+                self._connection.drop,
+                "the snapshot transfer stalled",
+            )
+
+    def _written(self, _: object, chunks: list[tuple[bytes, Deferred[Values]]]) -> None:
+        self._busy = False
+        if self._over:
+            self._release()
+            return
+        if not self._begun:
+            self._begun = True
+            self._log.info(
+                "receiving a snapshot at index {index} from member {member_id:x} "
+                "({size} bytes)",
+                index=self.message.meta.index,
+                member_id=self.member_id,
+                size=self.size,
+            )
+        for _content, response in chunks:
+            self._unwritten -= 1
+            response.callback({})
+        self._go_on()
+
+    def _committed(self, _: object) -> None:
+        self._busy = False
+        self._writer = None
+        if self._over:
+            # Durable but not wanted any more; the next one may need its room.
+            forgotten = self._persistence.forget_received(self.message.meta)
+            forgotten.addCallback(lambda _: self._release())
+            return
+        self._over = True
+        self._log.info(
+            "received the snapshot at index {index} from member {member_id:x}",
+            index=self.message.meta.index,
+            member_id=self.member_id,
+        )
+        if self._ending is not None:
+            self._ending.callback({})
+        self._release()
+        self._delivered(self.message)
+
+    def _failed(self, failure: Failure, response: Deferred[Values]) -> None:
+        """Log that our disk failed; the node learns it from its own saves."""
+        self._busy = False
+        if isinstance(failure.value, NoRoom):
+            self._over = True
+            self._without_room(self, failure.value)
+            why = f"the receiver does not have enough disk space: {failure.value}"
+            if not response.called:
+                response.errback(Declined(printable(why)))
+            self._connection.finish("not enough disk space for the snapshot")
+            self._release()
+            return
+        if not isinstance(failure.value, StorageError):
+            self._log.failure("internal error while receiving a snapshot", failure)
+        else:
+            self._log.error(
+                "cannot write the received snapshot to disk: {why}",
+                why=failure.getErrorMessage(),
+            )
+        self._over = True
+        self._connection.drop(f"cannot write the snapshot: {failure.getErrorMessage()}")
+        self._release()
+
+    def _stop_stall(self) -> None:
+        if self._stall_call is not None and self._stall_call.active():
+            self._stall_call.cancel()
+        self._stall_call = None
+
+    def _release(self) -> None:
+        if self._released:
+            return
+        self._released = True
+        self._stop_stall()
+        writer, self._writer = self._writer, None
+        aborted = writer.abort() if writer is not None else succeed(None)
+        aborted.addBoth(lambda _: self.idle.callback(None))
+
+
+@attrs.define(kw_only=True, eq=False, slots=False)
+class SnapshotReceiver:
+    """
+    Receives at most one snapshot at a time; a new one takes the place of an older.
+
+    Of two leaders the one with the higher term is the present one, so a stream of a
+    lower term is refused.
+    """
+
+    _log = Logger()
+
+    _persistence: Persistence
+    _delivered: Callable[[InstallSnapshot], None]
+    _clock: IReactorTime
+    _settings: PeerSettings
+
+    def __attrs_post_init__(self) -> None:
+        self._current: tuple[AcceptedConnection, SnapshotStream] | None = None
+        self._disk_free: Deferred[None] = succeed(None)
+        self._lacks_room = False
+
+    def offered(
+        self, connection: AcceptedConnection, message: InstallSnapshot, size: int
+    ) -> SnapshotStream:
+        """
+        Begin to receive a snapshot.
+
+        :raises PeerError: one of a newer leader is under way.
+        """
+        if self._current is not None:
+            if message.term < self._current[1].message.term:
+                raise PeerError("already receiving a snapshot from a newer leader")
+            self._current[0].drop("superseded by a newer snapshot")
+            self.ended(self._current[0], "superseded by a newer snapshot")
+        stream = SnapshotStream(
+            persistence=self._persistence,
+            connection=connection,
+            message=message,
+            size=size,
+            ready=completion_of(self._disk_free),
+            delivered=self._complete,
+            without_room=self._without_room,
+            clock=self._clock,
+            settings=self._settings,
+        )
+        self._current = (connection, stream)
+        self._disk_free = stream.idle
+        return stream
+
+    def ended(self, connection: AcceptedConnection, why: str) -> None:
+        """Abort the snapshot of a connection that has ended."""
+        if self._current is not None and self._current[0] is connection:
+            stream = self._current[1]
+            self._current = None
+            stream.abort(why)
+
+    def stop(self) -> Deferred[None]:
+        """Give up what is under way; fires when the disk is left alone."""
+        if self._current is not None:
+            self.ended(self._current[0], "this member is stopping")
+        return completion_of(self._disk_free)
+
+    def _without_room(self, stream: SnapshotStream, why: NoRoom) -> None:
+        """Log it once, not for every attempt."""
+        if not self._lacks_room:
+            self._lacks_room = True
+            self._log.error(
+                "not enough disk space for the leader's snapshot of {size} bytes: "
+                "{why}; this member cannot catch up and serves stale data until you "
+                "free some space",
+                size=stream.size,
+                why=why,
+            )
+
+    def _complete(self, message: InstallSnapshot) -> None:
+        self._current = None
+        self._lacks_room = False
+        self._delivered(message)

@@ -1,0 +1,149 @@
+"""
+Sends a snapshot to another member: a connection of its own, chunks, acknowledgements.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import deque
+from collections.abc import Callable
+from typing import NoReturn
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.errors import PeerError
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import InstallSnapshot
+from kvd.replica.node.interfaces import Persistence, SnapshotReader
+from kvd.replica.transport.commands import (
+    CHUNK_BYTES,
+    CHUNKS_IN_FLIGHT_MAX,
+    DEFAULT_WINDOW_CHUNKS,
+    SnapshotChunk,
+    SnapshotEnd,
+    SnapshotStart,
+    Values,
+)
+from kvd.replica.transport.dialled_connection import DialledConnection
+from kvd.replica.transport.settings import PeerSettings
+
+_READ_BYTES = 8 * CHUNK_BYTES
+
+
+@attrs.define(kw_only=True, eq=False)
+class SnapshotSender:
+    """
+    Streams our newest snapshot to one member.
+
+    The message's meta is replaced by that of the file: a newer snapshot may have been
+    made since the core asked.
+
+    :param dial: dials the member for a snapshot; fires once its Hello was accepted.
+    """
+
+    _persistence: Persistence
+    _dial: Callable[[], Deferred[DialledConnection]]
+    _message: InstallSnapshot
+    _clock: IReactorTime
+    _settings: PeerSettings
+    _dialling: Deferred[DialledConnection] | None = attrs.field(
+        default=None, init=False
+    )
+    _connection: DialledConnection | None = attrs.field(default=None, init=False)
+    _cancelled: bool = attrs.field(default=False, init=False)
+    sent_bytes: int = attrs.field(default=0, init=False)
+
+    def run(self) -> Deferred[None]:
+        """
+        Send it; fires when the receiver has it durable.
+
+        Fails with :class:`PeerError` or :class:`StorageError`.
+        """
+        return Deferred.fromCoroutine(self._run())
+
+    def cancel(self) -> None:
+        """Give up; the Deferred of :meth:`run` fails soon."""
+        self._cancelled = True
+        if self._dialling is not None:
+            self._dialling.cancel()
+        if self._connection is not None:
+            self._connection.drop("the snapshot transfer was canceled")
+
+    async def _run(self) -> None:
+        reader = await self._persistence.open_snapshot()
+        try:
+            self._check()
+            self._dialling = self._dial()
+            try:
+                connection = await self._dialling
+            except CancelledError:
+                raise PeerError("the snapshot transfer was canceled") from None
+            finally:
+                self._dialling = None
+            self._connection = connection
+            try:
+                await self._stream(reader, connection)
+            finally:
+                self._connection = None
+                connection.finish("the snapshot transfer is over")
+        finally:
+            reader.close()
+
+    def _check(self) -> None:
+        if self._cancelled:
+            raise PeerError("the snapshot transfer was canceled")
+
+    async def _stream(
+        self, reader: SnapshotReader, connection: DialledConnection
+    ) -> None:
+        message = self._message._replace(meta=reader.meta)
+        started = await self._answered(
+            connection.callRemote(
+                SnapshotStart, message=encode_message(message), size=reader.size
+            )
+        )
+        window = min(started["window"] or DEFAULT_WINDOW_CHUNKS, CHUNKS_IN_FLIGHT_MAX)
+        digest = hashlib.sha256()
+        unanswered: deque[Deferred[Values]] = deque()
+        try:
+            while block := await reader.read(_READ_BYTES):
+                if connection.closed:
+                    raise PeerError(connection.close_reason)
+                for start in range(0, len(block), CHUNK_BYTES):
+                    chunk = block[start : start + CHUNK_BYTES]
+                    digest.update(chunk)
+                    while len(unanswered) >= window:
+                        await self._answered(unanswered.popleft())
+                    unanswered.append(
+                        connection.callRemote(SnapshotChunk, content=chunk)
+                    )
+                    if not self.sent_bytes:
+                        # A receiver without free space rejects the first chunk and
+                        # closes the connection. More data in flight could hide its
+                        # reason.
+                        await self._answered(unanswered.popleft())
+                    self.sent_bytes += len(chunk)
+            while unanswered:
+                await self._answered(unanswered.popleft())
+        finally:
+            for answer in unanswered:
+                answer.addErrback(lambda _: None)
+        await self._answered(
+            connection.callRemote(SnapshotEnd, checksum=digest.digest()),
+            self._settings.snapshot_commit_seconds,
+        )
+
+    async def _answered(
+        self, answer: Deferred[Values], seconds: float | None = None
+    ) -> Values:
+        if seconds is None:
+            seconds = self._settings.snapshot_stall_seconds
+
+        def timed_out(_: object, seconds: float) -> NoReturn:
+            raise PeerError(
+                f"the snapshot transfer made no progress for {seconds:g} seconds"
+            )
+
+        return await answer.addTimeout(seconds, self._clock, timed_out)

@@ -1,0 +1,324 @@
+"""The transport between members over AMP: sends and receives messages and snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from twisted.internet.defer import Deferred, DeferredList, fail
+from twisted.internet.interfaces import (
+    IReactorTime,
+    IStreamClientEndpoint,
+)
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.completion import completion_of
+from kvd.base.turn import AfterReading
+from kvd.errors import PeerError, StorageError
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import InstallSnapshot, Message
+from kvd.replica.node.interfaces import Persistence, TransportEvents
+from kvd.replica.transport.commands import URGENT, Declined, Purpose
+from kvd.replica.transport.dialled_connection import DialledConnection, Dialler
+from kvd.replica.transport.listener import PeerListener
+from kvd.replica.transport.message_connection import MessageConnection
+from kvd.replica.transport.peer import Peer
+from kvd.replica.transport.peer_counts import PeerFigures
+from kvd.replica.transport.send_queue import SendQueue
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
+from kvd.replica.transport.snapshot_sender import SnapshotSender
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.folders import FolderIds
+
+_log: Final = Logger(__name__)
+
+
+class AmpTransport:
+    """
+    Provides :class:`kvd.replica.node.interfaces.Transport` over AMP.
+
+    Each member sends on connections that it dialled and receives on those that it
+    accepted, on which it answers while it has none of its own; a snapshot travels on
+    another. Events are reported in a later turn than the ``send`` that caused them.
+
+    :param connect: makes an endpoint for a peer URL; raises ValueError if there is none.
+    :param random: returns a number from [0, 1), for the jitter of the backoff.
+    :param is_removed: and ``may_go``, ``folders``, ``may_lead``, ``facts``: see
+        :class:`kvd.replica.transport.listener.PeerListener`.
+    """
+
+    def __init__(
+        self,
+        *,
+        connect: Callable[[str], IStreamClientEndpoint],
+        clock: IReactorTime,
+        after_reading: AfterReading,
+        random: Callable[[], float],
+        identity: PeerIdentity,
+        persistence: Persistence,
+        is_removed: Callable[[int], bool],
+        may_go: Callable[[], bool],
+        folders: FolderIds,
+        may_lead: Callable[[int], bool],
+        facts: Callable[[], ClusterFacts],
+        settings: PeerSettings | None = None,
+    ) -> None:
+        self._clock = clock
+        self._after_reading = after_reading
+        self._random = random
+        self._identity = identity
+        self._folders = folders
+        self._persistence = persistence
+        self._settings = settings if settings is not None else PeerSettings()
+        self._dialler = Dialler(
+            connect=connect,
+            clock=clock,
+            settings=self._settings,
+            identity=self._identity,
+            folder_of=folders.of,
+        )
+        self._snapshot_receiver = SnapshotReceiver(
+            persistence=persistence,
+            delivered=self._deliver,
+            clock=clock,
+            settings=self._settings,
+        )
+        self._events: TransportEvents | None = None
+        self._running = False
+        self._peers: dict[int, Peer] = {}
+        self._senders: dict[int, SnapshotSender] = {}
+        self._unflushed: set[SendQueue] = set()
+        self._unreachable: set[int] = set()
+        self._is_turn_end_called = False  # _turn_ended follows the present reading
+        self._listener = PeerListener(
+            clock=clock,
+            settings=self._settings,
+            identity=self._identity,
+            snapshot_receiver=self._snapshot_receiver,
+            peers=self._peers,
+            is_removed=is_removed,
+            may_go=may_go,
+            folders=folders,
+            may_lead=may_lead,
+            facts=facts,
+            deliver=self._deliver,
+            answer=self._answer,
+            bootstrapped=self._report_bootstrapped,
+        )
+        self.factory = self._listener.factory
+
+    # -- life ----------------------------------------------------------------------
+
+    def set_events(self, events: TransportEvents) -> None:
+        """Set the receiver of messages and events; before :meth:`start`."""
+        self._events = events
+
+    def start(self) -> None:
+        """Begin to dial the peers, and to accept."""
+        self._running = True
+        self._listener.start()
+        for peer in self._peers.values():
+            peer.start()
+
+    def stop(self) -> Deferred[None]:
+        """Send what waits, end all connections, and report no more events."""
+        self.flush()
+        self._running = False
+        for sender in tuple(self._senders.values()):
+            sender.cancel()
+        ends = [peer.stop() for peer in self._peers.values()]
+        ends += [*self._listener.stop(), self._snapshot_receiver.stop()]
+        return completion_of(DeferredList(ends))
+
+    # -- Transport -----------------------------------------------------------------
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Queue for the members named in ``to``; what does not fit is dropped."""
+        for message in messages:
+            peer = self._peers.get(message.to)
+            if isinstance(message, InstallSnapshot):
+                if peer is not None:
+                    self._send_snapshot(peer, message)
+                continue
+            send_queue = peer.send_queue if peer is not None else None
+            if send_queue is None:
+                send_queue = self._listener.reply_queue(message.to)
+            if send_queue is not None and (
+                send_queue.enqueue_urgent(encode_message(message))
+                if type(message) in URGENT
+                else send_queue.enqueue(encode_message(message))
+            ):
+                self._unflushed.add(send_queue)
+            elif peer is not None:
+                peer.counts.dropped += 1
+                self._unreachable.add(message.to)
+        self._schedule_turn_end()
+
+    def flush(self) -> None:
+        """Write what is queued now, and not only at the end of this turn."""
+        while self._unflushed:
+            self._unflushed.pop().flush()
+
+    def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
+        """Ask on our connection to the member, or on the one that it made."""
+        peer = self._peers.get(member_id)
+        connection: MessageConnection | None = None
+        if peer is not None:
+            connection = peer.connection or self._listener.incoming(member_id)
+        if connection is None:
+            missing = PeerError("there is no connection to the member")
+            answer: Deferred[bytes] = Deferred()
+            self._clock.callLater(0, answer.errback, missing)
+            return answer
+        return connection.ask(kind, body)
+
+    def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
+        """Set the other members and their URLs; connections to any others end."""
+        ours = self._identity.member_id
+        wanted = {other: urls for other, urls in peer_urls.items() if other != ours}
+        for member_id in self._peers.keys() - wanted.keys():
+            self._forget(member_id)
+        for member_id, urls in wanted.items():
+            peer = self._peers.get(member_id)
+            if peer is not None:
+                peer.set_urls(urls)
+                if folder_id := self._folders.of(member_id):
+                    peer.check_folder(folder_id)
+                continue
+            peer = self._peers[member_id] = Peer(
+                member_id=member_id,
+                urls=urls,
+                dialler=self._dialler,
+                clock=self._clock,
+                random=self._random,
+                settings=self._settings,
+                deliver=self._deliver,
+                answer=self._answer,
+                unreachable=self._report_unreachable,
+                removed=self._report_removed,
+                bootstrapped=self._report_bootstrapped,
+            )
+            if self._running:
+                peer.start()
+        self._listener.peers_changed()
+
+    def connected(self) -> frozenset[int]:
+        """Ids of the members with a working connection of ours at the moment."""
+        return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
+
+    def peers(self) -> list[PeerFigures]:
+        """Counts and state of each other member, for metrics."""
+        return [
+            PeerFigures(
+                member_id=member_id,
+                connected=peer.connected,
+                waiting_bytes=peer.waiting_bytes,
+                received_bytes=self._listener.received_bytes(member_id),
+                counts=peer.counts,
+            )
+            for member_id, peer in sorted(self._peers.items())
+        ]
+
+    def _forget(self, member_id: int) -> None:
+        """Drop a removed member: what waits for it leaves, what it sends is refused."""
+        self._peers.pop(member_id).stop()
+        sender = self._senders.get(member_id)
+        if sender is not None:
+            sender.cancel()
+        self._listener.forget(member_id)
+
+    # -- what happens at the end of a turn -----------------------------------------
+
+    def _schedule_turn_end(self) -> None:
+        if not self._is_turn_end_called and (self._unflushed or self._unreachable):
+            self._is_turn_end_called = True
+            self._after_reading.call(self._turn_ended)
+
+    def _turn_ended(self) -> None:
+        self._is_turn_end_called = False
+        self.flush()
+        if not self._unreachable:
+            return
+        unreachable, self._unreachable = self._unreachable, set()
+        for member_id in sorted(unreachable):
+            if self._running and self._events is not None:
+                self._events.unreachable(member_id)
+
+    def _report_unreachable(self, member_id: int) -> None:
+        self._unreachable.add(member_id)
+        self._schedule_turn_end()
+
+    def _report_removed(self, member_id: int, reason: str) -> None:
+        if self._running and self._events is not None:
+            self._events.removed(member_id, reason)
+
+    def _report_bootstrapped(self, reason: str) -> None:
+        if self._running and self._events is not None:
+            self._events.bootstrapped(reason)
+
+    def _deliver(self, message: Message) -> None:
+        if self._running and self._events is not None:
+            self._events.received(message)
+
+    def _answer(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+        if not self._running or self._events is None:
+            return fail(PeerError("the member is stopping"))
+        return self._events.asked(kind, body)
+
+    # -- snapshots to others -------------------------------------------------------
+
+    def _send_snapshot(self, peer: Peer, message: InstallSnapshot) -> None:
+        member_id = peer.member_id
+        if member_id in self._senders:
+            return
+        sender = self._senders[member_id] = SnapshotSender(
+            persistence=self._persistence,
+            dial=lambda: self._dial_for_snapshot(peer),
+            message=message,
+            clock=self._clock,
+            settings=self._settings,
+        )
+        # In a later turn, so that its end never comes within this send.
+        self._clock.callLater(0, self._run_sender, member_id, sender)
+
+    def _run_sender(self, member_id: int, sender: SnapshotSender) -> None:
+        """
+        Send a snapshot and report its end.
+
+        One that the other side declined is not reported, so that Raft takes it for
+        lost after a minute, and tries again then: the reason will not be gone before.
+        """
+
+        def ended(result: Failure | None) -> None:
+            del self._senders[member_id]
+            peer = self._peers.get(member_id)
+            if peer is not None:
+                peer.counts.sent_bytes += sender.sent_bytes
+            ok = not isinstance(result, Failure)
+            if isinstance(result, Failure):
+                _log.warn(
+                    "sending a snapshot to member {member_id:x} failed: {why}",
+                    member_id=member_id,
+                    why=result.getErrorMessage(),
+                )
+                if not isinstance(result.value, PeerError | StorageError):
+                    _log.failure("internal error while sending a snapshot", result)
+                if isinstance(result.value, Declined):
+                    return
+            else:
+                _log.info(
+                    "sent a snapshot of {size} bytes to member {member_id:x}",
+                    size=sender.sent_bytes,
+                    member_id=member_id,
+                )
+            if self._running and self._events is not None:
+                self._events.snapshot_sent(member_id, ok=ok)
+
+        sender.run().addBoth(ended)
+
+    def _dial_for_snapshot(self, peer: Peer) -> Deferred[DialledConnection]:
+        return self._dialler.dial(
+            peer.url, expected=peer.member_id, purpose=Purpose.SNAPSHOT
+        )

@@ -1,0 +1,216 @@
+"""
+Carries out ``force-new-cluster``: turns one member's data into a cluster of its own.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.logger import Logger
+
+from kvd.config import Config
+from kvd.errors import ConfigError, StorageError
+from kvd.raft.dispatch import TERM_FIRST_MAX
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.replica.apply.request import Request
+from kvd.replica.apply.revision_bump import encode_bump
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.open import Opened
+from kvd.server.bootstrap.folders import storage_settings
+from kvd.server.bootstrap.forced_log import (
+    bump_requests,
+    follow,
+    forced_changes,
+    forced_save,
+    restore_cluster,
+)
+from kvd.server.bootstrap.identity import Log
+from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.expiry import EARLIEST_NS
+
+FORCED: Final = "force-new-cluster"
+"""Name that a forced start registers in the data folder; it stays until a start without force."""
+
+_FALLBACK_INCREMENT: Final = 1_000_000_000  # for a store that is ahead of the clock
+_CLOCK_MICROSECONDS_MAX: Final = 1 << 52  # year 2112; JSON numbers are exact to 2**53
+_READ_BYTES: Final = 1 << 20
+_WAY_OUT: Final = (
+    "; back up its data directory with kvd backup and start from the backup instead "
+    "(docs/backup.rst, Making a backup)"
+)
+_log = Logger()
+
+
+def backup_problem(config: Config, member: Identity) -> str:
+    """Describe why a backup does not start without ``force-new-cluster``."""
+    return (
+        f"data-dir {storage_settings(config).data_folder}: this is a backup of member "
+        f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
+        "that cluster; to restore it, start it once with --force-new-cluster "
+        "(docs/backup.rst, Restoring a cluster)"
+    )
+
+
+async def force(
+    opened: Opened,
+    identity: Identity,
+    config: Config,
+    *,
+    time_ns: int,
+    feature_level_max: int = NEWEST,
+) -> Log:
+    """
+    Make this member the only one of its cluster, and bump the revisions.
+
+    All changes are in one save, so that a power cut does no harm at any moment. The
+    whole log is kept: all acknowledged entries are in it, and no other member is left
+    to say which ones those are.
+
+    If the others go on all the same, both clusters have one id. The data folder gets a new
+    one, so that members which the others add later are strangers to this one: it would take
+    a leader among them for its own, and be counted for entries that it does not have.
+
+    :param time_ns: the wall clock, in nanoseconds since the epoch.
+    :param feature_level_max: the highest that this member can apply.
+    :raises ConfigError: the cluster has removed this member, or no other member could join it.
+    :raises UpgradeRequired: the cluster's feature level is higher; nothing was written.
+    """
+    found = opened.recovered
+    if found.hard_state.term > TERM_FIRST_MAX:
+        raise ConfigError(
+            f"force-new-cluster: this member's Raft term ({found.hard_state.term}) is "
+            f"implausibly high, so no other member could ever join it{_WAY_OUT}"
+        )
+    cluster = await read_membership(opened, feature_level_max)
+    if identity.member_id in cluster.removed:
+        raise ConfigError(
+            f"force-new-cluster: member {identity.member_id:x} was removed from its "
+            f"cluster, and its ID cannot be reused{_WAY_OUT}"
+        )
+    own = MemberRecord(
+        identity.member_id, config.name, config.initial_advertise_peer_urls, ()
+    )
+    # Founders that never ran have said no name.
+    names = {record.member_id: record.name for record in cluster.members()}
+    names[identity.member_id] = config.name
+    changes = forced_changes(cluster, own)
+    requests = _revision_bump(cluster, config.bump_revision, time_ns)
+    hard_state, entries = found.hard_state, found.entries
+    at = found.snapshot.index if found.snapshot is not None else 0
+    last_index = entries[-1].index if entries else at
+    # The removal of the other members may be in the log already, but uncommitted for lack of their
+    # votes.
+    if changes or requests or hard_state.commit < last_index:
+        hard_state, added = forced_save(
+            changes,
+            requests,
+            last_index=last_index,
+            member_id=identity.member_id,
+            term=hard_state.term,
+        )
+        await opened.persistence.save(hard_state, added, None)
+        entries += added
+    if found.backup_of is not None:
+        await opened.persistence.claim()
+    await opened.persistence.new_folder()
+    await opened.persistence.register(FORCED)
+    _log_bump(bool(requests))
+    _log_result(found.backup_of, changes, names, cluster)
+    return Log(hard_state=hard_state, snapshot=found.snapshot, entries=entries)
+
+
+async def read_membership(opened: Opened, feature_level_max: int) -> ClusterMachine:
+    """
+    Return the cluster machine at the end of the log, committed or not.
+
+    :raises UpgradeRequired: the cluster's feature level is above ``feature_level_max``.
+    """
+    cluster = ClusterMachine(feature_level_max=feature_level_max)
+    if opened.recovered.snapshot is not None:
+        await _restore(opened, cluster)
+    follow(cluster, opened.recovered.entries)
+    return cluster
+
+
+def _revision_bump(
+    cluster: ClusterMachine, increment: int | None, time_ns: int
+) -> list[Request]:
+    """
+    Return the requests for the ``bump-revision`` option.
+
+    :raises ConfigError: the option is ``auto`` and the clock is not plausible.
+    """
+    if increment == 0 or cluster.feature_level_max < REVISION_BUMP:
+        return []
+    minimum = 0
+    if increment is None:
+        minimum, increment = time_ns // 1000, _FALLBACK_INCREMENT
+        if time_ns < EARLIEST_NS or minimum > _CLOCK_MICROSECONDS_MAX:
+            raise ConfigError(
+                "force-new-cluster: the system clock is not set correctly, and the new "
+                "revision is derived from it; set the clock, or pass --bump-revision "
+                "with the number of revisions to skip"
+            )
+    body = encode_bump(minimum=minimum, increment=increment)
+    return bump_requests(cluster, body, time_ns)
+
+
+def _log_bump(is_bumped: bool) -> None:
+    if is_bumped:
+        _log.info(
+            "force-new-cluster: raising the v3 revision and the v2 index; older ones "
+            "count as compacted, so watchers will relist"
+        )
+    else:
+        _log.warn(
+            "force-new-cluster: revisions are not raised; restart any client that has "
+            "seen a later revision, and reset stored fencing tokens"
+        )
+
+
+async def _restore(opened: Opened, cluster: ClusterMachine) -> None:
+    """Restore the machine from the snapshot, of which no more is read than it takes."""
+    reader = await opened.persistence.open_snapshot()
+    content = b""
+    try:
+        while not restore_cluster(cluster, content):
+            piece = await reader.read(_READ_BYTES)
+            if not piece:
+                raise StorageError("the snapshot contains no cluster membership")
+            content += piece
+    finally:
+        reader.close()
+
+
+def _log_result(
+    backup_of: Identity | None,
+    changes: tuple[ConfigChange, ...],
+    names: dict[int, str],
+    cluster: ClusterMachine,
+) -> None:
+    if backup_of is not None:
+        _log.warn(
+            "force-new-cluster: started a new cluster from the backup of member "
+            "{member_id:x} of cluster {cluster_id:x}",
+            member_id=backup_of.member_id,
+            cluster_id=backup_of.cluster_id,
+        )
+    for change in changes:
+        if change.kind is ChangeKind.REMOVE:
+            _log.warn(
+                "force-new-cluster: removed member {name}{member_id:x}; stop that "
+                "member and move its data directory aside",
+                name=f"{name} " if (name := names[change.member_id]) else "",
+                member_id=change.member_id,
+            )
+    (record,) = cluster.members()
+    _log.warn(
+        "force-new-cluster: the only member is now {name} (ID {member_id:x}) at "
+        "{urls}; omit force-new-cluster from future starts, and add the other members "
+        "again (docs/backup.rst, Restoring a cluster)",
+        name=names[record.member_id],
+        member_id=record.member_id,
+        urls=",".join(record.peer_urls),
+    )

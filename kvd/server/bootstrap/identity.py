@@ -1,0 +1,101 @@
+"""The identity and the log with which a member starts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import attrs
+
+from kvd.config import Config
+from kvd.raft.codec import encode_change
+from kvd.raft.messages import (
+    ChangeKind,
+    ConfigChange,
+    Entry,
+    EntryKind,
+    HardState,
+    SnapshotMeta,
+)
+from kvd.replica.apply.request import NO_REQUEST, tag_change
+from kvd.replica.storage.data_dir import Identity
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_of
+
+CLUSTER_VERSION = "3.4.0"
+
+
+@attrs.frozen(kw_only=True)
+class Log:
+    """
+    The log with which a member starts.
+
+    :ivar remotes: the other members, for a member that joins, until its own log names
+        them.
+    """
+
+    hard_state: HardState
+    snapshot: SnapshotMeta | None
+    entries: Sequence[Entry]
+    remotes: tuple[MemberRecord, ...] = ()
+
+
+def founders(
+    config: Config,
+    member_id_of: Callable[[Iterable[str], str], int] = member_id_of,
+) -> tuple[MemberRecord, ...]:
+    """
+    The founding members; each of them computes the same list from its configuration.
+
+    Nothing is in it but ids and the URLs that these are made of: founders with other ids
+    are another cluster. Names may be written differently on each member, so each says its
+    own once it runs.
+    """
+    token = token_of(config)
+    return tuple(
+        MemberRecord(member_id_of(urls, token), "", tuple(sorted(urls)), ())
+        for _, urls in config.initial_cluster
+    )
+
+
+def token_of(config: Config) -> str:
+    """The cluster token, which tells apart clusters with the same URLs."""
+    return config.discovery or config.initial_cluster_token
+
+
+def identity_of(config: Config, members: Sequence[MemberRecord]) -> Identity:
+    """
+    The identity of this member among the founding ones.
+
+    :param members: the members in the order of ``initial-cluster``.
+    """
+    names = [name for name, _ in config.initial_cluster]
+    own = members[names.index(config.name)].member_id
+    return Identity(own, cluster_id_of([record.member_id for record in members]))
+
+
+def bootstrap_log(
+    members: Sequence[MemberRecord],
+) -> tuple[HardState, tuple[Entry, ...]]:
+    """
+    Make the hard state and the entries that a new member saves before anything else.
+
+    Every founding member writes the same entries, in term 1 and already committed, so
+    that their logs match without a leader having sent them.
+    """
+    changes = [
+        ConfigChange(ChangeKind.ADD_VOTER, record.member_id, encode_record(record))
+        for record in sorted(members, key=lambda record: record.member_id)
+    ]
+    entries = committed_changes(changes, term=1)
+    return HardState(term=1, commit=len(entries)), entries
+
+
+def committed_changes(
+    changes: Sequence[ConfigChange], *, term: int, after_index: int = 0
+) -> tuple[Entry, ...]:
+    """Make log entries of membership changes that no leader has asked for."""
+    encoded = [encode_change(tag_change(change, NO_REQUEST)) for change in changes]
+    return tuple(
+        Entry(index, term, EntryKind.CHANGE, data)
+        for index, data in enumerate(encoded, after_index + 1)
+    )

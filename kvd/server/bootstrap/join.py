@@ -1,0 +1,251 @@
+"""Joins a running cluster: learns this member's identity from the others."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import attrs
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.gocompat.urls import Place, place_of
+from kvd.config import Config
+from kvd.errors import NOTHING_HERE, ConfigError, PeerError, UpgradeRequired
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.member_query import ask_members
+from kvd.server.bootstrap.identity import CLUSTER_VERSION
+from kvd.server.bootstrap.own_urls import Lookup, places_of
+from kvd.server.options.checks import founding_problems
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.machine import version_number
+from kvd.store.membership.members import MemberRecord
+
+
+@attrs.frozen
+class Joined:
+    """
+    The identity and the known members with which a joining member begins.
+
+    :ivar members: the members as the cluster lists them; the first addresses of the
+        others.
+    """
+
+    identity: Identity
+    members: tuple[MemberRecord, ...]
+
+
+@attrs.define(kw_only=True, eq=False)
+class JoinRequest:
+    """
+    Asks the members of ``initial-cluster`` for the cluster's list of members.
+
+    A member may lag behind, and know neither that this one was added nor that it has
+    run before: so all are asked, and the most recent list counts.
+
+    :param lookup: all addresses of a name, none if it has none.
+    :param begun: the identity on the disk, if an earlier attempt got that far.
+    :param feature_level_max: the highest that this member can apply.
+    """
+
+    _config: Config
+    _connect: Connect
+    _lookup: Lookup
+    _clock: IReactorTime
+    _begun: Identity | None
+    _feature_level_max: int = NEWEST
+    # The places of the URLs that were looked up.
+    _known: dict[str, frozenset[Place]] = attrs.field(factory=dict, init=False)
+
+    async def ask(self) -> Joined:
+        """
+        Find this member in the cluster's list.
+
+        One that joined before and has no data yet is known by the identity on its disk: its
+        options may be out of date, and are checked for a first start only.
+
+        :raises ConfigError: no member answers, or the cluster does not know this member as
+            the configuration describes it; each line names the option and the way out.
+        """
+        problems = [*founding_problems(self._config, {})]
+        if problems and self._begun is None:
+            raise ConfigError(problems)
+        urls = [
+            url
+            for name, urls in self._config.initial_cluster
+            if name != self._config.name
+            for url in urls
+        ]
+        answers = await self._answers(urls)
+        lists = [each for each in answers if isinstance(each, ClusterFacts)]
+        unreachable = [str(each) for each in answers if isinstance(each, PeerError)]
+        refusals: list[str] = []
+        most = max((facts.index for facts in lists), default=0)
+        for facts in lists:
+            if facts.index == most:
+                try:
+                    return await self._find_own(facts)
+                except ConfigError as refusal:
+                    refusals += refusal.problems
+        if refusals:
+            raise ConfigError(refusals[-1:])
+        return self._no_answer(
+            "; ".join(unreachable) or "initial-cluster lists no other member"
+        )
+
+    async def _answers(self, urls: Sequence[str]) -> list[ClusterFacts | PeerError]:
+        try:
+            questions = [Deferred.fromCoroutine(self._answer(url)) for url in urls]
+            return await gatherResults(questions, consumeErrors=True)
+        except FirstError as first:  # cancelled, or an error of ours
+            first.subFailure.raiseException()
+
+    async def _answer(self, url: str) -> ClusterFacts | PeerError:
+        """The answer of the member at this URL, or the reason why there is none."""
+        try:
+            return await ask_members(self._connect, self._clock, [url])
+        except PeerError as error:
+            return error
+
+    def _no_answer(self, why: str) -> Joined:
+        if self._begun is not None:
+            return Joined(self._begun, ())
+        raise ConfigError(
+            "initial-cluster: cannot fetch cluster info from peer urls: could not "
+            f"retrieve cluster information from the given URLs ({why}); list the peer "
+            "URLs of running members"
+        )
+
+    async def _find_own(self, facts: ClusterFacts) -> Joined:
+        """
+        Find this member in one list.
+
+        :raises ConfigError: it is not there, or the cluster is not its own.
+        """
+        theirs, ours = version_number(facts.version), version_number(CLUSTER_VERSION)
+        if theirs is not None and ours is not None and theirs[:2] > ours[:2]:
+            raise ConfigError(
+                "initial-cluster: incompatible with current running cluster: the "
+                f"cluster has version {facts.version}, but this member has "
+                f"{CLUSTER_VERSION}; install a newer kvd"
+            )
+        if facts.feature_level > self._feature_level_max:
+            too_old = UpgradeRequired(
+                needed=facts.feature_level, known=self._feature_level_max
+            )
+            raise ConfigError([f"initial-cluster: {too_old}"])
+        if self._begun is not None:
+            return self._join_again(self._begun, facts)
+        own = await self._match(facts)
+        if own.client_urls:
+            raise ConfigError(
+                f"data-dir: member {own.member_id:x} has already been "
+                f"bootstrapped{NOTHING_HERE}"
+            )
+        return Joined(Identity(own.member_id, facts.cluster_id), facts.members)
+
+    def _join_again(self, begun: Identity, facts: ClusterFacts) -> Joined:
+        """
+        Take over the other members only. Whether this is still one of them its leader
+        says: the list may be older than our first start.
+        """
+        if facts.cluster_id != begun.cluster_id:
+            raise ConfigError(
+                f"data-dir: the data belongs to member {begun.member_id:x} of cluster "
+                f"{begun.cluster_id:x}, but initial-cluster points to cluster "
+                f"{facts.cluster_id:x}; correct initial-cluster, or move the data "
+                "directory aside and start this member with an empty one"
+            )
+        return Joined(begun, facts.members)
+
+    async def _match(self, facts: ClusterFacts) -> MemberRecord:
+        """Match each member with one of initial-cluster, and the other way round."""
+        wanted = dict(self._config.initial_cluster)
+        if len(facts.members) != len(wanted):
+            raise self._invalid(
+                facts,
+                "member count is unequal",
+                f"initial-cluster lists {len(wanted)}, but the cluster has "
+                f"{len(facts.members)}; "
+                f"{_count_advice(facts, wanted, self._config.name)}",
+            )
+        found: dict[str, MemberRecord] = {}
+        for record in facts.members:
+            for name, urls in wanted.items():
+                if name not in found and await self._same(record.peer_urls, urls):
+                    found[name] = record
+                    break
+            else:
+                raise self._invalid(
+                    facts,
+                    "PeerURLs: no match found for existing member "
+                    f"({record.member_id:x}, [{' '.join(record.peer_urls)}])",
+                    "list all of that member's peer URLs exactly as the cluster has "
+                    "them",
+                )
+        return found[self._config.name]
+
+    async def _same(self, some: Sequence[str], others: Sequence[str]) -> bool:
+        """
+        True if both lists of URLs lead to the same addresses; names are looked up if
+        need be.
+        """
+        if set(map(place_of, some)) == set(map(place_of, others)):
+            return True
+        if len(some) != len(others):
+            return False
+        mine = [await self._places(url) for url in some]
+        theirs = [await self._places(url) for url in others]
+        return all(any(a & b for b in theirs) for a in mine) and all(
+            any(a & b for a in mine) for b in theirs
+        )
+
+    async def _places(self, url: str) -> frozenset[Place]:
+        """Find the places of a URL; a name without an address is one of its own."""
+        if url not in self._known:
+            found = await places_of(url, self._lookup)
+            self._known[url] = found or frozenset({place_of(url)})
+        return self._known[url]
+
+    def _invalid(self, facts: ClusterFacts, words: str, way_out: str) -> ConfigError:
+        known = ",".join(
+            f"{record.name or f'{record.member_id:x}'}={url}"
+            for record in facts.members
+            for url in record.peer_urls
+        )
+        line = f"error validating peerURLs of cluster {facts.cluster_id:x} ({known})"
+        return ConfigError([f"initial-cluster: {line}: {words}; {way_out}"])
+
+
+def _count_advice(
+    facts: ClusterFacts, wanted: Mapping[str, Sequence[str]], own_name: str
+) -> str:
+    """
+    Suggest how to make both lists equally long; two members of one name look like one
+    with the peer URLs of both.
+    """
+    for name, urls in wanted.items():
+        named = set(map(place_of, urls))
+        same = [
+            record
+            for record in facts.members
+            if named.intersection(map(place_of, record.peer_urls))
+        ]
+        if len(same) > 1:
+            return f'{len(same)} members are named "{name}"; give each a unique name'
+    known = {place_of(url) for each in facts.members for url in each.peer_urls}
+    unknown = [
+        name
+        for name, urls in wanted.items()
+        if not known.intersection(map(place_of, urls))
+    ]
+    if unknown and own_name not in unknown:
+        return (
+            f"the cluster does not include {' and '.join(unknown)}, so list only its "
+            "current members"
+        )
+    return "add this member to the cluster first, and list all members"

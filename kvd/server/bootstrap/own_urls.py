@@ -1,0 +1,134 @@
+"""
+Compares a member's advertised peer URLs with its own in ``initial-cluster``, looking up
+names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import (
+    IAddress,
+    IHostResolution,
+    IReactorTime,
+    IResolutionReceiver,
+)
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from kvd.base.gocompat.urls import Place, address_of, place_of
+from kvd.base.reactor import Reactor
+from kvd.config import Config
+from kvd.errors import ConfigError
+from kvd.server.options.checks import Places, differences
+
+LOOKUP_SECONDS: Final = 30.0
+"""Time limit for looking up all names together, as in etcd."""
+
+RETRY_SECONDS: Final = 1.0
+"""Pause before a name without an address is looked up again, as in etcd."""
+
+Lookup = Callable[[str], Deferred[frozenset[str]]]
+
+
+@implementer(IResolutionReceiver)
+class _Receiver:
+    """
+    Collects the addresses of one name.
+
+    :ivar done: fires with all of them, none for a name that is not known.
+    """
+
+    def __init__(self) -> None:
+        self.done: Deferred[frozenset[str]] = Deferred()
+        self._found: set[str] = set()
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
+        """Nothing: a lookup in a thread cannot be taken back."""
+
+    def addressResolved(self, address: IAddress) -> None:
+        if isinstance(address, IPv4Address | IPv6Address):
+            self._found.add(address.host)
+
+    def resolutionComplete(self) -> None:
+        if not self.done.called:
+            self.done.callback(frozenset(self._found))
+
+
+def addresses_of(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
+    """
+    Look up all addresses of a name, in a thread of the reactor's; none if there are
+    none.
+    """
+    receiver = _Receiver()
+    reactor.nameResolver.resolveHostName(receiver, host)
+    return receiver.done
+
+
+async def places_of(url: str, lookup: Lookup) -> frozenset[Place]:
+    """Find all places to which a URL leads, one for each address of its host."""
+    place = place_of(url)
+    if address_of(place.host):
+        return frozenset({place})
+    addresses = await lookup(place.host)
+    return frozenset(place._replace(host=address) for address in addresses)
+
+
+@attrs.define(kw_only=True, eq=False)
+class OwnUrls:
+    """
+    Compares the advertised peer URLs with those that ``initial-cluster`` has for this member,
+    where they are written in different ways and names have to be looked up.
+    """
+
+    _log = Logger()
+
+    _config: Config
+    _lookup: Lookup
+    _clock: IReactorTime
+    _deadline: float = attrs.field(default=0.0, init=False)
+
+    async def check(self) -> None:
+        """:raises ConfigError: a difference, in etcd's words."""
+        config = self._config
+        own = dict(config.initial_cluster).get(config.name, ())
+        advertised = config.initial_advertise_peer_urls
+        if sorted(own) == sorted(advertised):
+            return
+        self._deadline = self._clock.seconds() + LOOKUP_SECONDS
+        own_places = {url: await self._places(url) for url in own}
+        advertised_places = {url: await self._places(url) for url in advertised}
+        found = differences(config.name, own_places, advertised_places)
+        for option, difference, urls in found:
+            raise ConfigError(f"{option}: {difference} ({_shown(urls)})")
+
+    async def _places(self, url: str) -> frozenset[Place]:
+        """The addresses of a URL, none if its name cannot be resolved in time."""
+        while True:
+            places = await places_of(url, self._lookup)
+            if places:
+                return places
+            if self._clock.seconds() + RETRY_SECONDS > self._deadline:
+                return frozenset()
+            self._log.warn(
+                "cannot resolve host {host} of peer URL {url}; retrying in "
+                "{seconds:g} s",
+                host=place_of(url).host,
+                url=url,
+                seconds=RETRY_SECONDS,
+            )
+            await deferLater(self._clock, RETRY_SECONDS)
+
+
+def _shown(urls: Places) -> str:
+    """List the addresses of each name, for the log."""
+    shown = []
+    for url, places in urls.items():
+        hosts = sorted(address for _, address, _ in places)
+        shown.append(f"{url} resolves to {', '.join(hosts) or 'no address'}")
+    return "; ".join(shown)

@@ -1,0 +1,161 @@
+"""
+HTTP client for a discovery service: one request and its response, bounded in time and
+bytes.
+"""
+
+# Twisted leaves its HTTP client and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from typing import Final, NoReturn, cast
+from urllib.parse import urljoin, urlsplit
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import HostnameEndpoint
+from twisted.internet.error import ConnectError, ConnectionClosed, DNSLookupError
+from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
+    IReactorTime,
+)
+from twisted.python.failure import Failure
+from twisted.web.client import (
+    Agent,
+    BrowserLikePolicyForHTTPS,
+    ProxyAgent,
+    ResponseFailed,
+)
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgent, IPolicyForHTTPS, IResponse
+
+from kvd.base.reactor import Reactor
+from kvd.net.http_client import (
+    Body,
+    HostCheck,
+    TooLong,
+    cancellable,
+    collect_body,
+    connection_pool,
+    words_of,
+)
+from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
+from kvd.server.discovery.registry import Fetched
+
+BYTES_MAX: Final = 1 << 20
+"""Limit of a response's body; a hundred members need a tenth of it."""
+
+REDIRECTS_MAX: Final = 10
+"""Maximum number of redirects that one request follows, as in etcd."""
+
+CONNECT_SECONDS: Final = 30.0
+"""Time limit for making a connection, as in etcd."""
+
+_MOVED: Final = frozenset({301, 302, 303, 307, 308})
+
+
+def agent_of(reactor: Reactor, proxy: str) -> IAgent:
+    """
+    Make the agent that sends the requests; it keeps no connections.
+
+    :param proxy: ``http://host:port`` of an HTTP proxy, empty for none.
+    """
+    pool = connection_pool(reactor, persistent=False)
+    if not proxy:
+        policy = cast(IPolicyForHTTPS, _Policy())
+        agent: IAgent = Agent(reactor, policy, CONNECT_SECONDS, pool=pool)
+        return agent
+    parts = urlsplit(proxy)
+    endpoint = HostnameEndpoint(
+        reactor, parts.hostname or "", parts.port or 80, CONNECT_SECONDS
+    )
+    proxied: IAgent = ProxyAgent(endpoint, reactor, pool)
+    return proxied
+
+
+class _Policy(BrowserLikePolicyForHTTPS):
+    """Trusts the authorities of the machine."""
+
+    def creatorForNetloc(
+        self, hostname: bytes, port: int
+    ) -> IOpenSSLClientConnectionCreator:
+        options = super().creatorForNetloc(hostname, port)
+        return HostCheck(options, hostname.decode("ascii"))
+
+
+@attrs.frozen(kw_only=True)
+class HttpFetch:
+    """
+    Implements :class:`Fetch` over an agent.
+
+    Redirects are followed with the same method, as in etcd.
+
+    :ivar is_proxied: true if the agent sends to a proxy, which would get requests for ``https`` in
+        plain text.
+    """
+
+    agent: IAgent
+    clock: IReactorTime
+    is_proxied: bool = False
+
+    def __call__(
+        self, method: str, url: str, *, form: str = "", seconds: float
+    ) -> Deferred[Fetched]:
+        def late(_: object, seconds: float) -> NoReturn:
+            raise TimedOut(f"no response within {seconds:g} s")
+
+        def misled(failure: Failure) -> NoReturn:
+            failure.trap(ValueError)
+            raise DiscoveryFailed(
+                f"discovery: redirected to an invalid URL: {failure.value}"
+            )
+
+        fetching = Deferred.fromCoroutine(self._follow(method, url, form))
+        fetching.addErrback(misled)
+        return fetching.addTimeout(seconds, self.clock, late)
+
+    async def _follow(self, method: str, url: str, form: str) -> Fetched:
+        headers = Headers({b"accept": [b"application/json"]})
+        if form:
+            headers.addRawHeader(b"content-type", b"application/x-www-form-urlencoded")
+        for _ in range(REDIRECTS_MAX + 1):
+            asked = self.agent.request(
+                method.encode("ascii"),
+                url.encode("ascii"),
+                headers,
+                Body(form.encode("ascii")) if form else None,
+            )
+            response = await cancellable(asked, _failure)
+            collected = collect_body(response, bytes_max=BYTES_MAX)
+            body = await cancellable(collected, _failure)
+            if response.code not in _MOVED:
+                return Fetched(response.code, _index(response), body)
+            url = urljoin(url, _header(response, b"location"))
+            scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
+            if scheme not in {"http", "https"}:
+                raise DiscoveryFailed(moved)
+            if scheme == "https" and self.is_proxied:
+                raise DiscoveryFailed(
+                    f"{moved}, but discovery-proxy does not support https"
+                )
+        raise DiscoveryFailed(f"discovery: too many redirects, the last one to {url}")
+
+
+def _failure(failure: Failure) -> Failure:
+    """Sort a failed request by whether it may go better later."""
+    if failure.check(TooLong):
+        why = f"discovery: bad discovery endpoint: {failure.value}"
+        return Failure(DiscoveryFailed(why))
+    if failure.check(ConnectError, ConnectionClosed, DNSLookupError, ResponseFailed):
+        return Failure(Unreachable(words_of(failure)))
+    return failure
+
+
+def _header(response: IResponse, name: bytes) -> str:
+    values: list[bytes] = response.headers.getRawHeaders(name) or [b""]
+    return values[-1].decode("ascii", "backslashreplace")
+
+
+def _index(response: IResponse) -> int:
+    text = _header(response, b"x-etcd-index")
+    return int(text) if text.isdecimal() and len(text) < 20 else 0

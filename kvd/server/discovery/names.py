@@ -1,0 +1,145 @@
+"""DNS client: looks up SRV and address records through ``twisted.names``."""
+
+# twisted.names has no annotations to speak of:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeout
+from twisted.internet.error import ConnectError
+from twisted.names import dns
+from twisted.names.client import Resolver
+from twisted.names.common import ResolverBase
+from twisted.names.error import DNSNameError, DNSServerError, DomainError, ResolverError
+from twisted.names.hosts import Resolver as HostsResolver
+
+from kvd.base.reactor import Reactor
+from kvd.server.discovery.failures import LookupFailed, Unreachable
+from kvd.server.discovery.srv import Target
+
+TRIES_SECONDS: Final = (1, 3, 6)
+"""Time-outs of the attempts for each question to a server."""
+
+_RESOLV_CONF: Final = "/etc/resolv.conf"
+_HOSTS: Final = b"/etc/hosts"
+_FAMILIES: Final = {dns.A: socket.AF_INET, dns.AAAA: socket.AF_INET6}
+
+Payload = Any  # twisted.names does not say which record has what
+Answers = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
+
+
+class OneShotResolver(Resolver):
+    """A resolver that reads resolv.conf once, and so leaves no timer in the reactor."""
+
+    def maybeParseConfig(self) -> None:
+        if self.resolv is not None:
+            lines: list[bytes] = []
+            with suppress(FileNotFoundError):
+                lines = Path(self.resolv).read_bytes().splitlines()
+            self.parseConfig(lines)
+
+
+@attrs.frozen(eq=False)
+class DnsRecords:
+    """
+    Implements :class:`kvd.server.discovery.srv.Records`: asks the hosts file, then name
+    servers.
+
+    :param servers: address and port of each; none: those of ``/etc/resolv.conf``.
+    :param resolver: makes the resolver, with the arguments of Twisted's.
+    :param hosts: the hosts file.
+    """
+
+    _reactor: Reactor
+    _servers: Sequence[tuple[str, int]] = ()
+    _resolver: Callable[..., ResolverBase] = OneShotResolver
+    _hosts: bytes = _HOSTS
+
+    def targets(self, name: str) -> Deferred[Sequence[Target]]:
+        return Deferred.fromCoroutine(self._targets(name))
+
+    def addresses(self, host: str) -> Deferred[frozenset[str]]:
+        return Deferred.fromCoroutine(self._addresses(host))
+
+    async def _targets(self, name: str) -> Sequence[Target]:
+        answers = await _look_up(name, self._make_resolver().lookupService(name))
+        payloads: list[Payload] = [
+            each.payload for each in answers if each.type == dns.SRV
+        ]
+        targets = [
+            Target(
+                priority=payload.priority,
+                host=payload.target.name.decode("ascii", "backslashreplace").rstrip(
+                    "."
+                ),
+                port=payload.port,
+            )
+            for payload in payloads
+        ]
+        found = sorted(target for target in targets if target.host)
+        if not found:
+            raise LookupFailed("the DNS lookup found no SRV records")
+        return found
+
+    async def _addresses(self, host: str) -> frozenset[str]:
+        with suppress(LookupFailed):
+            return await _look_up_addresses(HostsResolver(self._hosts), host)
+        return await _look_up_addresses(self._make_resolver(), host)
+
+    def _make_resolver(self) -> ResolverBase:
+        """Make a resolver for one lookup, so that it sees the current resolv.conf."""
+        return self._resolver(
+            resolv=None if self._servers else _RESOLV_CONF,
+            servers=list(self._servers),
+            timeout=TRIES_SECONDS,
+            reactor=self._reactor,
+        )
+
+
+async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str]:
+    """Look up the IPv4 and IPv6 addresses of a host."""
+    found: list[dns.RRHeader] = []
+    problem: LookupFailed | Unreachable = LookupFailed(
+        "the DNS lookup found no IP address"
+    )
+    for lookup in (resolver.lookupAddress, resolver.lookupIPV6Address):
+        try:
+            found += await _look_up(host, lookup(host))
+        except Unreachable as error:
+            problem = error
+        except LookupFailed as error:
+            if not isinstance(problem, Unreachable):
+                problem = error
+    payloads: list[tuple[int, Payload]] = [
+        (_FAMILIES[each.type], each.payload) for each in found if each.type in _FAMILIES
+    ]
+    addresses = frozenset(
+        socket.inet_ntop(family, payload.address) for family, payload in payloads
+    )
+    if not addresses:
+        raise problem
+    return addresses
+
+
+async def _look_up(name: str, lookup: Deferred[Answers]) -> list[dns.RRHeader]:
+    try:
+        answers, _, _ = await lookup
+    except DNSNameError:
+        raise LookupFailed("the name does not exist in DNS") from None
+    # A name server that cannot reach others says that it failed. The connection is
+    # for answers that are too long for a datagram.
+    except (DeferredTimeout, DNSServerError, ConnectError, OSError) as error:
+        raise Unreachable(
+            f"DNS lookup of {name} failed: {type(error).__name__}"
+        ) from None
+    except (DomainError, ResolverError) as error:
+        raise LookupFailed(f"DNS lookup failed: {type(error).__name__}") from None
+    return answers

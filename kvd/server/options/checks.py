@@ -1,0 +1,227 @@
+"""
+Checks options against each other, in etcd's words where it has them.
+
+Where an option is *unsure*, a default stands in for what was meant: a complaint about
+it together with another one could be false, so none is made.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, TypeAlias
+from urllib.parse import urlsplit
+
+from kvd.base.gocompat.urls import Place, address_of, place_of
+from kvd.config import Config
+from kvd.server.options.option import Setting, problem
+from kvd.server.options.schemes import scheme_problems
+
+Places: TypeAlias = Mapping[str, AbstractSet[Place]]
+"""The places to which each of some URLs leads."""
+_ELECTION_MAX: Final = 50_000  # ms, etcd's
+_HANG_MIN: Final = 1_000  # ms; a shorter turn may be ordinary work, not a hang
+_HEARTBEATS_MIN: Final = 5  # in an election timeout, etcd's
+_NONE: Final[frozenset[str]] = frozenset()
+_WAYS: Final = ("initial-cluster", "discovery", "discovery-srv")
+
+
+def relation_problems(
+    config: Config,
+    given: Mapping[str, Setting],
+    unsure: AbstractSet[str] = _NONE,
+    *,
+    proxy: bool = False,
+) -> Iterator[str]:
+    """
+    Describe each pair of options that does not fit together, one line each.
+
+    :param proxy: true if it may become a proxy, which advertises nothing and hears no members.
+    """
+    listens, advertises = "listen-client-urls", "advertise-client-urls"
+    if not proxy and listens in given and advertises not in {*given, *unsure}:
+        yield problem(
+            given,
+            advertises,
+            f"--{advertises} is required when --{listens} is set explicitly",
+            source=listens,
+        )
+    yield from _discovery_problems(config, given)
+    yield from _time_problems(config, given, unsure)
+    yield from scheme_problems(config, given)
+    if config.tls_min_version > (config.tls_max_version or "TLS1.3"):
+        yield problem(
+            given,
+            "tls-min-version",
+            f"min version ({config.tls_min_version}) is greater than max version "
+            f"({config.tls_max_version})",
+        )
+    if not proxy:
+        yield from _shared_problems(config, given, unsure)
+
+
+def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
+    ways = [name for name in _WAYS if name in given and given[name].text]
+    if len(ways) > 1:
+        yield problem(
+            given,
+            ways[1],
+            "multiple discovery or bootstrap flags are set. Choose one of "
+            '"initial-cluster", "discovery" or "discovery-srv"',
+        )
+    if config.discovery_proxy and config.discovery.startswith("https:"):
+        yield problem(
+            given,
+            "discovery-proxy",
+            "https through a proxy is not supported; use an http discovery URL",
+            source="discovery",
+        )
+
+
+def _shared_problems(
+    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str]
+) -> Iterator[str]:
+    """Find addresses on which two options want to listen."""
+    urls = {
+        "listen-client-urls": ("clients", config.client_urls),
+        "listen-peer-urls": ("members", config.listen_peer_urls),
+        "listen-metrics-urls": ("metrics", config.listen_metrics_urls),
+    }
+    for other, option in itertools.combinations(urls, 2):
+        shared = {*urls[other][1]} & {*urls[option][1]}
+        for url in () if unsure & {other, option} else sorted(shared):
+            if urlsplit(url).port:
+                yield problem(
+                    given,
+                    option,
+                    f"{urls[other][0]} and {urls[option][0]} cannot both use {url}; "
+                    "choose a different address or port",
+                )
+
+
+def _time_problems(
+    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str]
+) -> Iterator[str]:
+    heartbeat, election = config.heartbeat_interval, config.election_timeout
+    interval, timeout = "heartbeat-interval", "election-timeout"
+    if heartbeat <= 0:
+        yield problem(
+            given, interval, f"--{interval} must be >0 (set to {heartbeat}ms)"
+        )
+    if election <= 0:
+        yield problem(given, timeout, f"--{timeout} must be >0 (set to {election}ms)")
+    elif election < _HEARTBEATS_MIN * heartbeat and not unsure & {timeout, interval}:
+        yield problem(
+            given,
+            timeout,
+            f"--{timeout}[{election}ms] should be at least as 5 times as "
+            f"--{interval}[{heartbeat}ms]",
+            source=timeout if timeout in given else interval,
+        )
+    if 0 < config.hang_timeout < _HANG_MIN:
+        expected = f"expected at least {_HANG_MIN} ms, or 0 to disable the timeout"
+        yield problem(given, "hang-timeout", expected)
+    if election > _ELECTION_MAX:
+        yield problem(
+            given,
+            timeout,
+            f"--{timeout}[{election}ms] is too long, and should be set less than "
+            f"{_ELECTION_MAX}ms",
+        )
+
+
+def founding_problems(
+    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str] = _NONE
+) -> Iterator[str]:
+    """
+    Describe what keeps a new member from founding its cluster, or from joining one.
+
+    They matter only to a member without data: later its identity is on its disk, and
+    the initial options are not looked at again.
+    """
+    if config.force_new_cluster:
+        yield problem(
+            given,
+            "force-new-cluster",
+            f"{config.data_dir} contains no member data; set data-dir to a member's "
+            "data directory or a backup, or omit force-new-cluster for a first start",
+        )
+        return
+    if config.discovery and config.initial_cluster_state == "existing":
+        yield problem(
+            given,
+            "discovery",
+            "discovery URL should not be set when joining existing initial cluster",
+        )
+    if "initial-cluster" in unsure or not config.initial_cluster:
+        return
+    members = dict(config.initial_cluster)
+    if "name" in unsure:
+        pass  # which of them is this one cannot be told
+    elif config.name not in members:
+        yield problem(
+            given,
+            "initial-cluster",
+            f'couldn\'t find local name "{config.name}" in the initial cluster '
+            "configuration",
+        )
+    elif (
+        "initial-advertise-peer-urls" not in unsure
+        and config.initial_cluster_state == "new"  # else the cluster knows its URLs
+    ):
+        yield from _advertised_problems(config, members[config.name], given)
+    urls = [url for _, urls in config.initial_cluster for url in urls]
+    if len(set(map(place_of, urls))) != len(urls):
+        text = ",".join(
+            f"{name}={url}" for name, urls in sorted(members.items()) for url in urls
+        )
+        duplicate = f"initial cluster {text} has duplicate url"
+        yield problem(given, "initial-cluster", duplicate)
+
+
+def _advertised_problems(
+    config: Config, own: tuple[str, ...], given: Mapping[str, Setting]
+) -> Iterator[str]:
+    """
+    Check that the advertised peer URLs are the member's own ones of initial-cluster.
+
+    Host names are not looked up here, but when the member begins: two of them may well
+    be the same address, so a difference that rests on a name is let pass.
+    """
+    advertised = config.initial_advertise_peer_urls
+    if all(address_of(place_of(url).host) for url in (*own, *advertised)):
+        places = ({url: {place_of(url)} for url in urls} for urls in (own, advertised))
+        for option, difference, _ in differences(config.name, *places):
+            yield problem(given, option, difference)
+
+
+def differences(
+    name: str, own: Places, advertised: Places
+) -> Iterator[tuple[str, str, Places]]:
+    """
+    Compare the URLs that ``initial-cluster`` has for this member with the advertised ones.
+
+    :return: an option, what it lacks in etcd's words, and the URLs that lead to no place of
+        the others.
+    """
+    missing, extra = _without(own, advertised), _without(advertised, own)
+    if missing:
+        entries = ",".join(f"{name}={url}" for url in missing)
+        line = (
+            f"--initial-cluster has {entries} but missing from "
+            f"--initial-advertise-peer-urls={','.join(advertised)}"
+        )
+        yield "initial-advertise-peer-urls", line, missing
+    if extra:
+        entries = ",".join(f"{name}={url}" for url in own)
+        line = (
+            f"--initial-advertise-peer-urls has {','.join(extra)} but missing from "
+            f"--initial-cluster={entries}"
+        )
+        yield "initial-cluster", line, extra
+
+
+def _without(some: Places, others: Places) -> Places:
+    there = set().union(*others.values())
+    return {url: places for url, places in some.items() if there.isdisjoint(places)}

@@ -1,0 +1,199 @@
+"""
+Reads the configuration file: a YAML (hence also JSON) mapping from option to value.
+
+The text of a value is taken as it stands, so that no YAML notion of dates or octal
+changes it; only ``null`` means that the option is not set. A number is kept as one, too:
+etcd's files have numbers where its flags have texts (``7200000000000`` for ``2h``), and
+templates write large ones as ``8.589934592e+09``.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal, InvalidOperation
+from typing import Final, Protocol
+
+import yaml
+
+from kvd.errors import ConfigError
+from kvd.server.options.option import Setting, shown
+
+BYTES_MAX: Final = 64 << 10
+_DEPTH_MAX: Final = 8
+_NULL: Final = "tag:yaml.org,2002:null"
+_NOTHING: Final = frozenset({"", "false", "[]", "{}"})
+_DIGITS_MAX: Final = 19
+
+_KEYS: Final = (
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "auto-tls",
+    "ca-file",
+)
+# The sections of etcd's file, whose keys differ from the flags' names:
+# section -> key in it -> option. The last ones of both are flags only in etcd; a file that
+# has them must not lose what they forbid.
+SECTIONS: Final = {
+    "client-transport-security": {
+        **{key: key for key in _KEYS},
+        "allowed-cn": "client-cert-allowed-cn",
+        "allowed-hostname": "client-cert-allowed-hostname",
+        "client-crl-file": "client-crl-file",
+        "client-cert-allowed-hostname": "client-cert-allowed-hostname",
+    },
+    "peer-transport-security": {
+        **{key: f"peer-{key}" for key in _KEYS},
+        "allowed-cn": "peer-cert-allowed-cn",
+        "allowed-hostname": "peer-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+        "crl-file": "peer-crl-file",
+        "cert-allowed-cn": "peer-cert-allowed-cn",
+        "cert-allowed-hostname": "peer-cert-allowed-hostname",
+    },
+    "socket-options": {
+        "reuse-port": "socket-reuse-port",
+        "reuse-address": "socket-reuse-address",
+    },
+    "discovery-config": {"token": "discovery-token", "client": "discovery-endpoints"},
+}
+
+
+class _Mark(Protocol):
+    line: int
+    column: int
+
+
+def read_document(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]]:
+    """
+    Read the options of a file by the names that stand there, and its problems.
+
+    :raises ConfigError: it is not such a file; the line names file, line and column.
+    """
+    if len(data) > BYTES_MAX:
+        raise ConfigError(
+            f"{path}: the configuration file is larger than {BYTES_MAX} bytes"
+        )
+    text = _decoded(data, path)
+    try:
+        _check_shape(text, path)
+        root = yaml.compose(text, Loader=yaml.SafeLoader)
+    except yaml.reader.ReaderError as error:
+        place = _place(text, error.position)
+        raise ConfigError(
+            f"{path}{place}: this character is not allowed in YAML"
+        ) from None
+    except yaml.MarkedYAMLError as error:
+        place = _marked(error.problem_mark or error.context_mark)
+        reason = shown(error.problem or error.context or "syntax error")[1:-1]
+        raise ConfigError(f"{path}{place}: not valid YAML: {reason}") from None
+    except ValueError as error:  # PyYAML's own, for example an impossible code point
+        raise ConfigError(f"{path}: not valid YAML: {error}") from None
+    if root is None or root.tag == _NULL:
+        return {}, []
+    if not isinstance(root, yaml.MappingNode):
+        raise ConfigError(
+            f"{path}:1:1: expected a YAML mapping with lines such as name: value"
+        )
+    options: dict[str, Setting] = {}
+    problems: list[str] = []
+    _read_options(root, path, "", options, problems)
+    return options, problems
+
+
+def _read_options(
+    root: yaml.MappingNode,
+    path: str,
+    section: str,
+    options: dict[str, Setting],
+    problems: list[str],
+) -> None:
+    names = SECTIONS.get(section, {})
+    for key, value in root.value:
+        where = f"{path}:{key.start_mark.line + 1}"
+        if not isinstance(key, yaml.ScalarNode):
+            problems.append(f"{where}: expected an option name")
+            continue
+        name = names.get(key.value, f"{section}: {key.value}") if section else key.value
+        if name in options:
+            first = options[name].where
+            problems.append(f"{where}: {name} is set twice, first at {first}")
+        elif value.tag == _NULL:
+            pass
+        elif name not in SECTIONS:
+            options[name] = _given(value, where)
+        elif isinstance(value, yaml.MappingNode):
+            _read_options(value, path, name, options, problems)
+        else:
+            problems.append(
+                f"{where}: {name}: expected a mapping with lines such as cert-file: "
+                "path"
+            )
+
+
+def _given(node: yaml.Node, where: str) -> Setting:
+    if isinstance(node, yaml.ScalarNode):
+        return Setting(str(node.value), where, number=_digits(node))
+    if isinstance(node, yaml.SequenceNode):
+        items = [_given(item, where) for item in node.value if item.tag != _NULL]
+        return Setting(
+            ",".join(item.text for item in items),
+            where,
+            nested=any(item.nested for item in items),
+        )
+    pairs = [
+        (str(key.value), _given(value, where).text)
+        for key, value in node.value
+        if value.tag != _NULL
+    ]
+    text = ",".join(f"{key}={text}" for key, text in pairs if text not in _NOTHING)
+    return Setting(text, where, nested=True)
+
+
+def _digits(node: yaml.ScalarNode) -> str:
+    """Write a whole number in digits; empty for what is none, or a text in quotes."""
+    try:
+        number = Decimal(node.value if node.style is None else "")
+    except InvalidOperation:
+        return ""
+    whole = number.is_finite() and number.adjusted() < _DIGITS_MAX and number % 1 == 0
+    return f"{number:.0f}" if whole else ""
+
+
+def _check_shape(text: str, path: str) -> None:
+    """Refuse what would cost more than its length: depth, and aliases."""
+    depth = 0
+    for event in yaml.parse(text, Loader=yaml.SafeLoader):
+        reason = ""
+        if isinstance(event, yaml.AliasEvent):
+            reason = "aliases are not supported"
+        elif isinstance(event, yaml.CollectionStartEvent):
+            depth += 1
+            reason = "nested too deeply" if depth > _DEPTH_MAX else ""
+        elif isinstance(event, yaml.CollectionEndEvent):
+            depth -= 1
+        if reason:
+            raise ConfigError(f"{path}{_marked(event.start_mark)}: {reason}")
+
+
+def _decoded(data: bytes, path: str) -> str:
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        place = _place(data[: error.start].decode("utf-8-sig"), error.start)
+        found = f"{data[error.start]:#04x}"
+        raise ConfigError(
+            f"{path}{place}: expected UTF-8, found byte {found}"
+        ) from None
+
+
+def _place(text: str, position: int) -> str:
+    """Line and column, from 1, of a position in text."""
+    lines = text[:position].split("\n")
+    return f":{len(lines)}:{len(lines[-1]) + 1}"
+
+
+def _marked(mark: _Mark | None) -> str:
+    return f":{mark.line + 1}:{mark.column + 1}" if mark else ""

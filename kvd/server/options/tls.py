@@ -1,0 +1,97 @@
+"""The TLS options, etcd's; the same ones for the clients' and for the peers' port."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvd.server.options.option import Option
+from kvd.server.options.values import Boolean, Choice, Suites, Text, Words
+
+_FILE: Final = Text("FILE", path=True)
+_VERSIONS: Final = Choice(("", "TLS1.2", "TLS1.3"))
+
+
+def _of_port(
+    port: str, others: str, certificates: str, *, auth: str, allowed_cn: str = ""
+) -> Iterator[Option]:
+    """
+    Describe the options of one port.
+
+    :param others: name of those that connect to it; ``certificates``: theirs, in words.
+    :param auth: meaning of ``client-cert-auth``.
+    :param allowed_cn: difference of ``cert-allowed-cn`` from etcd's.
+    """
+    own = "" if port == "client" else f"{port}-"
+    yield Option(
+        f"{own}cert-file",
+        _FILE,
+        f"TLS certificate for https {port} URLs, including its chain",
+    )
+    yield Option(f"{own}key-file", _FILE, f"unencrypted private key for {own}cert-file")
+    yield Option(f"{own}client-cert-auth", Boolean(), auth)
+    yield Option(
+        f"{own}trusted-ca-file",
+        _FILE,
+        f"CA certificates used to verify {others}; setting this makes {certificates} "
+        "mandatory",
+    )
+    yield Option(
+        f"{own}ca-file",
+        _FILE,
+        f"legacy option that combines {own}trusted-ca-file and {own}client-cert-auth",
+        difference="This option exists in etcd 3.2 but not in 3.4",
+    )
+    yield Option(
+        f"{own}auto-tls",
+        Boolean(),
+        f"if {own}cert-file is not set, generate a self-signed certificate in "
+        f"data-dir/fixtures/{port}",
+    )
+    yield Option(
+        f"{port}-crl-file",
+        _FILE,
+        f"certificate revocation list (CRL) for {certificates}",
+        difference=f"The CRL must be issued by a CA in {own}trusted-ca-file",
+    )
+    yield Option(
+        f"{port}-cert-allowed-cn",
+        Words(),
+        f"allowed common names (CN) of {certificates}; empty allows any",
+        difference=allowed_cn,
+    )
+    yield Option(
+        f"{port}-cert-allowed-hostname",
+        Words(),
+        f"allowed host names; {certificates} must be valid for one of them; empty "
+        "allows any",
+    )
+
+
+TLS: Final = (
+    *_of_port(
+        "client",
+        "clients",
+        "client certificates",
+        auth=(
+            "require client certificates (mutual TLS); with authentication enabled, "
+            "the common name (CN) is the user name"
+        ),
+        allowed_cn="In etcd this can be set only in the configuration file",
+    ),
+    *_of_port(
+        "peer",
+        "peers",
+        "peer certificates",
+        auth="require certificates from peers (mutual TLS)",
+    ),
+    Option(
+        "cipher-suites",
+        Suites(),
+        "allowed TLS 1.2 cipher suites, using Go's names; empty allows those with "
+        "forward secrecy and AEAD",
+        difference="Suites without forward secrecy, or with RC4 or 3DES, are rejected",
+    ),
+    Option("tls-min-version", _VERSIONS, "minimum TLS version; empty means TLS1.2"),
+    Option("tls-max-version", _VERSIONS, "maximum TLS version; empty means no limit"),
+)

@@ -1,0 +1,206 @@
+"""
+Endpoints of the proxy: the members' client URLs, asked for again and again, without those that
+failed lately.
+"""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.errors import PeerError, StorageError
+from kvd.server.options.values import check_url
+from kvd.server.proxy.documents import MemberUrls
+
+_LONG_SECONDS: Final = 30.0
+_SHORT_SECONDS: Final = 1.0
+
+
+@attrs.define(kw_only=True, eq=False)
+class Endpoints:
+    """
+    Client URLs in the order in which they are tried.
+
+    ::
+
+        available -- failed --> held -- failure_wait_seconds later --> available
+
+    :ivar urls: all of them.
+    :param shuffle: brings a list into another order, so that proxies do not all burden
+        the same member.
+    """
+
+    _log = Logger()
+
+    _clock: IReactorTime
+    _shuffle: Callable[[list[str]], None]
+    _failure_wait_seconds: float
+    urls: tuple[str, ...] = attrs.field(default=(), init=False)
+    _held: dict[str, float] = attrs.field(factory=dict, init=False)  # until when
+
+    def replace(self, urls: Iterable[str]) -> None:
+        """Replace all URLs; one that is held for its failure stays so."""
+        listed = sorted(set(urls))
+        if set(listed) != set(self.urls):
+            self._log.info(
+                "forwarding requests to these endpoints: {urls}",
+                urls=", ".join(listed) or "none",
+            )
+        self._held = {url: end for url, end in self._held.items() if url in listed}
+        self._shuffle(listed)
+        self.urls = tuple(listed)
+
+    def available(self) -> tuple[str, ...]:
+        """Endpoints that are not held, in the order in which they should be tried."""
+        now = self._clock.seconds()
+        for url in [url for url, end in self._held.items() if end <= now]:
+            del self._held[url]
+        return tuple(url for url in self.urls if url not in self._held)
+
+    def failed(self, url: str, why: str) -> None:
+        """Hold an endpoint for a while: it did not answer."""
+        if url in self._held or url not in self.urls:
+            return
+        self._held[url] = self._clock.seconds() + self._failure_wait_seconds
+        self._log.warn(
+            "marking endpoint {url} unavailable for {seconds:g} s: {why}",
+            url=url,
+            seconds=self._failure_wait_seconds,
+            why=why,
+        )
+
+
+@attrs.define(kw_only=True, eq=False)
+class EndpointRefresh:
+    """
+    Keeps the list of endpoints current, by the members' own lists.
+
+    An answer replaces the endpoints, and the peers that are asked the next time. When
+    no peer answers, or no member has published its client URLs yet, all stays as it is.
+
+    :param ask: fetches what these peers know; fails with :class:`PeerError`.
+    :param keep: writes peer URLs down for the next start; may fail with
+        :class:`StorageError`.
+    :param interval_seconds: time between the end of one question and the next; a second as
+        long as there is no endpoint, if it is 30 or more, as etcd does.
+    """
+
+    _log = Logger()
+
+    _clock: IReactorTime
+    _endpoints: Endpoints
+    _ask: Callable[[tuple[str, ...]], Awaitable[MemberUrls]]
+    _keep: Callable[[tuple[str, ...]], Awaitable[None]]
+    _interval_seconds: float
+    _kept: tuple[str, ...] = attrs.field(default=(), init=False)
+    _running: Deferred[None] = attrs.field(factory=lambda: succeed(None), init=False)
+    _stopped: bool = attrs.field(default=False, init=False)
+    _problem: str = attrs.field(default="", init=False)
+    peer_urls: tuple[str, ...] = attrs.field(default=(), init=False)
+
+    def start(
+        self, peer_urls: tuple[str, ...], *, kept: tuple[str, ...]
+    ) -> Deferred[None]:
+        """
+        Ask for the members now and at each interval; fires after the first time,
+        whatever came of it, and at once after :meth:`stop`.
+
+        :param kept: peer URLs that were written down last.
+        """
+        self.peer_urls = peer_urls
+        self._kept = kept
+        if self._stopped:
+            return succeed(None)
+        first: Deferred[None] = Deferred()
+        self._running = Deferred.fromCoroutine(self._run(first))
+        self._running.addErrback(lambda failure: failure.trap(CancelledError))
+        self._running.addCallback(
+            lambda _: None if first.called else first.callback(None)
+        )
+        return first
+
+    def stop(self) -> Deferred[None]:
+        """Stop asking; fires when nothing is under way any more."""
+        self._stopped = True
+        over: Deferred[None] = Deferred()
+        self._running.addBoth(lambda _: over.callback(None))
+        self._running.cancel()
+        return over
+
+    async def _run(self, first: Deferred[None]) -> None:
+        while True:
+            try:
+                await self._refresh()
+            except CancelledError:
+                raise
+            except Exception:  # noqa: BLE001 -- our bug: ask again all the same
+                self._log.failure("internal error while refreshing the member list")
+            if not first.called:
+                first.callback(None)
+            await deferLater(self._clock, self._wait_seconds())
+
+    def _wait_seconds(self) -> float:
+        seconds = self._interval_seconds
+        if seconds >= _LONG_SECONDS and not self._endpoints.available():
+            return _SHORT_SECONDS
+        return seconds
+
+    async def _refresh(self) -> None:
+        try:
+            listed = await self._ask(self.peer_urls)
+        except PeerError as problem:
+            self._log_problem(f"cannot fetch the member list: {problem}")
+            return
+        self._log_problem("")
+        client_urls = self._usable(listed.client_urls)
+        if client_urls:
+            self._endpoints.replace(client_urls)
+        peer_urls = self._usable(listed.peer_urls)
+        if not peer_urls:
+            return
+        if set(peer_urls) != set(self.peer_urls):
+            self._log.info(
+                "the cluster's peer URLs changed from {old} to {new}",
+                new=", ".join(peer_urls),
+                old=", ".join(self.peer_urls),
+            )
+        self.peer_urls = peer_urls
+        if peer_urls != self._kept:
+            await self._write(peer_urls)
+
+    async def _write(self, peer_urls: tuple[str, ...]) -> None:
+        try:
+            await self._keep(peer_urls)
+        except StorageError as problem:
+            # It matters at the next start only: forwarding goes on.
+            self._log.error(
+                "cannot save the peer URLs in the data directory: {why}", why=problem
+            )
+        else:
+            self._kept = peer_urls
+
+    def _usable(self, urls: tuple[str, ...]) -> tuple[str, ...]:
+        usable = []
+        for url in urls:
+            try:
+                check_url(url, bind=False)
+            except ValueError as problem:
+                self._log.warn("ignoring an invalid member URL: {why}", why=problem)
+            else:
+                usable.append(url)
+        return tuple(usable)
+
+    def _log_problem(self, words: str) -> None:
+        """Log a problem once, not every second."""
+        if words and words != self._problem:
+            self._log.warn("{words}", words=words)
+        self._problem = words

@@ -1,0 +1,79 @@
+"""
+Data folder of a proxy: keeps the members' peer URLs for its next start.
+
+::
+
+    <data-dir>/lock             held while the proxy runs, as by a member
+    <data-dir>/proxy/cluster    {"PeerURLs":["http://10.0.0.1:2380",...]}, as etcd's
+"""
+
+from __future__ import annotations
+
+from kvd.errors import StorageError
+from kvd.replica.storage.data_dir import refused, replace_file, take_lock
+from kvd.replica.storage.disk import Disk, Lock
+from kvd.replica.storage.etcd_files import refuse_etcd_files
+from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_urls
+
+
+class ProxyFolder:
+    """Reads, writes and locks the folder; blocking, for the worker."""
+
+    def __init__(self, disk: Disk, data_folder: str) -> None:
+        self._disk = disk
+        self._data_folder = data_folder
+        self._folder = f"{data_folder}/proxy"
+        self._path = f"{self._folder}/cluster"
+        self._lock: Lock | None = None
+
+    def open(self) -> tuple[str, ...]:
+        """
+        Make and lock the folder, and read the peer URLs that were written last.
+
+        :returns: empty when none were.
+        :raises StorageError: another process has it, a member of etcd's, or it cannot be
+            read.
+        """
+        try:
+            return self._open()
+        except OSError as error:
+            self.release()
+            raise refused(error, self._path) from error
+        except StorageError:
+            self.release()
+            raise
+
+    def _open(self) -> tuple[str, ...]:
+        disk = self._disk
+        refuse_etcd_files(disk, self._data_folder)
+        disk.make_folder(self._data_folder)
+        self._lock = take_lock(disk, self._data_folder)
+        disk.make_folder(self._folder)
+        if not disk.exists(self._path):
+            return ()
+        data = disk.read(self._path, 0, BYTES_MAX + 1)
+        try:
+            return decode_peer_urls(data)
+        except ValueError as error:
+            raise StorageError(
+                f"{error}; delete this file to make the proxy start from its "
+                "configured peer URLs",
+                path=self._path,
+            ) from error
+
+    def write(self, peer_urls: tuple[str, ...]) -> None:
+        """
+        Replace the peer URLs in one step.
+
+        :raises StorageError: it could not be; what was there before is there.
+        """
+        try:
+            replace_file(self._disk, self._path, encode_peer_urls(peer_urls))
+        except OSError as error:
+            raise refused(error, self._path) from error
+
+    def release(self) -> None:
+        """Unlock the folder."""
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            lock.release()

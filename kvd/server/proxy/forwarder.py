@@ -1,0 +1,193 @@
+"""Forwarder of client requests: tries one member after the other until one answers."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from enum import Enum
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from kvd.base.gocompat import strings
+from kvd.base.histogram import Histogram, doubling
+from kvd.net.http import common_responses
+from kvd.net.http.chunked_body import TOO_LARGE
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.exchange import (
+    Answer,
+    Request,
+    Response,
+)
+from kvd.net.http_client import Lost, NotSent
+from kvd.server.proxy.client import (
+    SAFE,
+    MemberClient,
+    UpstreamRequest,
+)
+from kvd.server.proxy.endpoints import Endpoints
+from kvd.server.proxy.header_fields import request_fields
+from kvd.server.proxy.relay import relayed
+
+_METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
+_OTHER: Final = "other"  # clients may invent any number of methods
+_BOUNDS: Final = doubling(0.0005, 13)  # seconds, etcd's
+# What makes of a GET a watch, whose answer may never come to an end.
+_WAIT: Final = [f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")]
+_NO_ENDPOINT: Final = common_responses.message(
+    503, "httpproxy: zero endpoints currently available"
+)
+_NO_ROOM: Final = common_responses.message(503, "httpproxy: too many request bodies")
+_TOO_LARGE: Final = common_responses.message(413, "httpproxy: request body too large")
+
+
+class Dropped(Enum):
+    """Reasons for which a request, or an attempt to send it, failed."""
+
+    NO_BODY = "failed_reading_body"
+    NO_ENDPOINT = "zero_endpoints"
+    NOT_SENT = "failed_sending_request"
+    NO_ANSWER = "failed_getting_response"
+
+
+class Counts:
+    """
+    Counts of requests, responses and failures since the start, by method.
+
+    :ivar taken_seconds: durations until a member's response; not of watches.
+    """
+
+    def __init__(self) -> None:
+        self.requests = Counter[str]()
+        self.handled = Counter[tuple[str, int]]()
+        self.dropped = Counter[tuple[str, Dropped]]()
+        self.taken_seconds = defaultdict[str, Histogram](lambda: Histogram(_BOUNDS))
+
+
+def _label(method: str) -> str:
+    return method if method in _METHODS else _OTHER
+
+
+@attrs.define(kw_only=True, eq=False)
+class Forwarder:
+    """
+    Forwards requests to the members.
+
+    ::
+
+        body complete -> first endpoint -- any answer --> relayed
+                              | no connection; or no answer, and the method is safe
+                              v
+                         next endpoint ... none left --> 502
+
+    A request that may have been carried out is not sent again, unless it only reads.
+
+    :param read_seconds: longest pause in a response before it is given up; 0: no limit.
+    :param bodies: size of the request bodies that wait for an answer, in bytes. That of a lock
+        may wait for ever.
+    """
+
+    endpoints: Endpoints
+    _upstream: MemberClient
+    bodies: ClientShares
+    counts: Counts
+    _clock: IReactorTime
+    _read_seconds: float
+
+    def answer(
+        self, request: Request, *, host: bytes | None
+    ) -> Response | Deferred[Answer]:
+        """
+        Forward a request, and answer with a member's response.
+
+        :param host: the one that the client meant, None if it named none.
+        """
+        counts, label = self.counts, _label(request.method)
+        counts.requests[label] += 1
+        if request.form_problem:
+            counts.dropped[label, Dropped.NO_BODY] += 1
+            return _unreadable(request.form_problem)
+        urls = self.endpoints.available()
+        if not urls:
+            counts.dropped[label, Dropped.NO_ENDPOINT] += 1
+            return _NO_ENDPOINT
+        upstream_request = UpstreamRequest(
+            method=request.method.encode("ascii"),
+            target=_target(request),
+            fields=request_fields(
+                request.block.fields, client=request.client.address, host=host
+            ),
+            body=request.body,
+        )
+        endless = request.method == "GET" and _is_watch(request.query)
+        place = request.client.address, len(request.body)
+        # An address that has more than its share may still read.
+        if request.body and not self.bodies.take(*place):
+            counts.dropped[label, Dropped.NO_BODY] += 1
+            return _NO_ROOM
+
+        def give_back(answer: Answer | Failure) -> Answer | Failure:
+            self.bodies.give_back(*place)
+            return answer
+
+        answering = self._first_answer(urls, upstream_request, endless=endless)
+        return Deferred.fromCoroutine(answering).addBoth(give_back)
+
+    async def _first_answer(
+        self, urls: tuple[str, ...], upstream_request: UpstreamRequest, *, endless: bool
+    ) -> Answer:
+        method = upstream_request.method.decode("ascii")
+        counts, label = self.counts, _label(method)
+        began = self._clock.seconds()
+        for tried, url in enumerate(urls, start=1):
+            try:
+                response = await self._upstream.send(url, upstream_request)
+            except (NotSent, Lost) as problem:
+                self.endpoints.failed(url, str(problem))
+                counts.dropped[label, Dropped.NOT_SENT] += 1
+                if isinstance(problem, Lost) and upstream_request.method not in SAFE:
+                    counts.dropped[label, Dropped.NO_ANSWER] += 1
+                    return _no_answer(tried, "; the request may have taken effect")
+            else:
+                counts.handled[label, response.code] += 1
+                if not endless:
+                    counts.taken_seconds[label].observe(self._clock.seconds() - began)
+                return relayed(
+                    response,
+                    method,
+                    endless=endless,
+                    clock=self._clock,
+                    read_seconds=self._read_seconds,
+                )
+        counts.dropped[label, Dropped.NO_ANSWER] += 1
+        return _no_answer(len(urls))
+
+
+def _is_watch(query: str) -> bool:
+    parameters = f"&{query}&"
+    return any(wait in parameters for wait in _WAIT)
+
+
+def _target(request: Request) -> bytes:
+    """Path and query of a request, escaped so that any server takes them."""
+    target = strings.escape_path(request.path.encode("utf-8", "surrogateescape"))
+    if not request.query:
+        return target.encode("ascii")
+    query = strings.escape_query(request.query.encode("utf-8", "surrogateescape"))
+    return f"{target}?{query}".encode("ascii")
+
+
+def _unreadable(problem: str) -> Response:
+    if problem == TOO_LARGE:
+        return _TOO_LARGE
+    return common_responses.message(
+        500, f"httpproxy: failed to read request body: {problem}"
+    )
+
+
+def _no_answer(tried: int, more: str = "") -> Response:
+    return common_responses.message(
+        502, f"httpproxy: unable to get response from {tried} endpoint(s){more}"
+    )

@@ -1,0 +1,119 @@
+"""
+Query for the URLs of all members, at the members' peer ports.
+
+A kvd answers by AMP, an etcd by HTTP: the proxy can stand before either.
+"""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeout
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.errors import PeerError
+from kvd.net.http_client import Lost, NotSent, TooLong, answered, collect_body
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.member_query import ask_members
+from kvd.server.proxy.client import (
+    MemberClient,
+    UpstreamRequest,
+)
+from kvd.server.proxy.documents import BYTES_MAX, MemberUrls, decode_members
+
+ASK_SECONDS: Final = 3.0
+"""Time limit for each URL."""
+
+_MEMBERS: Final = UpstreamRequest(method=b"GET", target=b"/members")
+
+_Query: TypeAlias = Callable[[Sequence[str]], Awaitable[MemberUrls]]
+
+
+class MemberQuery:
+    """
+    Asks a kvd or an etcd for its members; tries first what worked last.
+
+    :param connect: an endpoint for a peer URL.
+    """
+
+    def __init__(
+        self, *, connect: Connect, clock: IReactorTime, upstream: MemberClient
+    ) -> None:
+        self._connect = connect
+        self._clock = clock
+        self._upstream = upstream
+        self._queries: list[_Query] = [self._ask_kvd, self._ask_etcd]
+
+    async def ask(self, peer_urls: Sequence[str]) -> MemberUrls:
+        """
+        Ask one peer after the other; returns the first list with any members.
+
+        :raises PeerError: none did; with what came of each.
+        """
+        problems = []
+        for query in list(self._queries):
+            try:
+                listed = await query(peer_urls)
+            except PeerError as problem:
+                problems.append(str(problem))
+            else:
+                self._queries.remove(query)
+                self._queries.insert(0, query)
+                return listed
+        raise PeerError("; ".join(problems))
+
+    async def _ask_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
+        facts = await ask_members(
+            self._connect, self._clock, peer_urls, seconds=ASK_SECONDS
+        )
+        return MemberUrls(
+            tuple(url for member in facts.members for url in member.peer_urls),
+            tuple(
+                url
+                for member in facts.members
+                if not member.stays_learner  # which refuses most calls of v3
+                for url in member.client_urls
+            ),
+        )
+
+    async def _ask_etcd(self, peer_urls: Sequence[str]) -> MemberUrls:
+        problems = []
+        for url in peer_urls:
+            try:
+                return await self._ask_one_etcd(url)
+            except PeerError as problem:
+                problems.append(f"{url}/members: {problem}")
+        raise PeerError("; ".join(problems) or "no peer URL is known")
+
+    async def _ask_one_etcd(self, url: str) -> MemberUrls:
+        collected = Deferred.fromCoroutine(self._collected(url))
+        try:
+            return await collected.addTimeout(ASK_SECONDS, self._clock)
+        except DeferredTimeout:
+            raise PeerError(f"no response within {ASK_SECONDS:g} seconds") from None
+
+    async def _collected(self, url: str) -> MemberUrls:
+        try:
+            response = await self._upstream.send(url, _MEMBERS)
+            collected = collect_body(response, bytes_max=BYTES_MAX)
+            body = await answered(collected, self._clock, None)
+        except TooLong:
+            raise PeerError("the member list in the response is too large") from None
+        except (NotSent, Lost) as problem:
+            raise PeerError(str(problem)) from None
+        if response.code != 200:
+            raise PeerError(f"unexpected HTTP status {response.code}")
+        try:
+            listed = decode_members(body)
+        except ValueError as problem:
+            raise PeerError(f"cannot parse the member list: {problem}") from None
+        if not listed.peer_urls:
+            raise PeerError(
+                "the peer returned an empty member list; it may still be starting"
+            )
+        return listed

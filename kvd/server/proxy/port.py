@@ -1,0 +1,123 @@
+"""Client port of the proxy: answers some requests itself and forwards the others."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.config import Config
+from kvd.frontend.ui.page_files import API, PREFIX, PageFiles, is_entry, redirect_to_ui
+from kvd.net.http import common_responses
+from kvd.net.http.exchange import Handler, Request, Response
+from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.port import HttpPort, always, empty, foreign_write, not_found
+from kvd.net.http.request_line import CONNECT, RequestLine
+from kvd.server.proxy.forwarder import Forwarder
+
+_LOCAL = "/v2/config/local/proxy"
+_READS = frozenset(("GET", "HEAD"))
+
+
+class ProxyPort(HttpPort):
+    """
+    Answers clients as etcd's proxy does.
+
+    :param metrics: returns all metrics in the text format of Prometheus.
+    """
+
+    # A client that has closed its sending side gets no answer, as in etcd: most such clients are
+    # gone, and nothing limits the time that a member takes.
+    answers_half_closed = False
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        forwarder: Forwarder,
+        metrics: Callable[[], bytes],
+        clock: IReactorTime,
+        wall_time_ns: Callable[[], int],
+    ) -> None:
+        super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
+        self._forwarder = forwarder
+        self._metrics = metrics
+        # Only the web page's files are served here; its API is forwarded to the members. An etcd
+        # has no such API, and the page does without.
+        self._page = None if config.ui == "off" else PageFiles()
+        self._readonly = config.proxy == "readonly"
+        self._request_bytes_max = config.request_bytes_max
+
+    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
+        """
+        Clean path, handler, and bytes of a body that it takes (0: none).
+
+        In the order of etcd's proxy: Host, ``*``, clean path, metrics, readonly, OPTIONS,
+        routes. Origins come before routes.
+        """
+        path = line.path
+        own = self._own_answer(line, fields)
+        if own is not None:
+            return path, own, 0
+        host = fields.host if line.host is None else line.host
+        forward = partial(self._forwarder.answer, host=host)
+        return path, forward, self._request_bytes_max
+
+    def _own_answer(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
+        """Handler of a request that is not forwarded; else None."""
+        refused = self.foreign_host_handler(line, fields)
+        if refused is not None:
+            return refused
+        elsewhere = self.unclean_path_handler(line)
+        if elsewhere is not None:
+            return _without_cors(elsewhere)
+        if line.method == CONNECT:
+            return _without_cors(not_found)
+        if line.path == "/metrics":
+            return self._metrics_page
+        if self._readonly and line.method != "GET":
+            return _reads_only
+        if line.method == "OPTIONS":
+            return empty
+        if (
+            fields.origin
+            and line.method not in _READS
+            and self.is_foreign(line, fields)
+        ):
+            return foreign_write  # also with a password, which nobody here can check
+        if line.path == _LOCAL:
+            return self._local
+        if self._page is None or line.path.startswith(API):
+            return None
+        if is_entry(line.method, line.path, fields):
+            return always(redirect_to_ui(line.prefix))
+        return self._page.answer if line.path.startswith(PREFIX) else None
+
+    def _metrics_page(self, _request: Request) -> Response:
+        return Response(200, common_responses.METRICS, self._metrics(), cors=False)
+
+    def _local(self, request: Request) -> Response:
+        if request.method != "GET":
+            return common_responses.method_not_allowed(["GET"])
+        urls = list(self._forwarder.endpoints.available())
+        shown = json.dumps({"endpoints": urls}, separators=(",", ":"))
+        return common_responses.sniffed_text(f"{shown}\n".encode("ascii"))
+
+
+def _without_cors(handler: Handler) -> Handler:
+    """Leave out CORS headers, which etcd's proxy adds later than a member does."""
+
+    def answer(request: Request) -> Response:
+        response = handler(request)
+        if not isinstance(response, Response):
+            raise TypeError(response)
+        return response._replace(cors=False)
+
+    return answer
+
+
+def _reads_only(request: Request) -> Response:
+    """Refuse a write at a read-only proxy; as in Go, HEAD gets no length."""
+    return Response(501, b"", b"", framed=request.method != "HEAD", cors=False)

@@ -1,0 +1,200 @@
+"""Relay for the body of a response, from a member to the client, a piece at a time."""
+
+# Twisted leaves Failure and TimeoutMixin without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, cast
+
+from twisted.internet.interfaces import (
+    IDelayedCall,
+    IProtocol,
+    IPushProducer,
+    IReactorTime,
+)
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.protocols.policies import TimeoutMixin
+from twisted.python.failure import Failure
+from twisted.web.client import ResponseDone
+from twisted.web.http import PotentialDataLoss
+from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
+
+from kvd.net.http.exchange import Outlet, Stream, StreamedResponse
+from kvd.net.http.response_framing import REASONS
+from kvd.net.http_client import words_of
+from kvd.server.proxy.header_fields import answer_fields
+
+_BODILESS: Final = frozenset({204, 304})
+_EVENTS: Final = (b"Content-Type", b"text/event-stream")
+# The header field that marks answers of the web page's API, which no other site may read.
+_OURS_ALONE: Final = (b"Cross-Origin-Resource-Policy", b"same-origin")
+
+
+def relayed(
+    response: IResponse,
+    method: str,
+    *,
+    endless: bool,
+    clock: IReactorTime,
+    read_seconds: float,
+) -> StreamedResponse:
+    """
+    Pass a member's response on: its head now, its body as it comes.
+
+    :param endless: whether it answers a watch.
+    :param read_seconds: longest pause of a member before it is given up; 0: no limit.
+    """
+    length = None if response.length is UNKNOWN_LENGTH else int(response.length)
+    bodiless = method == "HEAD" or response.code in _BODILESS
+    fields = answer_fields(
+        (
+            (name, value)
+            for name, values in response.headers.getAllRawHeaders()
+            for value in values
+        ),
+        length=None if bodiless else length,
+    )
+    if bodiless:
+        length = 0
+    may_end = length is None and (endless or _EVENTS in fields)
+
+    def begin(outlet: Outlet) -> Stream:
+        relay = Relay(outlet, endless=may_end, clock=clock, read_seconds=read_seconds)
+        relay.begin(response)
+        return relay
+
+    return StreamedResponse(
+        status=response.code,
+        headers=b"".join(b"%b: %b\r\n" % field for field in fields),
+        begin=begin,
+        length=length,
+        # A load balancer may leave the reason phrase out.
+        phrase=response.phrase or REASONS.get(response.code, "Unknown").encode("ascii"),
+        cors=_OURS_ALONE not in fields,
+    )
+
+
+class Relay(Protocol, TimeoutMixin):
+    """
+    Passes a body on at the client's speed: while the client does not read, the member's
+    connection is not read either, so that only the transports buffer.
+
+    It is the protocol of the body for Twisted's client, and ``Stream`` for ours.
+
+    ::
+
+        open -- end of the body, or finish() after a whole event --> over
+          |---- the member breaks off, or is silent --> the client's connection is cut
+          `---- the client is gone -----> the member's connection is closed
+
+    :param endless: a watch or a page's stream, which may be ended after any of its events.
+    :param read_seconds: longest pause of a member before it is given up; 0: no limit.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self, outlet: Outlet, *, endless: bool, clock: IReactorTime, read_seconds: float
+    ) -> None:
+        self._outlet = outlet
+        self._endless = endless
+        self._clock = clock
+        self._read_seconds = read_seconds
+        self._begun = False
+        self._over = False
+        self._finishing = False
+        self._between_events = True
+
+    def begin(self, response: IResponse) -> None:
+        """Begin to read the member's response."""
+        response.deliverBody(cast(IProtocol, self))
+        # deliverBody() resumes reading even if the protocol has paused it, so pause only now.
+        self._begun = True
+        self._pause_if_blocked()
+
+    # -- from the member ------------------------------------------------------------------
+
+    def connectionMade(self) -> None:
+        self.setTimeout(self._read_seconds or None)
+
+    def dataReceived(self, data: bytes) -> None:
+        if not data or self._over:
+            return
+        self.resetTimeout()
+        self._between_events = data.endswith(b"\n")
+        self._outlet.send(data)
+        if self._finishing:
+            self._end_if_whole()
+        self._pause_if_blocked()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not reason.check(ResponseDone, PotentialDataLoss):
+            self._break_off(words_of(reason))
+        elif not self._over:
+            self._end()
+            self._outlet.end()
+
+    def callLater(self, seconds: float, call: Callable[[], None]) -> IDelayedCall:
+        return self._clock.callLater(seconds, call)
+
+    def timeoutConnection(self) -> None:
+        self._drop()
+        self._break_off(
+            f"no data received for {self._read_seconds:g} s (proxy-read-timeout)"
+        )
+
+    def _break_off(self, why: str) -> None:
+        # The client must see that something lacks, so the body gets no proper end.
+        if not self._over:
+            self._end()
+            self._log.info("a member's response was interrupted: {why}", why=why)
+            self._outlet.abort()
+
+    def _pause_if_blocked(self) -> None:
+        if self._outlet.blocked and self._begun and not self._over:
+            self.setTimeout(None)
+            cast(IPushProducer, self.transport).pauseProducing()
+
+    # -- from the client ------------------------------------------------------------------
+
+    def resume(self) -> None:
+        if not self._over:
+            self.setTimeout(self._read_seconds or None)
+            cast(IPushProducer, self.transport).resumeProducing()
+
+    @property
+    def is_idle(self) -> bool:
+        """See ``Stream.is_idle``."""
+        return self._endless and self._between_events
+
+    @property
+    def held_bytes(self) -> int:
+        """See ``Stream.held_bytes``: nothing, the member is not read meanwhile."""
+        return 0
+
+    def stop(self) -> None:
+        self._end()
+        self._drop()
+
+    def finish(self) -> None:
+        # Only a watch has places where it may end; any other body is let come to its
+        # own end, or is cut when that takes too long.
+        self._finishing = self._endless
+        if self._finishing and not self._over:
+            self._end_if_whole()
+
+    def _end_if_whole(self) -> None:
+        if self._between_events:
+            self.stop()
+            self._outlet.end()
+
+    def _end(self) -> None:
+        self._over = True
+        self.setTimeout(None)
+
+    def _drop(self) -> None:
+        if self.transport is not None:
+            self.transport.loseConnection()

@@ -1,0 +1,209 @@
+"""Proxy as a Twisted service: starts and stops its parts."""
+
+# Twisted leaves MultiService and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from random import SystemRandom
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from kvd.base.completion import completion_of
+from kvd.base.process.host import Process
+from kvd.base.process.logs import EMBEDDING
+from kvd.base.reactor import Reactor
+from kvd.config import Config
+from kvd.errors import ConfigError, StorageError
+from kvd.frontend.metrics.exposition import Exposition, ProcessFigures
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.listeners.listeners import Ports
+from kvd.net.listeners.service import PortService
+from kvd.replica.storage.disk import Disk, RealDisk
+from kvd.replica.storage.worker import ThreadWorker, Worker
+from kvd.replica.transport.connector import Connect
+from kvd.server.proxy.client import MemberClient, enable_keepalive
+from kvd.server.proxy.endpoints import EndpointRefresh, Endpoints
+from kvd.server.proxy.folder import ProxyFolder
+from kvd.server.proxy.forwarder import Counts, Forwarder
+from kvd.server.proxy.member_query import MemberQuery
+from kvd.server.proxy.metrics import ProxyCollector
+from kvd.server.proxy.port import ProxyPort
+
+_DRAIN_SECONDS: Final = 5.0  # for answers in flight when the proxy stops
+
+
+class ProxyService(PortService):
+    """
+    A Twisted service that runs a proxy. It can be started only once.
+
+    ::
+
+        made -> starting -> serving -> stopping -> stopped
+
+    The proxy starts serving after its first attempt to contact the members. It responds
+    with status 503 until a member is reachable.
+
+    :param process: an :class:`Embedded` or :class:`Standalone` object.
+    :param peer_urls: the initial peer URLs of the members. If empty, those in
+        ``initial-cluster`` are used. URLs saved in the data directory by an earlier run
+        take precedence over both.
+    :param find: discovers peer URLs if none are available from those sources.
+    :param warnings: configuration warnings to log at startup.
+    :param source: the name of the configuration file, for the log. Empty if there is
+        none.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        *,
+        reactor: Reactor,
+        config: Config,
+        process: Process,
+        peer_urls: Sequence[str] = (),
+        find: Callable[[], Coroutine[Deferred[Any], Any, tuple[str, ...]]]
+        | None = None,
+        warnings: Sequence[str] = (),
+        source: str = EMBEDDING,
+        disk: Disk | None = None,
+        worker: Worker | None = None,
+    ) -> None:
+        super().__init__(reactor, config, process, warnings, source)
+        self._peer_urls = tuple(peer_urls) or tuple(
+            url for _, urls in config.initial_cluster for url in urls
+        )
+        self._find = find
+        self._discovery: Deferred[tuple[str, ...]] | None = None
+        self._worker = worker
+        self._folder = ProxyFolder(disk or RealDisk(), os.path.abspath(config.data_dir))
+        self._ports = Ports(
+            reactor,
+            "listen-client-urls",
+            config.client_urls,
+            self._tls.client,
+        )
+        seconds = config.proxy_dial_timeout / 1000
+        self._client = self._make_client(
+            partial(self._tls.connect_to_client_url, seconds=seconds)
+        )
+        # An etcd's peer port, where other certificates are shown than to clients.
+        self._peers = self._make_client(self._tls.connect)
+        self._endpoints = Endpoints(
+            clock=reactor,
+            shuffle=SystemRandom().shuffle,
+            failure_wait_seconds=config.proxy_failure_wait / 1000,
+        )
+        self._endpoint_refresh = EndpointRefresh(
+            clock=reactor,
+            endpoints=self._endpoints,
+            ask=MemberQuery(
+                connect=self._tls.connect, clock=reactor, upstream=self._peers
+            ).ask,
+            keep=self._write_peer_urls,
+            interval_seconds=config.proxy_refresh_interval / 1000,
+        )
+        self._port = self._make_port()
+
+    def _make_client(self, connect: Connect) -> MemberClient:
+        config = self.config
+        return MemberClient(
+            reactor=self.reactor,
+            connect=connect,
+            prepare=partial(
+                enable_keepalive, write_milliseconds=config.proxy_write_timeout
+            ),
+            dial_seconds=config.proxy_dial_timeout / 1000,
+            read_seconds=config.proxy_read_timeout / 1000,
+        )
+
+    def _make_port(self) -> ProxyPort:
+        config, exposition = self.config, Exposition(self.reactor)
+        forwarder = Forwarder(
+            endpoints=self._endpoints,
+            upstream=self._client,
+            bodies=ClientShares(config.outbox_bytes_max),
+            counts=Counts(),
+            clock=self.reactor,
+            read_seconds=config.proxy_read_timeout / 1000,
+        )
+        port = ProxyPort(
+            config=config,
+            forwarder=forwarder,
+            metrics=exposition.page,
+            clock=self.reactor,
+            wall_time_ns=time.time_ns,
+        )
+        exposition.add(ProxyCollector(port, forwarder, self._watchdog))
+        exposition.add(ProcessFigures())
+        return port
+
+    # -- start ----------------------------------------------------------------------
+
+    async def _start(self) -> None:
+        # A forwarded request has a client at one end and a member at the other.
+        room = self._prepare(sockets_each=2)
+        if room is not None:
+            self._port.limit_connections(room.clients)
+        problems = self._ports.open()
+        if problems:
+            raise ConfigError(problems)
+        self._worker = worker = self._worker or ThreadWorker(self.reactor)
+        kept = await worker.call(self._folder.open)
+        peer_urls = kept or self._peer_urls
+        if not peer_urls and self._find is not None:
+            self._discovery = Deferred.fromCoroutine(self._find())
+            peer_urls = await self._discovery
+        self._log.info(
+            "running as a proxy for the cluster at peer URLs {urls}{origin}",
+            urls=", ".join(peer_urls),
+            origin=" (read from the data directory)" if kept else "",
+        )
+        await self._endpoint_refresh.start(peer_urls, kept=kept)
+        if self._stopping:
+            return
+        self._ports.accept(self._port)
+        self._port.start_answering()
+        self._announce()
+
+    def _log_configuration(self) -> None:
+        if self.config.listen_metrics_urls:
+            self._log.warn("listen-metrics-urls is ignored in proxy mode")
+        self._log.info(
+            "listening for clients on {listen}{mode}",
+            listen=",".join(self.config.client_urls),
+            mode=" (read-only)" if self.config.proxy == "readonly" else "",
+        )
+
+    async def _write_peer_urls(self, peer_urls: tuple[str, ...]) -> None:
+        if self._worker is not None:
+            await self._worker.call(partial(self._folder.write, peer_urls))
+
+    def _lines_about(self, error: BaseException | None) -> Sequence[str]:
+        if isinstance(error, StorageError):
+            return [f"data-dir: {error}"]
+        return super()._lines_about(error)
+
+    # -- stop -----------------------------------------------------------------------
+
+    async def _stop(self) -> None:
+        """Answer what is in flight, end watches, and close the files."""
+        if self._discovery is not None:
+            self._discovery.cancel()
+        await self._endpoint_refresh.stop()
+        if self._starting is not None:
+            await completion_of(self._starting)
+        await self._ports.close()
+        await self._port.drain(_DRAIN_SECONDS)
+        await self._client.close()
+        await self._peers.close()
+        if self._worker is not None:
+            await self._worker.call(self._folder.release)
+            await self._worker.stop()

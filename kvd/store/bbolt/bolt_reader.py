@@ -1,0 +1,127 @@
+"""Reads databases of bbolt, whose format is in :mod:`kvd.store.bbolt.bolt_format`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from mmap import mmap
+from typing import Final, TypeAlias
+
+from kvd.errors import StorageError
+from kvd.store.bbolt import bolt_format as bolt
+
+_CHECKSUM_BYTES: Final = 8
+_Item: TypeAlias = tuple[bytes, bytes, bool]
+_PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))
+
+
+class BoltReader:
+    """
+    A database as it was after its last transaction.
+
+    :param data: the file, or what is mapped to it; longer than a database it may be.
+    :raises StorageError: it is none, also later on.
+    """
+
+    def __init__(self, data: bytes | mmap) -> None:
+        self._data: Final = data
+        # The two first pages, whatever the size of a page is.
+        metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._meta(at))]
+        if not metas:
+            raise StorageError("the file is not an etcd database")
+        _, self._page_bytes, root = max(metas)
+        self._buckets: Final = {
+            name: value
+            for name, value, is_bucket in self._apart(self._page(root))
+            if is_bucket
+        }
+
+    def _meta(self, at: int) -> tuple[int, int, int] | None:
+        """The number of a transaction, the bytes of a page, and the page of the names."""
+        begin = at + bolt.PAGE_HEAD.size
+        end = begin + bolt.META_PAGE.size
+        meta, checksum = self._data[begin:end], self._data[end : end + _CHECKSUM_BYTES]
+        if not checksum or bolt.checksum_of(meta) != checksum:
+            return None
+        magic, version, size, _, root, _, _, _, transaction = bolt.META_PAGE.unpack(
+            meta
+        )
+        is_one = (magic, version) == (bolt.MAGIC, bolt.VERSION) and size in _PAGE_SIZES
+        return (transaction, size, root) if is_one and at in {0, size} else None
+
+    def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield names and values of a bucket in their order; nothing if there is none."""
+        value = self._buckets.get(bucket)
+        if value is None:
+            return
+        if len(value) < bolt.BUCKET.size:
+            raise StorageError("corrupt etcd database: a bucket header is truncated")
+        page, _ = bolt.BUCKET.unpack_from(value)
+        # A small bucket has page number 0, and its only page follows inside the value.
+        found = self._page(page) if page else _elements(value, bolt.BUCKET.size)
+        before = b""
+        for name, item, is_bucket in self._apart(found):
+            if name < before:
+                raise StorageError("corrupt etcd database: keys are out of order")
+            before = name
+            if not is_bucket:
+                yield name, item
+
+    def _apart(self, items: Iterator[_Item]) -> Iterator[_Item]:
+        """Pass items on, as long as they have no more bytes than the database."""
+        left = len(self._data)
+        for name, value, is_bucket in items:
+            left -= len(name) + len(value)
+            if left < 0:
+                raise StorageError("corrupt etcd database: items overlap")
+            yield name, value, is_bucket
+
+    def _page(self, page: int) -> Iterator[_Item]:
+        """Yield the items of a page and of those below it; true: it is a bucket."""
+        data = self._data
+        unread = len(data) // self._page_bytes
+        pages = [page]  # to be read, the next one at the end
+        while pages:
+            if len(pages) > unread:
+                raise StorageError(
+                    "corrupt etcd database: a page is referenced more than once"
+                )
+            unread -= 1
+            page = pages.pop()
+            begin = page * self._page_bytes
+            if begin + bolt.PAGE_HEAD.size > len(data):
+                raise StorageError("corrupt etcd database: the file is truncated")
+            number, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
+            if number != page:
+                raise StorageError(
+                    "corrupt etcd database: a page has the wrong page ID"
+                )
+            if flags != bolt.BRANCH:
+                yield from _elements(data, begin)
+                continue
+            begin += bolt.PAGE_HEAD.size
+            end = begin + count * bolt.BRANCH_ELEMENT.size
+            if end > len(data):
+                raise StorageError("corrupt etcd database: a branch page is truncated")
+            below = bolt.BRANCH_ELEMENT.iter_unpack(data[begin:end])
+            pages += reversed([below_page for *_, below_page in below])
+
+
+def _elements(data: bytes | mmap, begin: int) -> Iterator[_Item]:
+    """Yield the items of a leaf."""
+    end = begin + bolt.PAGE_HEAD.size
+    if end > len(data):
+        raise StorageError("corrupt etcd database: the file is truncated")
+    _, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
+    if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
+        raise StorageError("corrupt etcd database: a leaf page is invalid")
+    for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):
+        kind, to_name, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(data, at)
+        name = at + to_name
+        value = name + name_bytes
+        if value + value_bytes > len(data):
+            raise StorageError("corrupt etcd database: the file is truncated")
+        yield (
+            data[name:value],
+            data[value : value + value_bytes],
+            kind == bolt.IS_BUCKET,
+        )

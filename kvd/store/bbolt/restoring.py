@@ -1,0 +1,173 @@
+"""Makes a v3 store of a database of etcd's: the other way of :mod:`kvd.store.bbolt.saving`."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Mapping
+from itertools import groupby
+from operator import itemgetter
+from typing import Final
+
+from kvd.errors import StorageError
+from kvd.store.bbolt.bolt_reader import BoltReader
+from kvd.store.bbolt.saving import COMPACTIONS
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import Accounts, User
+from kvd.store.mvcc.messages import DecodeError
+from kvd.store.mvcc.records import deletion, is_deletion, key_of, lease_of
+from kvd.store.mvcc.snapshot import encode_history
+from kvd.store.mvcc.stored import ITEM_NAME
+
+_DELETED: Final = b"t"
+REVISION_MAX: Final = 1 << 62
+"""Highest revision of a store that can be restored; it leaves as many again for new writes."""
+
+
+def history_of(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
+    """
+    Encode the store of a database as a v3 machine reads it.
+
+    :param bump: revisions that are skipped, and count as compacted with all before them.
+    :raises StorageError: the database is damaged, or its revisions come to their end.
+    """
+    try:
+        yield from _history_of(database, bump)
+    except (DecodeError, struct.error, LookupError, ValueError) as error:
+        raise StorageError(
+            f"corrupt etcd database: cannot decode an item: {error}"
+        ) from error
+
+
+def _history_of(database: BoltReader, bump: int) -> Iterator[bytes]:
+    leases = _leases(database)
+    compacted, revision, detached = _look_through(database, leases)
+    if bump:
+        compacted = revision
+    live: dict[bytes, tuple[int, bytes]] = {}
+    for changed, place, key, change in _changes(database, detached):
+        if changed > compacted:
+            break
+        if is_deletion(change):
+            live.pop(key, None)
+        else:
+            live[key] = place, change
+    revision += bump
+    if revision > REVISION_MAX:
+        raise StorageError(
+            f"revision {revision} is too high to allow further writes; the maximum is "
+            f"{REVISION_MAX}"
+        )
+    yield from encode_history(
+        revision=revision,
+        compacted=revision if bump else compacted,
+        records=[live[key] for key in sorted(live)],
+        changes=_later_changes(database, detached, compacted),
+        leases=leases,
+        accounts=_accounts(database),
+    )
+
+
+def _look_through(
+    database: BoltReader, leases: Mapping[int, int]
+) -> tuple[int, int, dict[bytes, int]]:
+    """
+    Find what has to be known before the first record is written.
+
+    :returns: the compacted revision, the last one, and the keys that are attached to leases
+        which are not there, with their last revisions. Had a member such a key, and was the
+        lease granted again, then members would disagree on what ends with it.
+    """
+    meta = dict(database.items(b"meta"))
+    compacted = max(
+        [ITEM_NAME.unpack(meta[name])[0] for name in COMPACTIONS if name in meta] or [0]
+    )
+    revision = 1
+    detached: dict[bytes, int] = {}
+    keys: set[bytes] = set()  # of this revision
+    for name, record in database.items(b"key"):
+        changed = ITEM_NAME.unpack_from(name)[0]
+        if not record:  # etcdutl marks so how far it has raised the revision
+            revision = changed
+            compacted = max(compacted, changed)
+            continue
+        due = max(revision, compacted) + 1
+        if changed > due:
+            raise StorageError(
+                f"corrupt etcd database: revisions {due} to {changed - 1} are missing"
+            )
+        if changed != revision:
+            keys.clear()
+        revision = changed
+        key = key_of(record)
+        if key in keys:
+            # etcd lets some transactions do so. The store has one change of a key in each
+            # revision: only the last one counts, and what was before is compacted.
+            compacted = max(compacted, changed)
+        keys.add(key)
+        lease = 0 if _is_deletion(name) else lease_of(record)
+        if lease and lease not in leases:
+            detached[key] = changed
+        else:
+            detached.pop(key, None)
+    # The last changes may have been deletions, of which a compaction leaves nothing.
+    return compacted, max(revision, compacted), detached
+
+
+def _is_deletion(name: bytes) -> bool:
+    return name[ITEM_NAME.size :] == _DELETED
+
+
+def _changes(
+    database: BoltReader, detached: Mapping[bytes, int]
+) -> Iterator[tuple[int, int, bytes, bytes]]:
+    """Yield revisions, places in them, keys, and what was done to these."""
+    for name, record in database.items(b"key"):
+        if not record:
+            continue
+        changed, _, place = ITEM_NAME.unpack_from(name)
+        key = key_of(record)
+        if _is_deletion(name):
+            yield changed, place, key, deletion(key, changed)
+        elif detached.get(key) == changed:
+            kv = pb.KeyValue.FromString(record)
+            kv.lease = 0
+            yield changed, place, key, kv.SerializeToString()
+        else:
+            yield changed, place, key, record
+
+
+def _later_changes(
+    database: BoltReader, detached: Mapping[bytes, int], compacted: int
+) -> Iterator[list[bytes]]:
+    """Yield the changes of each revision behind a compaction."""
+    later = (each for each in _changes(database, detached) if each[0] > compacted)
+    for _, some in groupby(later, key=itemgetter(0)):
+        yield [change for *_, change in some]
+
+
+def _leases(database: BoltReader) -> dict[int, int]:
+    leases = [pb.StoredLease.FromString(item) for _, item in database.items(b"lease")]
+    return {lease.ID: lease.TTL for lease in leases}
+
+
+def _accounts(database: BoltReader) -> Accounts:
+    accounts = Accounts()
+    switch = dict(database.items(b"auth"))
+    accounts.enabled = switch.get(b"authEnabled") == b"\1"
+    # Raise the auth revision by one, so that tokens from before the copy are no longer valid.
+    now = 1 + int.from_bytes(switch.get(b"authRevision", b"\1"), "big")
+    accounts.revision = now
+    for _, item in database.items(b"authUsers"):
+        user = pb.User.FromString(item)
+        password_hash = "" if user.options.no_password else user.password.decode()
+        roles = tuple(sorted(user.roles))
+        accounts.put_user(
+            User(user.name.decode(), password_hash, roles, since=now, created=now)
+        )
+    for _, item in database.items(b"authRoles"):
+        role = pb.Role.FromString(item)
+        name = role.name.decode()
+        accounts.put_role(name)
+        for each in role.keyPermission:
+            accounts.put_permission(name, (each.key, each.range_end), each.permType)
+    return accounts

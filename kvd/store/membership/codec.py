@@ -1,0 +1,155 @@
+"""
+Encodes and decodes the records and requests of the cluster machine.
+
+JSON, because they are few and read by people when something is wrong. A record::
+
+    {"id": "8e9e05c52164694d", "name": "", "peerURLs": [], "clientURLs": [],
+     "learner": false, "folder": "5c0f9d7a1b2e3d4f", "level": 2}
+
+``folder`` is there once it is known, ``level`` (the feature level) from 2 on, and
+``"staysLearner": true`` for a member that stays a learner until it is promoted. A request is
+``{"publish": record}`` (peer URLs unused), ``{"version": "3.4.0"}`` or ``{"level": 2}``.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from kvd.errors import ErrorCode, RequestError
+from kvd.store.membership.feature_level import FIRST
+from kvd.store.membership.members import MemberRecord
+
+
+def record_as_json(record: MemberRecord) -> dict[str, object]:
+    shown: dict[str, object] = {
+        "id": f"{record.member_id:x}",
+        "name": record.name,
+        "peerURLs": list(record.peer_urls),
+        "clientURLs": list(record.client_urls),
+        "learner": record.learner,
+    }
+    if record.folder_id:
+        shown["folder"] = f"{record.folder_id:x}"
+    if record.stays_learner:
+        shown["staysLearner"] = True
+    return shown | level_as_json(record.feature_level)
+
+
+def record_from_json(shown: object) -> MemberRecord:
+    """
+    Decode a member record.
+
+    :raises RequestError: no record.
+    """
+    match shown:
+        case {
+            "id": str(member_id),
+            "name": str(name),
+            "peerURLs": list(peer_urls),
+            "clientURLs": list(client_urls),
+            "learner": bool(learner),
+            **others,
+        } if is_id(member_id) and all(
+            isinstance(url, str) for url in [*peer_urls, *client_urls]
+        ):
+            folder_id = others.get("folder")
+            return MemberRecord(
+                int(member_id, 16),
+                name,
+                tuple(peer_urls),
+                tuple(client_urls),
+                learner,
+                int(folder_id, 16)
+                if isinstance(folder_id, str) and is_id(folder_id)
+                else 0,
+                level_from_json(others.get("level")),
+                others.get("staysLearner") is True,
+            )
+    raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a member record")
+
+
+def level_as_json(feature_level: int) -> dict[str, object]:
+    """The field ``level``; left out for the first, which is the default."""
+    return {"level": feature_level} if feature_level > FIRST else {}
+
+
+def level_from_json(level: object) -> int:
+    """The first feature level unless the field says another one."""
+    return level if type(level) is int and level > FIRST else FIRST
+
+
+def is_id(text: str) -> bool:
+    """True for 1 to 2^64-1, as ``%x`` prints it."""
+    return (
+        0 < len(text) <= 16
+        and all(letter in "0123456789abcdef" for letter in text)
+        and text[0] != "0"
+    )
+
+
+def dump(shown: object) -> bytes:
+    return json.dumps(shown, sort_keys=True, separators=(",", ":")).encode()
+
+
+# What JSON holds is anything until it has been matched.
+def load(data: bytes) -> Any:  # noqa: ANN401
+    """
+    Decode JSON.
+
+    :raises RequestError: not JSON.
+    """
+    try:
+        return json.loads(data)
+    except (ValueError, RecursionError):
+        raise RequestError(
+            ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a cluster request"
+        ) from None
+
+
+def encode_record(record: MemberRecord) -> bytes:
+    """Encode a member record for :attr:`kvd.raft.messages.ConfigChange.context`."""
+    return dump(record_as_json(record))
+
+
+def decode_record(data: bytes) -> MemberRecord:
+    """
+    Decode a member record.
+
+    :raises RequestError: not what :func:`encode_record` writes.
+    """
+    return record_from_json(load(data))
+
+
+def encode_publish(
+    member_id: int,
+    name: str,
+    client_urls: tuple[str, ...],
+    folder_id: int = 0,
+    feature_level: int = FIRST,
+) -> bytes:
+    """
+    Encode a member's own record: its name, its client URLs, its data folder, and its
+    highest feature level.
+    """
+    record = MemberRecord(
+        member_id,
+        name,
+        (),
+        tuple(client_urls),
+        folder_id=folder_id,
+        feature_level=feature_level,
+    )
+    return dump({"publish": record_as_json(record)})
+
+
+def encode_version(version: str) -> bytes:
+    """Encode the cluster's decided version, for example ``3.4.0``."""
+    return dump({"version": version})
+
+
+def encode_level(feature_level: int) -> bytes:
+    """
+    Encode a request to raise the cluster's feature level, if all members can apply it.
+    """
+    return dump({"level": feature_level})

@@ -1,0 +1,517 @@
+"""
+The users and roles of the v3 API, and the rules for changing them.
+
+They change in the order of the log, on all members alike. Each change raises the *auth
+revision*. What proves a user's name is dated with it: a password that was set since, or a
+user that was removed and made again, ends all older proofs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Mapping
+from typing import Any, Final, TypeAlias
+from zlib import crc32
+
+from kvd.base.value_class import ValueClass
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.intervals import FROM_KEY, interval
+from kvd.store.mvcc.leases import Lease, Owner
+from kvd.store.mvcc.permissions import LeaseKeys, Ranges, Rights, allows, is_for_root
+from kvd.store.mvcc.refusals import Refusal
+
+ROOT: Final = "root"
+BYTES_MAX: Final = 1 << 20
+"""
+Maximum size of all users and roles. Members must agree on it: a change needs another
+feature level.
+"""
+
+_ITEM_BYTES: Final = 64  # added to the size of each user, role and permission
+_RIGHTS_MAX: Final = 1000  # number of users whose rights are remembered
+_STEP_ITEMS: Final = 256
+_READ, _WRITE, _READWRITE = 0, 1, 2
+
+Grants: TypeAlias = dict[tuple[bytes, bytes], int]
+"""Kinds of permissions by key and range end. A change replaces the whole dict."""
+
+
+class Principal(ValueClass):
+    """A user's name, and the auth revision at which it was proved."""
+
+    __slots__ = ("user", "revision")
+
+    def __init__(self, user: str, revision: int) -> None:
+        self.user: Final = user
+        self.revision: Final = revision
+
+    def entry_field(self) -> bytes:
+        """Encode the field ``requester``, which follows a user's request into the log."""
+        requester = pb.Requester(user=self.user, revision=self.revision)
+        return pb.Request(requester=requester).SerializeToString()
+
+
+_OF_MEMBER: Final = pb.Request(
+    requester=pb.Requester(is_member=True)
+).SerializeToString()
+
+
+def member_request(request: pb.Request) -> bytes:
+    """Encode a request that a member itself puts into the log; it needs no permission."""
+    return request.SerializeToString() + _OF_MEMBER
+
+
+class User(ValueClass):
+    """
+    A user.
+
+    :ivar password_hash: bcrypt hash; empty if the user has no password.
+    :ivar roles: names of roles, ascending.
+    :ivar since: the auth revision at which the password was set.
+    :ivar created: the auth revision at which the user was made.
+    """
+
+    __slots__ = ("name", "password_hash", "roles", "since", "created")
+
+    def __init__(
+        self,
+        name: str,
+        password_hash: str,
+        roles: tuple[str, ...],
+        *,
+        since: int,
+        created: int,
+    ) -> None:
+        self.name: Final = name
+        self.password_hash: Final = password_hash
+        self.roles: Final = roles
+        self.since: Final = since
+        self.created: Final = created
+
+    def __repr__(self) -> str:
+        # A hash is as good as a password to many a guesser.
+        return f"User({self.name!r})"
+
+    def encode(self) -> bytes:
+        """Encode the user as snapshots have it."""
+        return pb.StoredUser(
+            name=self.name,
+            password_hash=self.password_hash,
+            roles=list(self.roles),
+            since=self.since,
+            created=self.created,
+        ).SerializeToString()
+
+
+def permissions_of(grants: Grants) -> list[pb.Permission]:
+    """List the permissions of a role as clients and etcd's files have them, by their keys."""
+    return [
+        pb.Permission(permType=kind, key=key, range_end=range_end)
+        for (key, range_end), kind in sorted(grants.items())
+    ]
+
+
+def _encode_role(name: str) -> bytes:
+    return pb.StoredRole(name=name).SerializeToString()
+
+
+def _encode_permission(role: str, place: tuple[bytes, bytes], kind: int) -> bytes:
+    key, range_end = place
+    permission = pb.Permission(permType=kind, key=key, range_end=range_end)
+    return pb.StoredRole(name=role, permission=permission).SerializeToString()
+
+
+class Accounts:
+    """
+    All users and roles.
+
+    :ivar enabled: true if authentication is on, so that requests need a permission.
+    :ivar revision: the auth revision.
+    :ivar since: the auth revision when authentication was turned off last.
+    :ivar users: the users by name; ``roles``: the permissions of each role, by its name.
+    :ivar size: size of all users and roles, which :data:`BYTES_MAX` limits.
+    :ivar checksum: sum of the checksums of all users, roles and permissions.
+    :ivar stamp: an object that every change replaces, so that others notice the change.
+    """
+
+    def __init__(self) -> None:
+        self.enabled = False
+        self.revision = 1
+        self.since = 1
+        self.users: dict[str, User] = {}
+        self.roles: dict[str, Grants] = {}
+        self.size = 0
+        self.checksum = 0
+        self.stamp = object()
+        self._rights: dict[str, Rights] = {}
+        self._changes: Final[dict[str, Callable[[Any], Refusal | None]]] = {
+            "auth_enable": self._enable,
+            "auth_disable": self._disable,
+            "user_add": self._add_user,
+            "user_delete": self._delete_user,
+            "user_change_password": self._change_password,
+            "user_grant_role": self._grant_role,
+            "user_revoke_role": self._revoke_role,
+            "role_add": self._add_role,
+            "role_grant_permission": self._grant_permission,
+            "role_revoke_permission": self._revoke_permission,
+        }
+
+    # -- permissions --
+
+    def refusal_of(
+        self,
+        principal: Principal | None,
+        request: pb.Message,
+        leases: Mapping[int, Lease],
+    ) -> Refusal | None:
+        """Find what forbids a request, if anything does."""
+        if not self.enabled:
+            return None
+        if principal is None:
+            return refusals.USER_EMPTY
+        user = self.users.get(principal.user)
+        if user is None:
+            return (
+                refusals.USER_NOT_FOUND
+                if is_for_root(request)
+                else refusals.PERMISSION_DENIED
+            )
+        if not self.is_current(principal):
+            return refusals.AUTH_OLD_REVISION
+        lease_keys = LeaseKeys(leases, user.name, user.created)
+        rights = self.rights_of(user)
+        if allows(rights, request, lease_keys) and (
+            not isinstance(request, pb.LeaseRevokeRequest)
+            or self._may_overrule_owner(rights, leases.get(request.ID))
+        ):
+            return None
+        if lease_keys.is_too_much:
+            return refusals.TOO_MANY_OPS
+        return refusals.PERMISSION_DENIED
+
+    def _may_overrule_owner(self, rights: Rights, lease: Lease | None) -> bool:
+        """
+        True unless revoking a lease would take it from an owner with other permissions.
+
+        The keys of a lease do not protect it before its owner has attached one. Leases
+        of administrators are exempt, because they may be granted on behalf of others.
+        """
+        owner = None if lease is None else lease.owner
+        if owner is None or rights.is_root:
+            return True
+        user = self.users.get(owner.user)
+        if user is None or user.created != owner.created or ROOT in user.roles:
+            return True
+        return user.name == rights.user or rights.write.cover(
+            self.rights_of(user).write
+        )
+
+    def lease_owner(self, name: str) -> Owner | None:
+        """Return the owner to record for a lease that is granted to this user."""
+        user = self.users.get(name) if self.enabled else None
+        return None if user is None else Owner(user.name, user.created)
+
+    def is_current(self, principal: Principal) -> bool:
+        """True if the name is still that of the user who has proved it."""
+        user = self.users.get(principal.user)
+        return user is not None and principal.revision >= max(user.since, self.since)
+
+    def is_replaced(self, principal: Principal) -> bool:
+        """True if the name is that of another user by now, who was made later."""
+        user = self.users.get(principal.user)
+        return user is not None and principal.revision < user.created
+
+    def rights_of(self, user: User) -> Rights:
+        """The rights of a user."""
+        rights = self._rights.get(user.name)
+        if rights is None:
+            if len(self._rights) >= _RIGHTS_MAX:
+                self._rights = {}
+            rights = self._rights[user.name] = self._find_rights(user)
+        return rights
+
+    def _find_rights(self, user: User) -> Rights:
+        granted = [
+            (interval(key, range_end), kind)
+            for role in user.roles
+            for (key, range_end), kind in self.roles.get(role, {}).items()
+        ]
+        return Rights(
+            user.name,
+            user.roles,
+            is_root=ROOT in user.roles,
+            read=Ranges([within for within, kind in granted if kind != _WRITE]),
+            write=Ranges([within for within, kind in granted if kind != _READ]),
+        )
+
+    # -- changes --
+
+    def change(self, kind: str, request: pb.Message) -> Refusal | None:
+        """
+        Carry out a change; see :meth:`delete_role` for the only one that takes long.
+
+        :param kind: the request's field in ``kvdpb.Request``.
+        :returns: what forbids it, if anything does.
+        """
+        return self._changes[kind](request)
+
+    def _changed(self) -> None:
+        self.revision += 1
+        self.stamp = object()
+        self._rights = {}
+
+    def _enable(self, _request: pb.AuthEnableRequest) -> Refusal | None:
+        root = self.users.get(ROOT)
+        if self.enabled:
+            return None
+        if root is None:
+            return refusals.ROOT_USER_NOT_EXIST
+        if ROOT not in root.roles:
+            return refusals.ROOT_ROLE_NOT_EXIST
+        self.enabled = True
+        self.stamp = object()
+        return None
+
+    def _disable(self, _request: pb.AuthDisableRequest) -> Refusal | None:
+        if self.enabled:
+            self.enabled = False
+            self._changed()
+            self.since = self.revision
+        return None
+
+    def _add_user(self, request: pb.AuthUserAddRequest) -> Refusal | None:
+        name = request.name
+        if not name:
+            return refusals.USER_EMPTY
+        if name in self.users:
+            return refusals.USER_ALREADY_EXIST
+        if self.size >= BYTES_MAX:
+            return refusals.ACCOUNTS_FULL
+        self._changed()
+        now = self.revision
+        self.put_user(User(name, request.hashedPassword, (), since=now, created=now))
+        return None
+
+    def _delete_user(self, request: pb.AuthUserDeleteRequest) -> Refusal | None:
+        if self.enabled and request.name == ROOT:
+            return refusals.INVALID_AUTH_MGMT
+        user = self.users.pop(request.name, None)
+        if user is None:
+            return refusals.USER_NOT_FOUND
+        self._count(user.encode(), -1)
+        self._changed()
+        return None
+
+    def _change_password(
+        self, request: pb.AuthUserChangePasswordRequest
+    ) -> Refusal | None:
+        """Change a password; a user who was made without one never has any, as in etcd."""
+        user = self.users.get(request.name)
+        if user is None:
+            return refusals.USER_NOT_FOUND
+        password_hash = request.hashedPassword if user.password_hash else ""
+        self._changed()
+        self.put_user(user._replace(password_hash=password_hash, since=self.revision))
+        return None
+
+    def _grant_role(self, request: pb.AuthUserGrantRoleRequest) -> Refusal | None:
+        user, role = self.users.get(request.user), request.role
+        if user is None:
+            return refusals.USER_NOT_FOUND
+        if role != ROOT and role not in self.roles:
+            return refusals.ROLE_NOT_FOUND
+        if role in user.roles:
+            return None
+        if self.size >= BYTES_MAX:
+            return refusals.ACCOUNTS_FULL
+        self.put_user(user._replace(roles=tuple(sorted((*user.roles, role)))))
+        self._changed()
+        return None
+
+    def _revoke_role(self, request: pb.AuthUserRevokeRoleRequest) -> Refusal | None:
+        if self.enabled and request.name == request.role == ROOT:
+            return refusals.INVALID_AUTH_MGMT
+        user = self.users.get(request.name)
+        if user is None:
+            return refusals.USER_NOT_FOUND
+        if request.role not in user.roles:
+            return refusals.ROLE_NOT_GRANTED
+        self.put_user(_without(user, request.role))
+        self._changed()
+        return None
+
+    def _add_role(self, request: pb.AuthRoleAddRequest) -> Refusal | None:
+        if not request.name:
+            return refusals.ROLE_EMPTY
+        if request.name in self.roles:
+            return refusals.ROLE_ALREADY_EXIST
+        if self.size >= BYTES_MAX:
+            return refusals.ACCOUNTS_FULL
+        self.put_role(request.name)
+        self._changed()
+        return None
+
+    def delete_role(
+        self, request: pb.AuthRoleDeleteRequest
+    ) -> Generator[None, None, Refusal | None]:
+        """
+        Delete a role, also from its users, in steps. Until the last one users have it still.
+        """
+        name = request.role
+        if self.enabled and name == ROOT:
+            return refusals.INVALID_AUTH_MGMT
+        grants = self.roles.get(name)
+        if grants is None:
+            return refusals.ROLE_NOT_FOUND
+        others: dict[str, User] = {}
+        for at, user in enumerate(self.users.values(), 1):
+            if name in user.roles:
+                other = others[user.name] = _without(user, name)
+                self._count(user.encode(), -1)
+                self._count(other.encode(), 1)
+            if not at % _STEP_ITEMS:
+                yield
+        for at, (place, kind) in enumerate(grants.items(), 1):
+            self._count(_encode_permission(name, place, kind), -1)
+            if not at % _STEP_ITEMS:
+                yield
+        self._count(_encode_role(name), -1)
+        self.users.update(others)
+        del self.roles[name]
+        self._changed()
+        return None
+
+    def _grant_permission(
+        self, request: pb.AuthRoleGrantPermissionRequest
+    ) -> Refusal | None:
+        if not request.HasField("perm"):
+            return refusals.PERMISSION_NOT_GIVEN
+        permission = request.perm
+        key, range_end, kind = permission.key, permission.range_end, permission.permType
+        if (
+            not key
+            or (range_end and range_end != FROM_KEY and range_end <= key)
+            or kind not in {_READ, _WRITE, _READWRITE}
+        ):
+            return refusals.INVALID_AUTH_MGMT
+        role = request.name
+        if role not in self.roles:
+            return refusals.ROLE_NOT_FOUND
+        if self.size >= BYTES_MAX:
+            return refusals.ACCOUNTS_FULL
+        self.put_permission(role, (key, range_end), kind)
+        self._changed()
+        return None
+
+    def _revoke_permission(
+        self, request: pb.AuthRoleRevokePermissionRequest
+    ) -> Refusal | None:
+        grants = self.roles.get(request.role)
+        if grants is None:
+            return refusals.ROLE_NOT_FOUND
+        place = request.key, request.range_end
+        if place not in grants:
+            return refusals.PERMISSION_NOT_GRANTED
+        left = grants.copy()
+        self._count(_encode_permission(request.role, place, left.pop(place)), -1)
+        self.roles[request.role] = left
+        self._changed()
+        return None
+
+    # -- changes of the dicts, with size and checksum --
+
+    def _count(self, item: bytes, times: int) -> None:
+        self.size += times * (len(item) + _ITEM_BYTES)
+        self.checksum += times * (crc32(item) + 1)
+
+    def put_user(self, user: User) -> None:
+        """Add a user, or put it in the place of the one with its name."""
+        before = self.users.get(user.name)
+        if before is not None:
+            self._count(before.encode(), -1)
+        self.users[user.name] = user
+        self._count(user.encode(), 1)
+
+    def put_role(self, name: str) -> None:
+        """Add a role without permissions."""
+        self.roles[name] = {}
+        self._count(_encode_role(name), 1)
+
+    def put_permission(self, role: str, place: tuple[bytes, bytes], kind: int) -> None:
+        """Add a permission to a role, or put it in the place of the one for these keys."""
+        grants = self.roles[role].copy()
+        before = grants.get(place)
+        if before is not None:
+            self._count(_encode_permission(role, place, before), -1)
+        grants[place] = kind
+        self.roles[role] = grants
+        self._count(_encode_permission(role, place, kind), 1)
+
+    # -- snapshots --
+
+    @property
+    def is_untouched(self) -> bool:
+        """True if nothing was ever changed: older releases can then read the snapshot."""
+        return self.revision == 1
+
+    def encode(self) -> tuple[bytes, Iterator[bytes], Iterator[bytes]]:
+        """
+        Encode the state of this moment: the switch with its revisions, users, and roles.
+        """
+        head = pb.StoredAccounts(
+            enabled=self.enabled, revision=self.revision, since=self.since
+        )
+        users, roles = list(self.users.values()), list(self.roles.items())
+        return head.SerializeToString(), _encode_users(users), _encode_roles(roles)
+
+    def restore_head(self, data: bytes) -> None:
+        """Read the switch with its revisions."""
+        head = pb.StoredAccounts.FromString(data)
+        self.enabled, self.revision, self.since = (
+            head.enabled,
+            head.revision,
+            head.since,
+        )
+
+    def restore_user(self, data: bytes) -> None:
+        """Read a user."""
+        user = pb.StoredUser.FromString(data)
+        self.put_user(
+            User(
+                user.name,
+                user.password_hash,
+                tuple(user.roles),
+                since=user.since,
+                created=user.created,
+            )
+        )
+
+    def restore_role(self, data: bytes) -> None:
+        """Read a role, or a permission of the role that was read last."""
+        role = pb.StoredRole.FromString(data)
+        if not role.HasField("permission"):
+            self.put_role(role.name)
+            return
+        permission = role.permission
+        # In place: no reader has this dict yet, and a copy for each permission takes long.
+        place, kind = (permission.key, permission.range_end), permission.permType
+        self.roles[role.name][place] = kind
+        self._count(_encode_permission(role.name, place, kind), 1)
+
+
+def _without(user: User, role: str) -> User:
+    """Copy a user without one of its roles."""
+    return user._replace(roles=tuple([name for name in user.roles if name != role]))
+
+
+def _encode_users(users: list[User]) -> Iterator[bytes]:
+    for user in users:
+        yield user.encode()
+
+
+def _encode_roles(roles: list[tuple[str, Grants]]) -> Iterator[bytes]:
+    for name, grants in roles:
+        yield _encode_role(name)
+        for place, kind in grants.items():
+            yield _encode_permission(name, place, kind)

@@ -1,0 +1,92 @@
+"""Imports keys with the revisions of another cluster (``docs/design/import.rst``)."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from typing import Final
+
+from kvd.base.sorted_map import SortedMap
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.change_log import ChangeMap
+from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.messages import KeyValue
+from kvd.store.mvcc.records import encode_record, lease_of
+from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.store import KEY_BYTES, Store
+
+# All members must agree on these limits: changing one needs a new feature level.
+KEYS_MAX: Final = 1024
+REVISION_MAX: Final = 1 << 61
+
+BAD_KEY_COUNT: Final = Refusal(
+    Status.INVALID_ARGUMENT, f"etcdserver: an import must have 1 to {KEYS_MAX} keys"
+)
+BAD_REVISIONS: Final = Refusal(
+    Status.INVALID_ARGUMENT,
+    "etcdserver: an imported key needs 0 < create_revision <= mod_revision <= 2^61 "
+    "and 0 < version <= 2^61",
+)
+
+
+def check_import(kvs: list[KeyValue]) -> Refusal | None:
+    """Return the reason to reject an import, or None if it is well-formed."""
+    if not 0 < len(kvs) <= KEYS_MAX:
+        return BAD_KEY_COUNT
+    for kv in kvs:
+        if not kv.key:
+            return refusals.EMPTY_KEY
+        if not (
+            0 < kv.create_revision <= kv.mod_revision <= REVISION_MAX
+            and 0 < kv.version <= REVISION_MAX
+        ):
+            return BAD_REVISIONS
+    return None
+
+
+def import_keys(
+    old: Store,
+    kvs: list[KeyValue],
+    leases: Mapping[int, Lease],
+    *,
+    revision: int,
+    has_readers: bool,
+) -> Generator[None, None, Store]:
+    """
+    Build the store that replaces ``old``: its live keys and ``kvs``, without history.
+
+    Nothing changes before the last step, in which the caller must switch stores.
+
+    :param revision: the revision of the new store, which is compacted there.
+    :param has_readers: True if ``old`` must stay readable. Otherwise it loses its keys.
+    """
+    if kvs:
+        store = Store(revision, revision)
+    else:
+        # No key changes at this revision, so watchers may start there.
+        store = Store(revision - 1, revision)
+        store.complete(ChangeMap(), turnover=False)
+    if has_readers:
+        store.live = yield from old.live.copy()
+    else:
+        store.live, old.live = old.live, SortedMap()
+    store.live_size = old.live_size
+    for kv in kvs:
+        key = kv.key
+        before = store.live.get(key)
+        if before is not None:
+            store.live_size -= len(before) + KEY_BYTES
+            if lease_of(before) in leases:
+                leases[lease_of(before)].keys.pop(key)
+        record = encode_record(
+            key,
+            create_revision=kv.create_revision,
+            mod_revision=kv.mod_revision,
+            version=kv.version,
+            value=kv.value,
+            lease=kv.lease,
+        )
+        store.put(key, record, None)
+        if kv.lease:
+            leases[kv.lease].keys.put(key, None)
+    store.size = store.live_size
+    return store

@@ -1,0 +1,258 @@
+"""The rights of users of the v3 API."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, TypeAlias
+
+from kvd.base.sorted_map import SortedMap
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.intervals import EVERYTHING, Interval, interval
+from kvd.store.mvcc.leases import Lease
+
+
+class Ranges:
+    """
+    The keys of several intervals together.
+
+    :ivar size: number of separate ranges that they form.
+    """
+
+    __slots__ = ("_ends", "_starts", "size")
+
+    def __init__(self, intervals: Iterable[Interval]) -> None:
+        starts: list[bytes] = []
+        ends: list[bytes | None] = []
+        for least, end in sorted(intervals, key=_least):
+            last = ends[-1] if ends else b""
+            if not starts or (last is not None and last < least):
+                starts.append(least)
+                ends.append(end)
+            elif last is not None and (end is None or last < end):
+                ends[-1] = end
+        self._starts: Final = starts
+        self._ends: Final = ends
+        self.size: Final = len(starts)
+
+    def contain(self, within: Interval) -> bool:
+        """True if all keys of an interval are among them; of an empty one, its first key."""
+        least, end = within
+        at = bisect_right(self._starts, least) - 1
+        if at < 0:
+            return False
+        last = self._ends[at]
+        return last is None or (end is not None and least < last and end <= last)
+
+    def cover(self, other: Ranges) -> bool:
+        """True if every key of ``other`` is among them."""
+        return all(self.contain(within) for within in other.parts_of(EVERYTHING))
+
+    def parts_of(self, within: Interval) -> Iterator[Interval]:
+        """Iterate over the parts of an interval that are among them, in ascending order."""
+        least, end = within
+        for at in range(max(0, bisect_right(self._starts, least) - 1), self.size):
+            first, last = max(self._starts[at], least), self._ends[at]
+            if end is not None:
+                if first >= end:
+                    return
+                last = end if last is None else min(last, end)
+            if last is None or first < last:
+                yield first, last
+
+    def contain_all(self, keys: SortedMap[bytes, None]) -> bool:
+        """True if all these keys are among them; takes no longer for more keys."""
+        key = keys.first()
+        while key is not None:
+            at = bisect_right(self._starts, key) - 1
+            if at < 0:
+                return False
+            end = self._ends[at]
+            if end is None:
+                return True
+            if end <= key:
+                return False
+            key = next(keys.from_(end), None)
+        return True
+
+
+def _least(within: Interval) -> bytes:
+    return within[0]
+
+
+class Rights:
+    """
+    The rights of a user, by all of its roles together.
+
+    :ivar is_root: true if the user may do everything.
+    :ivar read: the keys that the user may read; ``write``: those that it may write.
+    """
+
+    __slots__ = ("is_root", "read", "roles", "user", "write")
+
+    def __init__(
+        self,
+        user: str,
+        roles: tuple[str, ...],
+        *,
+        is_root: bool,
+        read: Ranges,
+        write: Ranges,
+    ) -> None:
+        self.user: Final = user
+        self.roles: Final = roles
+        self.is_root: Final = is_root
+        self.read: Final = read
+        self.write: Final = write
+
+
+WALKS_MAX: Final = 10_000
+"""
+Maximum number of intervals that are looked at for the leases of one request: a transaction may
+name thousands of leases, each with keys all over the store. Members must agree on it: a change
+needs another feature level.
+"""
+
+
+class LeaseKeys:
+    """
+    The keys of leases that one request is about; each lease is looked at once.
+
+    :param user: name of the user who makes the request.
+    :param created: the auth revision at which that user was added.
+    :ivar is_too_much: true if the request needed more than :data:`WALKS_MAX`.
+    """
+
+    def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
+        self._leases: Final = leases
+        self._user: Final = user
+        self._created: Final = created
+        self._known: dict[int, bool] = {}
+        self._left = WALKS_MAX
+        self.is_too_much = False
+
+    def may_use(self, rights: Rights, lease_id: int) -> bool:
+        """True if the user owns a lease, or may write all of its keys."""
+        lease = self._leases.get(lease_id)
+        owner = None if lease is None else lease.owner
+        if owner is not None and (owner.user, owner.created) == (
+            self._user,
+            self._created,
+        ):
+            return True
+        return self.are_in(rights.write, lease_id)
+
+    def are_in(self, ranges: Ranges, lease_id: int) -> bool:
+        """True if all keys of a lease are among others; always the same ones in a request."""
+        known = self._known.get(lease_id)
+        if known is None:
+            known = self._known[lease_id] = self._look(ranges, lease_id)
+        return known
+
+    def _look(self, ranges: Ranges, lease_id: int) -> bool:
+        lease = self._leases.get(lease_id)
+        if lease is None:
+            return True
+        self._left -= min(ranges.size, len(lease.keys))
+        if self._left < 0:
+            self.is_too_much = True
+            return False
+        return ranges.contain_all(lease.keys)
+
+
+# The request is a message of the rule's class.
+_Rule: TypeAlias = Callable[[Rights, Any, LeaseKeys], bool]
+
+
+def allows(rights: Rights, request: pb.Message, leases: LeaseKeys) -> bool:
+    """
+    True if a user may do what a request asks for.
+
+    :param leases: a request for a lease needs the rights to all keys attached to it.
+    """
+    rule = _RULES.get(type(request))
+    return rights.is_root or (rule is not None and rule(rights, request, leases))
+
+
+def is_for_root(request: pb.Message) -> bool:
+    """True if only users with the role ``root`` may ask for this."""
+    return type(request) not in _RULES
+
+
+def _range(rights: Rights, request: pb.RangeRequest, _leases: LeaseKeys) -> bool:
+    return rights.read.contain(interval(request.key, request.range_end))
+
+
+def _put(rights: Rights, request: pb.PutRequest, leases: LeaseKeys) -> bool:
+    within = interval(request.key, b"")
+    return (
+        rights.write.contain(within)
+        and (not request.prev_kv or rights.read.contain(within))
+        and (not request.lease or leases.may_use(rights, request.lease))
+    )
+
+
+def _delete(rights: Rights, request: pb.DeleteRangeRequest, _leases: LeaseKeys) -> bool:
+    within = interval(request.key, request.range_end)
+    return rights.write.contain(within) and (
+        not request.prev_kv or rights.read.contain(within)
+    )
+
+
+def _txn(rights: Rights, request: pb.TxnRequest, leases: LeaseKeys) -> bool:
+    """Check both branches: which one runs would tell what is in keys of no concern."""
+    for compare in request.compare:
+        if not rights.read.contain(interval(compare.key, compare.range_end)):
+            return False
+    for branch in (request.success, request.failure):
+        for operation in branch:
+            kind = operation.WhichOneof("request")
+            if kind and not allows(rights, getattr(operation, kind), leases):
+                return False
+    return True
+
+
+def _watch(rights: Rights, request: pb.WatchRequest, leases: LeaseKeys) -> bool:
+    return request.WhichOneof("request_union") != "create_request" or _watcher(
+        rights, request.create_request, leases
+    )
+
+
+def _watcher(
+    rights: Rights, request: pb.WatchCreateRequest, _leases: LeaseKeys
+) -> bool:
+    return rights.read.contain(interval(request.key or b"\0", request.range_end))
+
+
+def _lease(
+    rights: Rights,
+    request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
+    leases: LeaseKeys,
+) -> bool:
+    return leases.may_use(rights, request.ID)
+
+
+def _time_to_live(
+    rights: Rights, request: pb.LeaseTimeToLiveRequest, leases: LeaseKeys
+) -> bool:
+    return not request.keys or leases.are_in(rights.read, request.ID)
+
+
+_RULES: Final[dict[type, _Rule]] = {
+    pb.RangeRequest: _range,
+    pb.PutRequest: _put,
+    pb.DeleteRangeRequest: _delete,
+    pb.TxnRequest: _txn,
+    pb.WatchRequest: _watch,
+    pb.WatchCreateRequest: _watcher,
+    pb.LeaseGrantRequest: lambda _rights, _request, _leases: True,
+    pb.LeaseRevokeRequest: _lease,
+    pb.LeaseKeepAliveRequest: _lease,
+    pb.LeaseTimeToLiveRequest: _time_to_live,
+    # The service looks at the keys of all leases, which takes its time.
+    pb.LeaseLeasesRequest: lambda _rights, _request, _leases: True,
+    pb.IssueTokenRequest: lambda rights, request, _: request.user == rights.user,
+    pb.AuthUserGetRequest: lambda rights, request, _: request.name == rights.user,
+    pb.AuthRoleGetRequest: lambda rights, request, _: request.role in rights.roles,
+}
+"""The rule for each kind of request; those without a rule are for root alone."""

@@ -1,0 +1,338 @@
+"""
+Evaluates ranges: which records an interval had at a revision, how many, in which order.
+
+A short range of the newest state is evaluated at once; any other in steps, between which
+the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.hold.Hold`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Generator, Iterable, Iterator
+from heapq import merge
+from itertools import chain, islice
+from operator import itemgetter
+from typing import Final
+
+from kvd.base.value_class import ValueClass
+from kvd.store.mvcc.change_log import ChangeMap, each_change
+from kvd.store.mvcc.hold import Hold
+from kvd.store.mvcc.intervals import Interval, contains, interval
+from kvd.store.mvcc.messages import RangeRequest
+from kvd.store.mvcc.records import (
+    is_deletion,
+    key_of,
+    mod_revision_of,
+    stamps,
+    value_of,
+)
+from kvd.store.mvcc.results import View
+from kvd.store.mvcc.store import Store
+
+STEP_KEYS: Final = 512
+"""Maximum number of keys that one step looks at."""
+
+SHORT_KEYS: Final = 1024
+"""Maximum number of keys in a range that is evaluated in one step."""
+
+STEP_BYTES: Final = 1 << 20
+"""Size of the records that a step looks at whole; each counts ``RECORD_BYTES`` more."""
+
+RECORD_BYTES: Final = 512
+
+ITEM_BYTES: Final = 16
+"""Memory of a record in the list of a response, and in the list that it is made of."""
+
+_STEP_CHANGES: Final = 8192  # maximum number of changes that are copied in one step
+_UNCHANGED: Final = ChangeMap()
+_VALUE_BYTES_MAX: Final = 2 << 20  # about the most that max-request-bytes allows
+# Numbers of RangeRequest.SortOrder and SortTarget, as the wire has them.
+_DESCEND: Final = 2
+_KEY, _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3, 4
+_FIRST: Final = itemgetter(0)
+
+
+class Found(ValueClass):
+    """
+    The records of a range.
+
+    :ivar count: number of keys in the interval, before filters and limit.
+    :ivar more: true if the limit has cut some off.
+    """
+
+    __slots__ = ("records", "count", "more")
+
+    def __init__(self, records: list[bytes], count: int, more: bool) -> None:
+        self.records: Final = records
+        self.count: Final = count
+        self.more: Final = more
+
+
+def size_of(store: Store, request: RangeRequest) -> int:
+    """Count the records that a range may find, about, without a look at them."""
+    if not request.range_end:
+        return 1
+    if request.count_only:
+        return 0
+    least, end = interval(request.key, request.range_end)
+    size = store.live.count(least, end)
+    if request.revision > 0:
+        size += store.past.count(least, end)
+    if request.sort_target == _VALUE and size > 1:
+        # Sorting by value copies the values; that memory is counted as further records.
+        return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
+    limit = request.limit
+    if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted(request)):
+        return limit
+    return size
+
+
+def find_now(store: Store, request: RangeRequest) -> Found | None:
+    """Evaluate a short range of the newest state; None: it takes :func:`find`."""
+    if request.revision > 0 or is_filtered(request) or is_sorted(request):
+        return None
+    if not request.range_end:
+        record = store.live.get(request.key)
+        if record is None:
+            return Found([], 0, False)
+        return Found([] if request.count_only else [record], 1, False)
+    least, end = interval(request.key, request.range_end)
+    count = store.live.count(least, end)
+    if request.count_only or not count:
+        return Found([], count, False)
+    limit = request.limit if 0 < request.limit < count else count
+    if limit > SHORT_KEYS:
+        return None
+    return Found(store.live.some(least, end, limit)[1], count, limit < count)
+
+
+def find(
+    store: Store,
+    request: RangeRequest,
+    view: View,
+    hold: Hold,  # noqa: ARG001 -- lives as long as the generator
+) -> Generator[None, None, Found]:
+    """
+    Evaluate any range.
+
+    Anything but the lookup of one key yields before it does any work. A transaction
+    with many ranges therefore never evaluates two of them in one step.
+
+    :param hold: keeps the revision of the view.
+    """
+    within = interval(request.key, request.range_end)
+    overlay = yield from _overlay(view)
+    if not request.range_end:
+        record = _record_at(store, view.revision, overlay, request.key)
+        if record is None:
+            return Found([], 0, False)
+        kept = [record]
+        if is_filtered(request):
+            kept = next(_filtered(iter([kept]), request))
+        return Found([] if request.count_only else kept, 1, False)
+    yield
+    count = yield from _count(store, view, overlay, within)
+    if request.count_only or not count:
+        return Found([], count, False)
+    limit = max(request.limit, 0)
+    found_in = batches(store, view.revision, within, overlay)
+    if is_filtered(request):
+        found_in = _filtered(found_in, request)
+    if is_sorted(request):
+        return (yield from _sorted(found_in, request, count))
+    found: list[bytes] = []
+    for batch in found_in:
+        found += batch
+        if limit and len(found) > limit:
+            return Found(found[:limit], count, True)
+        yield
+    return Found(found, count, False)
+
+
+def is_filtered(request: RangeRequest) -> bool:
+    """True if a range leaves out keys by their revisions."""
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+
+
+def is_sorted(request: RangeRequest) -> bool:
+    """True unless the order is that of the keys, ascending."""
+    return request.sort_target != _KEY or request.sort_order == _DESCEND
+
+
+def _overlay(view: View) -> Generator[None, None, ChangeMap]:
+    """Find the changes that a range amid a transaction sees beside its revision."""
+    changes = view.changes
+    if changes is None:
+        return _UNCHANGED
+    if view.seen == len(changes):
+        return changes
+    yield
+    seen = ChangeMap()
+    for key, change in islice(changes.items(), view.seen):
+        seen[key] = change
+        if not len(seen) % _STEP_CHANGES:
+            yield
+    return seen
+
+
+# -- counting -------------------------------------------------------------------------------
+
+
+def _count(
+    store: Store, view: View, overlay: ChangeMap, within: Interval
+) -> Generator[None, None, int]:
+    """
+    Count the keys of an interval at a revision: those of now, less what came since.
+
+    Revisions that only changed values are skipped, so that a page of a list that was begun
+    some seconds ago costs little more than its first one.
+    """
+    count = store.live.count(within[0], within[1])
+    newest = store.revision
+    looked_at = 0
+    revision = store.log.next_turnover(view.revision + 1)
+    while 0 < revision <= newest:
+        for change in each_change(store.log.at(revision)):
+            count -= _turnover(change, within)
+            looked_at += 1
+            if not looked_at % STEP_KEYS:
+                yield
+        revision = store.log.next_turnover(revision + 1)
+    for change in overlay.values():
+        count += _turnover(change, within)
+        looked_at += 1
+        if not looked_at % STEP_KEYS:
+            yield
+    return count
+
+
+def _turnover(change: bytes, within: Interval) -> int:
+    """Number of keys that a change adds to an interval: 1, 0 or -1."""
+    if is_deletion(change):
+        return -1 if contains(within, key_of(change)) else 0
+    if stamps(change)[2] == 1 and contains(within, key_of(change)):
+        return 1
+    return 0
+
+
+# -- records --------------------------------------------------------------------------------
+
+
+def batches(
+    store: Store,
+    revision: int,
+    within: Interval,
+    overlay: ChangeMap = _UNCHANGED,
+) -> Iterator[list[bytes]]:
+    """
+    Yield the records that an interval had at a revision, in the order of the keys.
+
+    :param overlay: changes that come on top of that revision.
+    """
+    least, end = within
+    while True:
+        keys, records = store.live.some(least, end, STEP_KEYS)
+        if revision == store.revision and not overlay:
+            yield records
+            if len(keys) < STEP_KEYS:
+                return
+            least = keys[-1] + b"\0"
+            continue
+        others, _ = store.past.some(least, end, STEP_KEYS)
+        # Both lists count only up to the end of the one that was cut off first.
+        last = min(
+            [some[-1] for some in (keys, others) if len(some) == STEP_KEYS],
+            default=None,
+        )
+        merged = sorted({*keys, *others})
+        if last is not None:
+            del merged[bisect_right(merged, last) :]
+        at = [_record_at(store, revision, overlay, key) for key in merged]
+        yield [record for record in at if record is not None]
+        if last is None:
+            return
+        least = last + b"\0"
+
+
+def _record_at(
+    store: Store, revision: int, overlay: ChangeMap, key: bytes
+) -> bytes | None:
+    change = overlay.get(key)
+    if change is None:
+        return store.record_at(key, revision)
+    return None if is_deletion(change) else change
+
+
+def _filtered(
+    batches: Iterator[list[bytes]], request: RangeRequest
+) -> Iterator[list[bytes]]:
+    least_mod, least_create = request.min_mod_revision, request.min_create_revision
+    most_mod = request.max_mod_revision or 1 << 63
+    most_create = request.max_create_revision or 1 << 63
+    for batch in batches:
+        found = []
+        for record in batch:
+            created, modified, _ = stamps(record)
+            if (
+                least_mod <= modified <= most_mod
+                and least_create <= created <= most_create
+            ):
+                found.append(record)
+        yield found
+
+
+# -- order ----------------------------------------------------------------------------------
+
+
+def _sorted(
+    batches: Iterator[list[bytes]], request: RangeRequest, count: int
+) -> Generator[None, None, Found]:
+    order = _ORDERS[request.sort_target]
+    descending = request.sort_order == _DESCEND
+    limit = max(request.limit, 0)
+    # Sorted runs of (sort key, record). A sort key may be a copy of a long value: it is made once.
+    runs: list[list[tuple[bytes | int, bytes]]] = []
+    seen = 0
+    for some in chain.from_iterable(map(_in_steps, batches)):
+        seen += len(some)
+        run = [(order(record), record) for record in some]
+        if 0 < limit <= STEP_KEYS and runs:
+            # Keep only the best so far: the newest of 100,000 keys needs no copy of all.
+            run = runs.pop() + run
+        run.sort(key=_FIRST, reverse=descending)
+        runs.append(run[:limit] if limit else run)
+        yield
+    found: list[bytes] = []
+    best = islice(merge(*runs, key=_FIRST, reverse=descending), limit or None)
+    for some in _in_steps(record for _, record in best):
+        found += some
+        yield
+    return Found(found, count, 0 < limit < seen)
+
+
+def _in_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Yield some records at a time: a step as long as their number and their size allow."""
+    some: list[bytes] = []
+    room = STEP_BYTES
+    for record in records:
+        some.append(record)
+        room -= len(record) + RECORD_BYTES
+        if room < 0:
+            yield some
+            some = []
+            room = STEP_BYTES
+    yield some
+
+
+_ORDERS: Final[dict[int, Callable[[bytes], bytes | int]]] = {
+    _KEY: key_of,
+    _VERSION: lambda record: stamps(record)[2],
+    _CREATE: lambda record: stamps(record)[0],
+    _MOD: mod_revision_of,
+    _VALUE: value_of,
+}

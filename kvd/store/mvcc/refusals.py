@@ -1,0 +1,205 @@
+"""
+The refusals of etcd's v3 API: a gRPC status and a text for each.
+
+Clients compare the texts byte for byte, and turn them into errors of their own.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from functools import partial
+from typing import Final
+
+from kvd.base.value_class import ValueClass
+from kvd.errors import KvdError
+
+
+class Status(IntEnum):
+    """The status of a gRPC call that has ended, as gRPC numbers them."""
+
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+class Refusal(ValueClass):
+    """A reason why a call is not carried out, in the words that clients know."""
+
+    __slots__ = ("status", "text")
+
+    def __init__(self, status: int, text: str) -> None:
+        self.status: Final = status
+        self.text: Final = text
+
+
+class Refused(KvdError):
+    """A call is not carried out; the API renders the refusal, and it is not logged."""
+
+    def __init__(self, refusal: Refusal) -> None:
+        super().__init__(refusal.text)
+        self.refusal = refusal
+
+
+# The statuses of most refusals.
+_invalid: Final = partial(Refusal, Status.INVALID_ARGUMENT)
+_precondition: Final = partial(Refusal, Status.FAILED_PRECONDITION)
+_unavailable: Final = partial(Refusal, Status.UNAVAILABLE)
+_unknown: Final = partial(Refusal, Status.UNKNOWN)
+
+EMPTY_KEY: Final = _invalid("etcdserver: key is not provided")
+KEY_NOT_FOUND: Final = _invalid("etcdserver: key not found")
+VALUE_PROVIDED: Final = _invalid("etcdserver: value is provided")
+LEASE_PROVIDED: Final = _invalid("etcdserver: lease is provided")
+TOO_MANY_OPS: Final = _invalid("etcdserver: too many operations in txn request")
+DUPLICATE_KEY: Final = _invalid("etcdserver: duplicate key given in txn request")
+COMPACTED: Final = Refusal(
+    Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+)
+FUTURE_REV: Final = Refusal(
+    Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
+)
+NO_SPACE: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+)
+DISK_FULL: Final = _unavailable("etcdserver: the disk is full")
+LEASE_NOT_FOUND: Final = Refusal(
+    Status.NOT_FOUND, "etcdserver: requested lease not found"
+)
+LEASE_EXIST: Final = _precondition("etcdserver: lease already exists")
+LEASE_TTL_TOO_LARGE: Final = Refusal(
+    Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
+)
+MEMBER_EXIST: Final = _precondition("etcdserver: member ID already exist")
+PEER_URL_EXIST: Final = _precondition("etcdserver: Peer URLs already exists")
+MEMBER_NOT_ENOUGH_STARTED: Final = _precondition(
+    "etcdserver: re-configuration failed due to not enough started members"
+)
+MEMBER_BAD_URLS: Final = _invalid("etcdserver: given member URLs are invalid")
+MEMBER_NOT_FOUND: Final = Refusal(Status.NOT_FOUND, "etcdserver: member not found")
+MEMBER_NOT_LEARNER: Final = _precondition(
+    "etcdserver: can only promote a learner member"
+)
+LEARNER_NOT_READY: Final = _precondition(
+    "etcdserver: can only promote a learner member which is in sync with leader"
+)
+TOO_MANY_LEARNERS: Final = _precondition(
+    "etcdserver: too many learner members in cluster"
+)
+REQUEST_TOO_LARGE: Final = _invalid("etcdserver: request is too large")
+TOO_MANY_REQUESTS: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
+)
+ROOT_USER_NOT_EXIST: Final = _precondition("etcdserver: root user does not exist")
+ROOT_ROLE_NOT_EXIST: Final = _precondition(
+    "etcdserver: root user does not have root role"
+)
+USER_ALREADY_EXIST: Final = _precondition("etcdserver: user name already exists")
+USER_EMPTY: Final = _invalid("etcdserver: user name is empty")
+USER_NOT_FOUND: Final = _precondition("etcdserver: user name not found")
+ROLE_ALREADY_EXIST: Final = _precondition("etcdserver: role name already exists")
+ROLE_NOT_FOUND: Final = _precondition("etcdserver: role name not found")
+ROLE_EMPTY: Final = _invalid("etcdserver: role name is empty")
+AUTH_FAILED: Final = _invalid(
+    "etcdserver: authentication failed, invalid user ID or password"
+)
+PERMISSION_DENIED: Final = Refusal(
+    Status.PERMISSION_DENIED, "etcdserver: permission denied"
+)
+ROLE_NOT_GRANTED: Final = _precondition("etcdserver: role is not granted to the user")
+PERMISSION_NOT_GRANTED: Final = _precondition(
+    "etcdserver: permission is not granted to the role"
+)
+AUTH_NOT_ENABLED: Final = _precondition("etcdserver: authentication is not enabled")
+INVALID_AUTH_TOKEN: Final = Refusal(
+    Status.UNAUTHENTICATED, "etcdserver: invalid auth token"
+)
+INVALID_AUTH_MGMT: Final = _invalid("etcdserver: invalid auth management")
+AUTH_OLD_REVISION: Final = _invalid("etcdserver: revision of auth store is old")
+ACCOUNTS_FULL: Final = Refusal(
+    Status.RESOURCE_EXHAUSTED,
+    "etcdserver: users and roles have reached their limit of 1 MiB",
+)
+NO_LEADER: Final = _unavailable("etcdserver: no leader")
+NOT_LEADER: Final = _precondition("etcdserver: not leader")
+NOT_CAPABLE: Final = _precondition("etcdserver: not capable")
+STOPPED: Final = _unavailable("etcdserver: server stopped")
+TIMEOUT: Final = _unavailable("etcdserver: request timed out")
+TIMEOUT_DUE_TO_LEADER_FAIL: Final = _unavailable(
+    "etcdserver: request timed out, possibly due to previous leader failure"
+)
+TIMEOUT_DUE_TO_CONNECTION_LOST: Final = _unavailable(
+    "etcdserver: request timed out, possibly due to connection lost"
+)
+UNHEALTHY: Final = _unavailable("etcdserver: unhealthy cluster")
+CORRUPT: Final = Refusal(Status.DATA_LOSS, "etcdserver: corrupt cluster")
+NOT_SUPPORTED_FOR_LEARNER: Final = _precondition(
+    "etcdserver: rpc not supported for learner"
+)
+BAD_LEADER_TRANSFEREE: Final = _precondition("etcdserver: bad leader transferee")
+INVALID_SORT_OPTION: Final = _invalid("etcdserver: invalid sort option")
+PERMISSION_NOT_GIVEN: Final = _invalid("etcdserver: permission not given")
+INVALID_DOWNGRADE_TARGET_VERSION: Final = _invalid(
+    "etcdserver: invalid downgrade target version"
+)
+NO_INFLIGHT_DOWNGRADE: Final = _precondition("etcdserver: no inflight downgrade job")
+CANCELED: Final = Refusal(Status.CANCELLED, "etcdserver: request canceled")
+DEADLINE_EXCEEDED: Final = Refusal(
+    Status.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded"
+)
+INTERNAL_ERROR: Final = Refusal(Status.INTERNAL, "etcdserver: internal error")
+"""Refusal for a fault of the member's own, which is described in its log."""
+
+ELECTION_NOT_LEADER: Final = _unknown("election: not leader")
+ELECTION_NO_LEADER: Final = _unknown("election: no leader")
+ELECTION_NO_KEY: Final = _unknown('"leader" field must be provided')
+LOCK_SESSION_EXPIRED: Final = _unknown("mutex: session is expired")
+NO_PASSWORD_USER: Final = _unknown(
+    "auth: authentication failed, password was given for no password user"
+)
+TRANSFER_TIMEOUT: Final = _unknown(
+    "etcdserver: request timed out, leader transfer took too long"
+)
+UNKNOWN_METHOD: Final = _unknown("etcdserver: unknown method")
+STREAM_SORT: Final = Refusal(
+    Status.UNIMPLEMENTED, "RangeStream does not support custom sort orders"
+)
+STREAM_FILTER: Final = Refusal(
+    Status.UNIMPLEMENTED, "RangeStream does not support revision filters"
+)
+
+# Reasons for which a watcher is cancelled: no status of a call.
+WATCH_EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+WATCH_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
+
+
+def after_write(revision: int, reason: Refusal) -> Refusal:
+    """
+    Make the error for a transaction that ran, but whose response cannot be sent.
+
+    The reason's own status would tell the client that nothing was changed. Clients
+    treat ``UNKNOWN`` as an undetermined outcome, and do not retry it.
+
+    :param revision: the revision that the transaction created; 0 if it changed nothing.
+    """
+    if not revision:
+        return reason
+    text = reason.text.removeprefix("etcdserver: ")
+    return _unknown(
+        f"etcdserver: the transaction was applied at revision {revision}, but its "
+        f"response cannot be sent: {text}"
+    )

@@ -1,0 +1,395 @@
+"""
+The changes that one request makes to the store, gathered before any of them is made.
+
+::
+
+    choose   comparisons, on the state before      long ones in steps
+    check    what may refuse the request as a whole
+    gather   new records and deletions             long ones in steps
+    commit   all of it at once: one revision       short, however much it is
+
+Until the commit no reader sees anything of it, so that a request for a million keys does
+not keep others waiting in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from typing import Final, cast
+
+from kvd.base.sorted_map import SortedMap
+from kvd.base.value_class import ValueClass
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.change_log import NOTED_MAX, ChangeMap, PastRevision
+from kvd.store.mvcc.intervals import Interval, interval
+from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.messages import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from kvd.store.mvcc.plain_puts import Comparison
+from kvd.store.mvcc.ranges import STEP_BYTES
+from kvd.store.mvcc.records import (
+    deletion,
+    encode_record,
+    lease_of,
+    mod_revision_of,
+    stamps,
+    value_of,
+    value_view,
+)
+from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.results import (
+    Deleted,
+    OperationResult,
+    Put,
+    Selected,
+    TxnResult,
+    View,
+)
+from kvd.store.mvcc.store import Store
+
+STEP_KEYS: Final = 256
+"""Maximum number of keys that one step looks at; a request for more takes several turns."""
+
+# Numbers of Compare.CompareResult and CompareTarget, as the wire has them.
+_EQUAL, _GREATER, _LESS, _NOT_EQUAL = 0, 1, 2, 3
+_VERSION, _CREATE, _MOD, _VALUE, _LEASE = 0, 1, 2, 3, 4
+# Targets that are numbers: the field of a Compare, and how to read the same of a record.
+_NUMBERS: Final[dict[int, tuple[str, Callable[[bytes], int]]]] = {
+    _VERSION: ("version", lambda record: stamps(record)[2]),
+    _CREATE: ("create_revision", lambda record: stamps(record)[0]),
+    _MOD: ("mod_revision", mod_revision_of),
+    _LEASE: ("lease", lease_of),
+}
+
+
+class Branch(ValueClass):
+    """
+    The operations of a transaction that run.
+
+    :ivar inner: the branches of the transactions among them, in their order.
+    """
+
+    __slots__ = ("succeeded", "operations", "inner")
+
+    def __init__(
+        self, succeeded: bool, operations: list[RequestOp], inner: list[Branch]
+    ) -> None:
+        self.succeeded: Final = succeeded
+        self.operations: Final = operations
+        self.inner: Final = inner
+
+
+class Transaction:
+    """One request on its way through the steps above."""
+
+    def __init__(self, store: Store, leases: Mapping[int, Lease]) -> None:
+        self._store = store
+        self._leases = leases
+        self._revision = store.revision + 1
+        self._changes = ChangeMap()
+        self._puts: dict[bytes, bytes | None] = {}  # key -> its record before
+        self._deleted: list[Interval] = []
+        self._left: SortedMap[bytes, bytes] | None = None  # live keys after commit
+        self._detached: list[tuple[int, bytes]] = []
+        self._turnover = False
+        self._step_keys = 0  # examined in the current step, by all operations
+
+    def _fills_step(self, keys: int) -> bool:
+        """Count examined keys; if the result is true, the caller must yield."""
+        self._step_keys += keys
+        if self._step_keys < STEP_KEYS:
+            return False
+        self._step_keys = 0
+        return True
+
+    # -- choose -------------------------------------------------------------------------
+
+    def choose(self, txn: TxnRequest) -> Generator[None, None, Branch]:
+        """Find out which operations run; inner transactions see the same state."""
+        succeeded = True
+        for compare in txn.compare[:]:
+            succeeded = yield from self._is_true(compare)
+            if self._fills_step(1):
+                yield
+            if not succeeded:
+                break
+        operations = (txn.success if succeeded else txn.failure)[:]
+        inner: list[Branch] = []
+        for operation in operations:
+            if operation.WhichOneof("request") == "request_txn":
+                chosen = yield from self.choose(operation.request_txn)
+                inner.append(chosen)
+        return Branch(succeeded, operations, inner)
+
+    def _is_true(self, compare: Compare) -> Generator[None, None, bool]:
+        least, end = interval(compare.key, compare.range_end)
+        live = self._store.live
+        if not compare.range_end:
+            return _holds(compare, [live.get(least)])
+        # Fewer keys in a step for a long value: each key costs a comparison of that many bytes.
+        count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
+        keys, records = live.some(least, end, count)
+        if not keys:
+            return _holds(compare, [None])
+        while keys:
+            holds = _holds(compare, records)
+            if self._fills_step(len(keys) * STEP_KEYS // count):
+                yield
+            if not holds or len(keys) < count:
+                return holds
+            keys, records = live.some(keys[-1] + b"\0", end, count)
+        return True
+
+    # -- check --------------------------------------------------------------------------
+
+    def check(self, branch: Branch) -> Refusal | None:
+        """Find what refuses the request as a whole; after this check nothing may."""
+        inner = iter(branch.inner)
+        for operation in branch.operations:
+            kind = operation.WhichOneof("request")
+            refusal = None
+            if kind == "request_put":
+                refusal = self.check_put(operation.request_put)
+            elif kind == "request_range":
+                refusal = self._store.refusal_at(operation.request_range.revision)
+            elif kind == "request_txn":
+                refusal = self.check(next(inner))
+            if refusal is not None:
+                return refusal
+        return None
+
+    def check_put(self, put: PutRequest) -> Refusal | None:
+        """Find what refuses a put."""
+        if put.lease and put.lease not in self._leases:
+            return refusals.LEASE_NOT_FOUND
+        if (put.ignore_value or put.ignore_lease) and self._store.live.get(
+            put.key
+        ) is None:
+            return refusals.KEY_NOT_FOUND
+        return None
+
+    # -- gather -------------------------------------------------------------------------
+
+    def run(self, branch: Branch) -> Generator[None, None, TxnResult]:
+        """Gather what the operations of a branch change, and their results."""
+        results: list[OperationResult] = []
+        unchanged = 0
+        inner = iter(branch.inner)
+        for operation in branch.operations:
+            kind = operation.WhichOneof("request")
+            if kind == "request_put":
+                put = operation.request_put
+                before = self.put(put)
+                results.append(Put(before if put.prev_kv else None))
+            elif kind == "request_delete_range":
+                deleted = yield from self.delete(operation.request_delete_range)
+                results.append(deleted)
+            elif kind == "request_txn":
+                results.append((yield from self.run(next(inner))))
+            else:
+                results.append(self._select(operation.request_range))
+            if not self._changes:
+                unchanged += 1
+            if self._fills_step(1):
+                yield
+        return TxnResult(branch.succeeded, results, unchanged)
+
+    def put(self, request: PutRequest) -> bytes | None:
+        """Gather a put; returns the record before."""
+        key = request.key
+        before = self._store.live.get(key)  # a transaction changes no key twice
+        value, lease = request.value, request.lease
+        if before is not None and request.ignore_value:
+            value = value_of(before)
+        if before is not None and request.ignore_lease:
+            lease = lease_of(before)
+        self.put_record(key, value, lease, before)
+        return before
+
+    def put_record(
+        self, key: bytes, value: bytes, lease: int, before: bytes | None
+    ) -> None:
+        """Gather the new record of a key, whose live one is ``before``."""
+        if before is None:
+            create_revision, version = self._revision, 1
+            self._turnover = True
+        else:
+            create_revision, _, version = stamps(before)
+            version += 1
+        self._changes[key] = encode_record(
+            key,
+            create_revision=create_revision,
+            mod_revision=self._revision,
+            version=version,
+            value=value,
+            lease=lease,
+        )
+        self._puts[key] = before
+
+    def delete(self, request: DeleteRangeRequest) -> Generator[None, None, Deleted]:
+        """Gather the deletion of an interval."""
+        least, end = interval(request.key, request.range_end)
+        count = 0
+        removed: list[bytes] = []
+        keys, records = self._store.live.some(least, end, STEP_KEYS)
+        while keys:
+            for key, record in zip(keys, records, strict=True):
+                if self.delete_key(key, record):
+                    count += 1
+                    if request.prev_kv:
+                        removed.append(record)
+            if self._fills_step(len(keys)):
+                yield
+            if len(keys) < STEP_KEYS:
+                break
+            keys, records = self._store.live.some(keys[-1] + b"\0", end, STEP_KEYS)
+        if count:
+            self._deleted.append((least, end))
+        return Deleted(count, removed)
+
+    def delete_key(self, key: bytes, record: bytes) -> bool:
+        """Gather the deletion of a live key; False if the request changed it before."""
+        if key in self._changes:
+            return False
+        change = deletion(key, self._revision)
+        self._changes[key] = change
+        self._store.note_deletion(key, record, change)
+        self._turnover = True
+        if self._leases:
+            lease = lease_of(record)
+            if lease:
+                self._detached.append((lease, key))
+        return True
+
+    def end_lease(self, lease: Lease) -> Generator[None, None, None]:
+        """Gather the deletion of all keys that are attached to a lease, and nothing else."""
+        live = self._store.live
+        for at, key in enumerate(lease.keys.from_(b""), start=1):
+            self.delete_key(key, cast(bytes, live.get(key)))
+            if not at % STEP_KEYS:
+                yield
+        keys = [key for key, _ in self._changes.items()]
+        if len(keys) > STEP_KEYS:
+            # They are too many to be removed one by one in the commit.
+            self._left = yield from live.without(keys)
+        else:
+            self._deleted = [(key, key + b"\0") for key in keys]
+
+    def _select(self, request: RangeRequest) -> Selected:
+        revision, seen = request.revision, len(self._changes)
+        if revision > 0 or not seen:
+            view = View(revision if revision > 0 else self._store.revision)
+        else:
+            view = View(self._store.revision, self._changes, seen)
+        return Selected(request, view)
+
+    # -- commit -------------------------------------------------------------------------
+
+    def commit(self) -> Generator[None, None, None]:
+        """Make all changes in the first step; later steps take deleted keys from their leases."""
+        self.make_changes()
+        for at, (lease, key) in enumerate(self._detached, start=1):
+            holder = self._leases.get(lease)
+            if holder is not None:
+                holder.keys.pop(key)
+            if not at % STEP_KEYS:
+                yield
+
+    def make_changes(self) -> None:
+        """Take the first step of :meth:`commit`, the only one of a request that only puts."""
+        store, changes = self._store, self._changes
+        if not changes:
+            return
+        if store.note is not None:
+            store.note(self._past())
+        if self._left is not None:
+            store.live = self._left
+        for least, end in self._deleted:
+            store.live.remove_between(least, end)
+        leases = self._leases
+        for key, before in self._puts.items():
+            record = changes[key]
+            store.put(key, record, before)
+            if leases:
+                self._attach(key, record, before)
+        store.complete(changes.shortest(), turnover=self._turnover)
+
+    def _past(self) -> PastRevision:
+        """The revision as it is noted, before it is made."""
+        changes, puts, live = self._changes, self._puts, self._store.live
+        noted = tuple(
+            [
+                (key, change, puts[key] if key in puts else live.get(key))
+                for key, change in changes.first(NOTED_MAX)
+            ]
+        )
+        return PastRevision(self._revision, self._store.time_ns, len(changes), noted)
+
+    def _attach(self, key: bytes, record: bytes, before: bytes | None) -> None:
+        lease = lease_of(record)
+        old = 0 if before is None else lease_of(before)
+        if old != lease:
+            if old and old in self._leases:
+                self._leases[old].keys.pop(key)
+            if lease and lease in self._leases:
+                self._leases[lease].keys.put(key, None)
+
+
+def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
+    """True if the puts behind a comparison are to run, as :meth:`Transaction.choose` would find."""
+    if comparison is None:
+        return True
+    record = store.live.get(comparison.key)
+    found = 0 if record is None else _NUMBERS[comparison.target][1](record)
+    return _is_wanted(comparison.result, found - comparison.number)
+
+
+def _holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
+    """
+    Compare records with what a client has given; true if all of them pass.
+
+    :param records: the records of keys; None for a key that does not exist.
+    """
+    target, wanted = compare.target, compare.result
+    if target == _VALUE:
+        return _values_hold(compare.value, wanted, records)
+    # An unknown target is compared as all releases do it: members must agree.
+    field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
+    number: int = getattr(compare, field)
+    for record in records:
+        found = 0 if record is None else read(record)
+        if not _is_wanted(wanted, found - number):
+            return False
+    return True
+
+
+def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> bool:
+    for record in records:
+        if record is None:
+            return False
+        # Copy only as much of a long value as decides the order: a request may compare it often.
+        value = bytes(value_view(record)[: len(given) + 1])
+        if not _is_wanted(wanted, (value > given) - (value < given)):
+            return False
+    return True
+
+
+def _is_wanted(wanted: int, order: int) -> bool:
+    """
+    True if a comparison holds.
+
+    :param order: below 0 if less was found than given, above 0 if more, 0 if they are equal.
+    """
+    if wanted == _EQUAL:
+        return order == 0
+    if wanted == _GREATER:
+        return order > 0
+    if wanted == _LESS:
+        return order < 0
+    return order != 0

@@ -1,0 +1,355 @@
+"""The state machine of etcd's v2 authentication: users, roles and the switch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from kvd.errors import RequestError, StorageError
+from kvd.store.state_machine import (
+    BookkeepingMachine,
+    InternalWrite,
+    Restoring,
+    Section,
+)
+from kvd.store.v2.accounts import (
+    GUEST,
+    GUEST_ROLE,
+    ROOT,
+    ROOT_ROLE,
+    PutRole,
+    PutUser,
+    Refused,
+    Role,
+    User,
+    changed_role,
+    changed_user,
+)
+from kvd.store.v2.auth_codec import (
+    Captured,
+    RemoveRole,
+    RemoveUser,
+    Switch,
+    decode_auth,
+    decode_auth_request,
+    encode_account,
+    encode_auth,
+)
+from kvd.store.v2.commands import Principal
+from kvd.store.v2.text import text_bytes
+
+_VERSION = 1
+INSUFFICIENT = "Insufficient credentials"
+_STORE = "/2"  # etcd's folder for users and roles
+
+
+class Done(NamedTuple):
+    """
+    The result of a change.
+
+    :ivar account: the user or role after the change; None for removals and the switch.
+    :ivar created: true if the account is new or, for the switch, if the guest role is.
+    """
+
+    account: User | Role | None = None
+    created: bool = False
+
+
+class Verdict(NamedTuple):
+    """
+    The answer to a permission check.
+
+    :ivar found: number of roles that were looked up; ``missing``: number of those that do
+        not exist.
+    """
+
+    allowed: bool
+    found: int
+    missing: int
+
+
+class Auth(BookkeepingMachine):
+    """
+    The state machine of users and roles; ``apply`` answers :class:`Done` or
+    :class:`Refused`.
+
+    :ivar index: the auth index: number of changes so far.
+    :ivar enabled: true if clients have to authenticate.
+    :ivar written: true once etcd would have created its folders.
+    :ivar size: size in bytes of all users and roles in a snapshot.
+    """
+
+    name = "auth"
+    required = False
+    since_feature_level = 1
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.index = 0
+        self.enabled = False
+        self.written = False
+        self.size = 0
+        self._users: dict[str, User] = {}
+        self._roles: dict[str, Role] = {}
+
+    # -- reading --
+
+    def user(self, name: str) -> User | None:
+        """Read a user as etcd does: user root has role root."""
+        user = self._users.get(name)
+        return None if user is None else user.with_root()
+
+    def password_hash(self, name: str) -> str:
+        """A user's password hash, empty when there is no such user."""
+        user = self._users.get(name)
+        return "" if user is None else user.password_hash
+
+    def role(self, name: str) -> Role | None:
+        return ROOT_ROLE if name == ROOT else self._roles.get(name)
+
+    def user_names(self) -> list[str]:
+        """
+        The users in the order of their bytes, without those that etcd's store hides.
+        """
+        return _shown(self._users)
+
+    def role_names(self) -> list[str]:
+        """The names of roles, as :meth:`user_names`; root is always among them."""
+        return _shown((*self._roles, ROOT))
+
+    def check_access(
+        self, principal: Principal, path: str, *, write: bool, recursive: bool
+    ) -> Verdict:
+        """
+        Check whether a request for keys is allowed, while authentication is on.
+
+        :param path: the path as sent, with the slash that it may end with; empty for the root.
+        """
+        if not principal.user:
+            # Also recursively a guest is judged by the plain rule, as in etcd.
+            role = self.role(GUEST)
+            if role is None:
+                return Verdict(False, 0, 1)
+            allowed = role.permissions.allow(path, write=write, recursive=False)
+            return Verdict(allowed, 1, 0)
+        user = self.user(principal.user)
+        if user is None or user.since > principal.index:
+            return Verdict(False, 0, 0)
+        found = missing = 0
+        for name in user.roles or ():
+            if name == ROOT:
+                return Verdict(True, found, missing)
+            role = self._roles.get(name)
+            if role is None:
+                missing += 1
+                continue
+            found += 1
+            if role.permissions.allow(path, write=write, recursive=recursive):
+                return Verdict(True, found, missing)
+        return Verdict(False, found, missing)
+
+    def is_root(self, principal: Principal) -> bool:
+        """
+        True if the user may do everything, as every client may while authentication is
+        off.
+        """
+        if not self.enabled:
+            return True
+        user = self.user(principal.user)
+        return (
+            user is not None
+            and user.since <= principal.index
+            and ROOT in (user.roles or ())
+        )
+
+    # -- the log --
+
+    def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
+        """
+        Apply a request.
+
+        :returns: Done, Refused, or a RequestError for bytes that are no request.
+        """
+        del index, time_ns
+        try:
+            by, change = decode_auth_request(body)
+        except RequestError as refusal:
+            return refusal
+        if not self.is_root(by):
+            return Refused(401, INSUFFICIENT)
+        if isinstance(change, PutUser):
+            return self._put_user(change)
+        if isinstance(change, PutRole):
+            return self._put_role(change)
+        if isinstance(change, RemoveUser):
+            return self._remove_user(change.name)
+        if isinstance(change, RemoveRole):
+            return self._remove_role(change.name)
+        return self._turn(change)
+
+    def _put_user(self, change: PutUser) -> Done | Refused:
+        name = change.name
+        old = self.user(name)
+        updates = bool(change.grant or change.revoke)
+        if old is None and updates:
+            return Refused(404, f"auth: User {name} does not exist.")
+        if old is None or (change.roles and not updates):
+            return self._create_user(change)
+        new = changed_user(old, change, index=self.index + 1)
+        if isinstance(new, Refused):
+            return new
+        self._count(new, self._users[name])
+        self._users[name] = new
+        self._changed("update", f"/users/{name}")
+        return Done(new)
+
+    def _create_user(self, change: PutUser) -> Done | Refused:
+        name = change.name
+        if not change.password_hash:
+            return Refused(
+                400, f"auth: Cannot create user {name} with an empty password"
+            )
+        if name in self._users:
+            self._failed("create", f"/users/{name}")
+            return Refused(409, f"auth: User {name} already exists.")
+        user = User(
+            name, change.password_hash, change.roles, self.index + 1
+        ).with_root()
+        self._count(user, None)
+        self._users[name] = user
+        self._changed("create", f"/users/{name}")
+        return Done(user, created=True)
+
+    def _put_role(self, change: PutRole) -> Done | Refused:
+        name = change.name
+        if name == ROOT:
+            return _root_role()
+        old = self._roles.get(name)
+        if change.creates:
+            if old is not None:
+                self._failed("create", f"/roles/{name}")
+                return Refused(409, f"auth: Role {name} already exists.")
+            role = Role(name, change.permissions, change.grant, change.revoke)
+            return self._create_role(role)
+        if old is None:
+            return Refused(404, f"auth: Role {name} does not exist.")
+        new = changed_role(old, change)
+        if isinstance(new, Refused):
+            return new
+        self._count(new, old)
+        self._roles[name] = new
+        self._changed("update", f"/roles/{name}")
+        return Done(new)
+
+    def _create_role(self, role: Role) -> Done:
+        self._count(role, None)
+        self._roles[role.name] = role
+        self._changed("create", f"/roles/{role.name}")
+        return Done(role, created=True)
+
+    def _remove_user(self, name: str) -> Done | Refused:
+        if self.enabled and name == ROOT:
+            return Refused(403, "auth: Cannot delete root user while auth is enabled.")
+        old = self._users.pop(name, None)
+        if old is None:
+            self._failed("delete", f"/users/{name}")
+            return Refused(404, f"auth: User {name} does not exist")
+        self._count(None, old)
+        self._changed("delete", f"/users/{name}")
+        return Done()
+
+    def _remove_role(self, name: str) -> Done | Refused:
+        if name == ROOT:
+            return _root_role()
+        old = self._roles.pop(name, None)
+        if old is None:
+            self._failed("delete", f"/roles/{name}")
+            return Refused(404, f"auth: Role {name} doesn't exist.")
+        self._count(None, old)
+        self._changed("delete", f"/roles/{name}")
+        return Done()
+
+    def _turn(self, switch: Switch) -> Done | Refused:
+        made = False
+        if not switch.on:
+            if not self.enabled:
+                return Refused(409, "auth: already disabled")
+        elif self.enabled:
+            return Refused(409, "auth: already enabled")
+        elif ROOT not in self._users:
+            return Refused(409, "auth: No root user available, please create one")
+        elif GUEST not in self._roles:
+            self._create_role(GUEST_ROLE)
+            made = True
+        self.enabled = switch.on
+        self._changed("update", "/enabled")
+        return Done(created=made)
+
+    def _count(self, new: User | Role | None, old: User | Role | None) -> None:
+        """Adjust :attr:`size` after ``new`` has taken the place of ``old``."""
+        self.size += 0 if new is None else len(encode_account(new))
+        self.size -= 0 if old is None else len(encode_account(old))
+
+    # -- the writes that etcd would make to its v2 store --
+
+    def _changed(self, action: str, key: str) -> None:
+        self.index += 1
+        self._prepare()
+        self._writes.append(InternalWrite(action, _STORE + key, ""))
+
+    def _failed(self, action: str, key: str) -> None:
+        self._prepare()
+        self._writes.append(InternalWrite(action, _STORE + key, "", ok=False))
+
+    def _prepare(self) -> None:
+        """Create etcd's folders and its switch before the first write of all."""
+        if not self.written:
+            self.written = True
+            self._writes.extend(
+                InternalWrite("create", _STORE + key, "")
+                for key in ("", "/users", "/roles", "/enabled")
+            )
+
+    # -- snapshots --
+
+    def snapshot(self) -> Section:
+        accounts: tuple[User | Role, ...] = (
+            *(self._users[name] for name in sorted(self._users, key=text_bytes)),
+            *(self._roles[name] for name in sorted(self._roles, key=text_bytes)),
+        )
+        captured = Captured(self.enabled, self.index, self.written, accounts)
+        return Section(self.name, _VERSION, encode_auth(captured))
+
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+        """Read a snapshot; version 0 is one from before there was authentication."""
+        if version not in {0, _VERSION}:
+            raise StorageError(
+                f"the snapshot's v2 auth section has unknown version {version}"
+            )
+        yield
+        captured = decode_auth(chunks) if version else Captured(False, 0, False, ())
+        size = sum([len(encode_account(account)) for account in captured.accounts])
+
+        def replace() -> None:
+            self.enabled = captured.enabled
+            self.index = captured.index
+            self.written = captured.written
+            self.size = size
+            accounts = captured.accounts
+            self._users = {
+                each.name: each for each in accounts if isinstance(each, User)
+            }
+            self._roles = {
+                each.name: each for each in accounts if isinstance(each, Role)
+            }
+            self._writes.clear()
+
+        return replace
+
+
+def _shown(names: Iterable[str]) -> list[str]:
+    return sorted((name for name in names if name[:1] != "_"), key=text_bytes)
+
+
+def _root_role() -> Refused:
+    return Refused(403, "auth: Cannot modify role root: is root role.")

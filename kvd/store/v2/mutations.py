@@ -1,0 +1,376 @@
+"""The operations that change a v2 store, with etcd's rules."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from kvd.errors import Cause, ErrorCode, RequestError
+from kvd.store.v2.commands import Command
+from kvd.store.v2.events import Event, NodeView
+from kvd.store.v2.expiry import created_expiration
+from kvd.store.v2.history import PastEvent, weight_of
+from kvd.store.v2.store import Store, expiration_of, file_view, view_of
+from kvd.store.v2.text import Value, as_bytes
+from kvd.store.v2.tree import (
+    Directory,
+    File,
+    Node,
+    file_parts,
+    has_value,
+    make_file,
+    value_in,
+)
+
+Answer: TypeAlias = Event | RequestError
+
+IMPORTED_INDEX_MAX: Final = 1 << 61
+"""Highest index that may be imported. Changing it needs a new feature level."""
+
+
+def set_(store: Store, command: Command, time_ns: int) -> Answer:
+    """Replace whatever is at the path by a new node, unless it is a directory."""
+    stats = store.stats
+    path = command.path
+    if path == "/":
+        stats.sets_fail += 1
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    value = as_bytes(command.value)
+    try:
+        if command.refresh:
+            kept = store.find(path)
+            value = b"" if isinstance(kept, Directory) else file_parts(kept)[0]
+        parent, name = store.own_parent(path)
+    except RequestError as refusal:
+        stats.sets_fail += 1
+        return refusal
+    old = parent.get(name)
+    if isinstance(old, Directory):
+        stats.sets_fail += 1
+        return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
+    prev = None
+    if old is not None:
+        prev = file_view(path, old)
+    old_expiration = None if prev is None else prev.expiration_ns
+    node, file = _make(store, parent, name, command, value, old_expiration)
+    stats.sets_success += 1
+    index = store.index + 1
+    event = Event("set", node, prev, index, command.refresh, time_ns)
+    return _changed(store, event, file, old)
+
+
+def create(store: Store, command: Command, time_ns: int) -> Answer:
+    """Create a node where there is none."""
+    if command.path == "/":
+        store.stats.creates_fail += 1
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    return _create(store, command, time_ns)
+
+
+def create_in_order(store: Store, command: Command, time_ns: int) -> Answer:
+    """Create a node below ``path``, named after the index that this operation gets."""
+    above = "" if command.path == "/" else command.path
+    named = command._replace(path=f"{above}/{store.index + 1:020d}")
+    return _create(store, named, time_ns)
+
+
+def _create(store: Store, command: Command, time_ns: int) -> Answer:
+    stats = store.stats
+    path = command.path
+    try:
+        parent, name = store.own_parent(path)
+    except RequestError as refusal:
+        stats.sets_fail += 1
+        stats.creates_fail += 1
+        stats.creates_through_file += 1
+        return refusal
+    if parent.get(name) is not None:
+        stats.creates_fail += 1
+        return RequestError(ErrorCode.KEY_EXISTS, path, store.index)
+    node, file = _make(store, parent, name, command, as_bytes(command.value), None)
+    stats.creates_success += 1
+    event = Event("create", node, None, store.index + 1, False, time_ns)
+    return _changed(store, event, file, None)
+
+
+def _make(
+    store: Store,
+    parent: Directory,
+    name: str,
+    command: Command,
+    value: Value,
+    old_expiration: int | None,
+) -> tuple[NodeView, File | None]:
+    """Put a new node into ``parent``; returns its view and, unless it is a directory, file."""
+    path = command.path
+    index = store.index + 1
+    expiration = created_expiration(command.expiration_ns)
+    shown = file = None
+    if command.dir:
+        directory = Directory(
+            created=index,
+            modified=index,
+            expiration_ns=expiration,
+            epoch=store.epoch,
+        )
+        parent.put(name, directory)
+    else:
+        file = make_file(value, created=index, modified=index, expiration_ns=expiration)
+        shown = value_in(file, value)
+        parent.put(name, file)
+    store.expiries.move(path, old_expiration, expiration)
+    view = NodeView(path, shown, command.dir, expiration, None, index, index)
+    return view, file
+
+
+def update(store: Store, command: Command, time_ns: int) -> Answer:
+    """
+    Change value and TTL of a node that exists.
+
+    Of a directory only the TTL changes: the event shows a new modified index, but the
+    directory keeps its old one, as in etcd.
+    """
+    stats = store.stats
+    path = command.path
+    if path == "/":
+        stats.updates_success += 1
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    try:
+        old = store.find(path)
+    except RequestError as refusal:
+        stats.updates_fail += 1
+        return refusal
+    stats.updates_success += 1
+    if not isinstance(old, Directory):
+        return _rewrite(store, "update", command, time_ns, old)
+    if command.value:
+        return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
+    index = store.index + 1
+    expiration = command.expiration_ns
+    prev = view_of(path, old)
+    parent, name = store.own_parent(path)
+    directory = old
+    if directory.epoch != store.epoch:
+        directory = directory.clone(store.epoch)
+        parent.put(name, directory)
+    store.expiries.move(path, old.expiration_ns, expiration)
+    directory.expiration_ns = expiration
+    node = NodeView(path, None, True, expiration, None, index, directory.created)
+    event = Event("update", node, prev, index, command.refresh, time_ns)
+    return _changed(store, event, None, None)
+
+
+def compare_and_swap(store: Store, command: Command, time_ns: int) -> Answer:
+    """Change a file's value if the file is as the client expects."""
+    stats = store.stats
+    path = command.path
+    if path == "/":
+        stats.compare_and_swaps_success += 1
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    try:
+        old = store.find(path)
+    except RequestError as refusal:
+        stats.compare_and_swaps_fail += 1
+        return refusal
+    if isinstance(old, Directory):
+        stats.compare_and_swaps_fail += 1
+        return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
+    differs = _difference(command, old)
+    if differs:
+        stats.compare_and_swaps_fail += 1
+        return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
+    stats.compare_and_swaps_success += 1
+    return _rewrite(store, "compareAndSwap", command, time_ns, old)
+
+
+def delete(store: Store, command: Command, time_ns: int) -> Answer:
+    """Remove a file, an empty directory, or everything below a path."""
+    stats = store.stats
+    path = command.path
+    if path == "/":
+        stats.deletes_success += 1
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    try:
+        old = store.find(path)
+    except RequestError as refusal:
+        stats.deletes_fail += 1
+        return refusal
+    if isinstance(old, Directory) and not command.recursive:
+        code = ErrorCode.DIRECTORY_NOT_EMPTY if command.dir else ErrorCode.NOT_A_FILE
+        if not command.dir or len(old):
+            stats.deletes_fail += 1
+            return RequestError(code, path, store.index)
+    stats.deletes_success += 1
+    return _remove(store, "delete", path, old, time_ns)
+
+
+def compare_and_delete(store: Store, command: Command, time_ns: int) -> Answer:
+    """Remove a file that is as the client expects."""
+    stats = store.stats
+    path = command.path
+    try:
+        old = store.find(path)
+    except RequestError as refusal:
+        stats.compare_and_deletes_fail += 1
+        return refusal
+    stats.compare_and_deletes_success += 1
+    if isinstance(old, Directory):
+        return RequestError(
+            ErrorCode.NOT_A_FILE, "" if path == "/" else path, store.index
+        )
+    differs = _difference(command, old)
+    if differs:
+        return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
+    return _remove(store, "compareAndDelete", path, old, time_ns)
+
+
+def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
+    """
+    Remove the nodes that are due at the command's time: by expiration, then by path.
+
+    A directory takes everything below it along, as one event.
+    """
+    cutoff = command.expiration_ns
+    events: list[Event] = []
+    while cutoff is not None and (not command.limit or len(events) < command.limit):
+        due = store.expiries.first()
+        if due is None or due[0] > cutoff:
+            break
+        path = due[1]
+        store.stats.expirations += 1
+        event = _remove(store, "expire", path, store.find(path), time_ns)
+        events.append(event)
+        if store.note_expired is not None:
+            store.note_expired(event)
+    return tuple(events)
+
+
+def import_node(store: Store, command: Command, time_ns: int) -> Answer:
+    """Store a node with given indexes and discard the history. No watcher sees it."""
+    path, modified = command.path, command.prev_index
+    created = int.from_bytes(as_bytes(command.prev_value or b""), "big")
+    if path == "/":
+        return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
+    if not 0 < created <= modified <= IMPORTED_INDEX_MAX:
+        cause = "expected 0 < createdIndex <= modifiedIndex <= 2^61"
+        return RequestError(ErrorCode.INVALID_FIELD, cause, store.index)
+    try:
+        parent, name = store.own_parent(path, created)
+    except RequestError as error:
+        return error
+    old = parent.get(name)
+    expiration = created_expiration(command.expiration_ns)
+    if isinstance(old, Directory) and not command.dir:
+        return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
+    store.expiries.move(path, None if old is None else expiration_of(old), expiration)
+    node: Node
+    if command.dir:
+        if not isinstance(old, Directory):
+            old = Directory(created=created, modified=modified, epoch=store.epoch)
+        node = old if old.epoch == store.epoch else old.clone(store.epoch)
+        node.created, node.modified, node.expiration_ns = created, modified, expiration
+    else:
+        value = as_bytes(command.value)
+        node = make_file(
+            value, created=created, modified=modified, expiration_ns=expiration
+        )
+    parent.put(name, node)
+    store.skip_to(max(store.index + 1, modified))
+    view = NodeView(path, None, command.dir, expiration, None, modified, created)
+    return Event("import", view, None, store.index, False, time_ns)
+
+
+def _rewrite(
+    store: Store, action: str, command: Command, time_ns: int, old: File
+) -> Event:
+    """Update a file in place: it keeps its created index."""
+    path = command.path
+    index = store.index + 1
+    old_value, created, modified, old_expiration = file_parts(old)
+    value = old_value if command.refresh else as_bytes(command.value)
+    expiration = command.expiration_ns
+    parent, name = store.own_parent(path)
+    file = make_file(value, created=created, modified=index, expiration_ns=expiration)
+    parent.put(name, file)
+    store.expiries.move(path, old_expiration, expiration)
+    event = Event(
+        action,
+        NodeView(path, value_in(file, value), False, expiration, None, index, created),
+        NodeView(path, old_value, False, old_expiration, None, modified, created),
+        index,
+        command.refresh,
+        time_ns,
+    )
+    return _changed(store, event, file, old)
+
+
+def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Event:
+    index = store.index + 1
+    prev = view_of(path, old)
+    node = NodeView(path, None, prev.dir, None, None, index, prev.created_index)
+    event = Event(action, node, prev, index, False, time_ns)
+    parent, name = store.own_parent(path)
+    parent.remove(name)
+    store.hub.notify_removal(event, old)
+    store.forget(path, old)
+    return _changed(store, event, None, None if isinstance(old, Directory) else old)
+
+
+def _without_value(view: NodeView) -> File:
+    """Encode a directory, or the node of a removal, for the history."""
+    return make_file(
+        b"",
+        created=view.created_index,
+        modified=view.modified_index,
+        expiration_ns=view.expiration_ns,
+    )
+
+
+def _changed(store: Store, event: Event, file: File | None, old: File | None) -> Event:
+    """
+    Record an event, and send it to the watchers.
+
+    :param file: the file that is there now; ``old``: the one that was there before. None
+        for directories.
+    """
+    node, prev = event.node, event.prev
+    store.index = event.etcd_index
+    if file is None:
+        file = _without_value(node)
+    if old is None and prev is not None:
+        old = _without_value(prev)
+    was_dir = prev is not None and prev.dir
+    key = node.key
+    weight = weight_of(key, file, old)
+    past = PastEvent(
+        event.action,
+        key,
+        file,
+        old,
+        node.dir,
+        was_dir,
+        event.refresh,
+        event.time_ns,
+        weight,
+    )
+    store.history.append(past)
+    if store.note is not None:
+        store.note(past)
+    if not event.refresh:
+        store.hub.notify(event)
+    return event
+
+
+def _difference(command: Command, old: File) -> Cause:
+    """
+    Describe the difference from the client's expectation as etcd does; empty if there
+    is none.
+    """
+    value, _, modified, _ = file_parts(old)
+    given = as_bytes(command.prev_value or b"")
+    differs: Cause = ()
+    if given and not has_value(old, given):
+        differs = (b"[", given, b" != ", value, b"]")
+    if command.prev_index and command.prev_index != modified:
+        indexes = b"[%d != %d]" % (command.prev_index, modified)
+        differs += (b" ", indexes) if differs else (indexes,)
+    return differs

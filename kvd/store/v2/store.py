@@ -1,0 +1,300 @@
+"""
+The tree of a v2 store: finding, reading and preparing nodes; mutations has the
+operations.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from heapq import merge
+from itertools import chain, islice
+from typing import Final, cast
+
+from kvd.errors import ErrorCode, RequestError
+from kvd.store.state_machine import Missed
+from kvd.store.v2.deferred_disposal import DisposalQueue
+from kvd.store.v2.events import Event, NodeView
+from kvd.store.v2.expiry import Expiries
+from kvd.store.v2.history import EventHistory, PastEvent
+from kvd.store.v2.stats import StoreStats
+from kvd.store.v2.text import text_bytes
+from kvd.store.v2.tree import (
+    CHAIN_MIN,
+    PASSING,
+    Directory,
+    Kept,
+    Node,
+    file_expiration,
+    file_parts,
+    opened,
+)
+from kvd.store.v2.watchers import WatcherHub
+
+# Names that are sorted, or hidden children that are passed, in one step.
+STEP_NODES = 512
+
+
+class Store:
+    """
+    The state of the v2 machine.
+
+    :ivar index: the etcd index: steps so far, clients' and the cluster's own.
+    :ivar epoch: nodes of an older epoch belong to a snapshot or a reader, too, and are copied
+        before they are changed.
+    :ivar expiries: the expiry times of nodes that are not permanent.
+    :ivar disposal: removed directories that are still to be freed.
+    :ivar note: called with each event that enters the history; must be very quick.
+    :ivar note_expired: called with each event of a node whose time was over.
+    """
+
+    def __init__(self, history_max: int) -> None:
+        self.index = 0
+        self.root = Directory(created=0, modified=0, epoch=0)
+        self.epoch = 0
+        self.expiries = Expiries()
+        self.disposal = DisposalQueue()
+        self.stats = StoreStats()
+        self.history = EventHistory(history_max)
+        self.hub = WatcherHub(self.stats)
+        self.note: Callable[[PastEvent | Missed], object] | None = None
+        self.note_expired: Callable[[Event], object] | None = None
+
+    def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
+        """
+        Read a node; the children of a directory are those of this turn, unless
+        :meth:`freeze` is called in it.
+
+        :raises RequestError: 100 or 104.
+        """
+        if recursive:
+            self.stats.recursive_gets += 1
+        try:
+            node = self.find(path)
+        except RequestError:
+            self.stats.gets_fail += 1
+            raise
+        self.stats.gets_success += 1
+        key = "" if path == "/" else path
+        if isinstance(node, Directory):
+            nodes = children(
+                Place(None, key), node, recursive=recursive, ordered=ordered
+            )
+            view = view_of(key, node, nodes)
+        else:
+            view = file_view(key, node)
+        return Event("get", view, None, self.index, False)
+
+    def skip_to(self, index: int) -> None:
+        """Continue at a higher index, clear the history, and drop older watchers."""
+        first, self.index = self.index + 1, index
+        self.history = EventHistory(self.history.events_max)
+        self.hub.drop_before(index + 1)
+        if self.note is not None:
+            self.note(Missed("v2", first, index))
+
+    def freeze(self) -> None:
+        """
+        Keep the nodes that were read in this turn unchanged for as long as they are
+        used.
+
+        Takes no time that depends on the number of keys: what belongs to an older
+        epoch is copied before it is changed (:mod:`kvd.store.v2.tree`).
+        """
+        self.epoch += 1
+
+    def find(self, path: str) -> Node:
+        """
+        Find the node at a path.
+
+        :raises RequestError: 100 with the first missing path; 104 with the path of a
+            file on the way.
+        """
+        node: Node = self.root
+        if path == "/":
+            return node
+        names = path.split("/")
+        at = 1
+        while at < len(names):
+            if not isinstance(node, Directory):
+                raise RequestError(
+                    ErrorCode.NOT_A_DIRECTORY, "/".join(names[:at]), self.index
+                )
+            child = node.get(names[at])
+            if child is None:
+                raise RequestError(
+                    ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
+                )
+            # Try to skip a chain only on entering it: once inside, the path is known not to reach
+            # the chain's end.
+            if (
+                isinstance(child, Directory)
+                and child.epoch == PASSING
+                and node.epoch != PASSING
+            ):
+                behind = node.behind(names[at:])
+                if behind is not None:
+                    child, passed = behind
+                    at += passed - 1
+            node = child
+            at += 1
+        return node
+
+    def own_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
+        """
+        Prepare the directory of a path (not the root) for a change; returns it with the last
+        name of the path.
+
+        Directories that are missing on the way are made, with the index of the
+        operation to come.
+
+        :param index: a different index for the missing directories.
+        :raises RequestError: 104; nothing was made then.
+        """
+        epoch = self.epoch
+        directory = self.root
+        if directory.epoch != epoch:
+            directory = self.root = directory.clone(epoch)
+        names = path.split("/")
+        last = len(names) - 1
+        at = 1
+        while at < last:
+            name = names[at]
+            child = directory.get(name)
+            if child is None:
+                missing = names[at:last] if last - at >= CHAIN_MIN else [name]
+                child = directory.make_directories(missing, index or self.index + 1)
+                at += len(missing) - 1
+            elif not isinstance(child, Directory):
+                cause = "/".join(names[: at + 1])
+                raise RequestError(ErrorCode.NOT_A_DIRECTORY, cause, self.index)
+            elif child.epoch == PASSING:
+                child, followed = directory.follow(names[at:last])
+                at += followed - 1
+            elif child.epoch != epoch:
+                child = child.clone(epoch)
+                directory.put(name, child)
+            directory = child
+            at += 1
+        return directory, names[last]
+
+    def forget(self, path: str, node: Node) -> None:
+        """Drop expiries and memory of a removed node, with all that is below it."""
+        expiration = expiration_of(node)
+        if expiration is not None:
+            self.expiries.discard(expiration, path)
+        if isinstance(node, Directory):
+            for group in self.expiries.forget_below(path):
+                self.disposal.add(group)
+            self.disposal.add(node)
+
+
+def expiration_of(node: Node) -> int | None:
+    return node.expiration_ns if isinstance(node, Directory) else file_expiration(node)
+
+
+def file_view(key: str, node: bytes) -> NodeView:
+    value, created, modified, expiration = file_parts(node)
+    return NodeView(key, value, False, expiration, None, modified, created)
+
+
+def view_of(
+    key: str, node: Node, nodes: Iterator[NodeView | None] | None = None
+) -> NodeView:
+    """
+    Make the view of a node.
+
+    :param nodes: the children of a directory, unless it is shown without them.
+    """
+    if isinstance(node, Directory):
+        return NodeView(
+            key, None, True, node.expiration_ns, nodes, node.modified, node.created
+        )
+    return file_view(key, node)
+
+
+class Place:
+    """
+    The place of a directory in a listing: its name, and the directory above.
+
+    A listing has one for each directory on its way down. Their keys, each with all names
+    above it, would have hundreds of megabytes in a deep tree.
+
+    :ivar above: the place of the directory above; None for the one that was asked for.
+    :ivar name: its name; of the one that was asked for the whole key.
+    """
+
+    __slots__ = ("above", "name")
+
+    def __init__(self, above: Place | None, name: str) -> None:
+        self.above: Final = above
+        self.name: Final = name
+
+    def key(self) -> str:
+        """The key of the directory."""
+        names = []
+        place: Place | None = self
+        while place is not None:
+            names.append(place.name)
+            place = place.above
+        names.reverse()
+        return "/".join(names)
+
+
+def children(
+    place: Place, directory: Directory, *, recursive: bool, ordered: bool
+) -> Iterator[NodeView | None]:
+    """
+    The visible children, each with its own if ``recursive``; see :class:`NodeView`.
+
+    Children that were passed are let go at once: the iterator may hold the last reference
+    to an old tree, which would take long to free at the end.
+    """
+    found = _in_order(directory) if ordered else _as_kept(deque(directory.parts()))
+    return _visible(place, found, recursive=recursive, ordered=ordered)
+
+
+def _visible(
+    place: Place, found: Iterator[tuple[str, Kept]], *, recursive: bool, ordered: bool
+) -> Iterator[NodeView | None]:
+    hidden = 0
+    prefix = ""
+    for name, kept in found:
+        node = opened(kept)
+        if name[:1] == "_":
+            hidden += 1
+            if not hidden % STEP_NODES:
+                yield None
+        elif recursive and isinstance(node, Directory):
+            # Free the prefix, or it would stay in memory while the subdirectory is shown.
+            prefix = ""
+            below = Place(place, name)
+            nodes = children(below, node, recursive=True, ordered=ordered)
+            yield view_of(below.key(), node, nodes)
+        elif name:
+            prefix = prefix or f"{place.key()}/"
+            yield view_of(prefix + name, node)
+        else:
+            yield None
+
+
+def _as_kept(parts: deque[dict[str, Kept]]) -> Iterator[tuple[str, Kept]]:
+    while parts:
+        yield from parts.popleft().items()
+
+
+def _in_order(directory: Directory) -> Iterator[tuple[str, Kept]]:
+    """Yield children by the bytes of their names; an empty name ends a step of sorting."""
+    if len(directory) <= STEP_NODES:
+        few = [item for part in directory.parts() for item in part.items()]
+        few.sort(key=lambda item: text_bytes(item[0]))
+        yield from few
+        return
+    names = chain.from_iterable(directory.parts())
+    runs: list[list[str]] = []
+    while run := sorted(islice(names, STEP_NODES), key=text_bytes):
+        if runs:
+            yield "", b""
+        runs.append(run)
+    for name in merge(*runs, key=text_bytes):
+        yield name, cast(Node, directory.get(name))

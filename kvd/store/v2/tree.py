@@ -1,0 +1,437 @@
+"""
+The nodes of a store, copied on write so that a snapshot is a reference to an old root.
+
+A file is one ``bytes`` object, the same bytes that a snapshot has: Python's garbage
+collector never sees it, nor a dict that holds nothing but files. A directory belongs to
+an *epoch*; taking a snapshot begins a new one, and what belongs to an older epoch is
+copied before it is changed, from the root down to the change::
+
+    snapshot ---> root (epoch 1) --- a (1) --- 1,000,000 files in buckets (1)
+                                       .
+    live -------> root (epoch 2) --- a (2) --- the same buckets, but for the one
+                                               that was written since (2)
+
+A large directory keeps its children in buckets of at most ``BUCKET_MAX``, found by the
+low bits of the name's CRC-32 (extendible hashing: a full bucket is split in eight, the
+table of buckets grows eightfold when that bucket was known by all its bits). So no
+copy, split or growth of a dict ever touches more than one bucket, and the order of
+children does not depend on Python's hash seed.
+
+A write creates the directories that are missing on its path. Many of them at once are
+kept as one :class:`Chain` until something else is put among them: a directory costs 270
+bytes, whatever its name, and a key may have thousands.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple, TypeAlias
+from zlib import crc32
+
+from kvd.errors import InvariantViolated
+from kvd.store.v2.text import LONG_BYTES, Value, value_at
+
+# created:8 modified:8 expiration:8 value, big-endian; expiration 0 is "permanent"
+File: TypeAlias = bytes
+
+BUCKET_MAX: Final = 1024
+# Names may be chosen to share bits; beyond this many bits their bucket just grows.
+DEPTH_MAX: Final = 15
+# Least number of directories, created by one write on its path, that are kept as a chain.
+CHAIN_MIN: Final = 8
+# The epoch of a directory that a chain has made for a reader: it is no part of the tree.
+PASSING: Final = -1
+_SPLIT_BITS: Final = 3
+_SHRINK_BELOW: Final = BUCKET_MAX // 4
+
+_FILE: Final = struct.Struct(">QQq")
+FILE_BYTES_MIN: Final = _FILE.size
+
+
+def make_file(
+    value: Value, *, created: int, modified: int, expiration_ns: int | None
+) -> File:
+    return _FILE.pack(created, modified, expiration_ns or 0) + value
+
+
+def file_parts(node: File) -> tuple[Value, int, int, int | None]:
+    """Decode a file to its value, created index, modified index and expiration."""
+    created, modified, expiration = _FILE.unpack_from(node)
+    size = len(node)
+    if size < LONG_BYTES:  # as most are
+        return node[FILE_BYTES_MIN:], created, modified, expiration or None
+    return value_at(node, FILE_BYTES_MIN, size), created, modified, expiration or None
+
+
+def value_in(node: File, value: Value) -> Value:
+    """Get the value of a new file; for a long one a view of the file, not ``value``."""
+    return value if len(value) < LONG_BYTES else file_parts(node)[0]
+
+
+def has_value(node: File, value: Value) -> bool:
+    """True if a file has this value; views would be compared byte by byte."""
+    return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
+
+
+def file_index(node: File) -> int:
+    """The modified index."""
+    modified: int = _FILE.unpack_from(node)[1]
+    return modified
+
+
+def file_expiration(node: File) -> int | None:
+    return _FILE.unpack_from(node)[2] or None
+
+
+class Directory:
+    """
+    A directory: its own indexes, and its children in one dict or in buckets.
+
+    Only a directory of the present epoch may be changed; callers see to that by
+    putting a :meth:`clone` in its place first.
+    """
+
+    __slots__ = ("created", "epoch", "expiration_ns", "items", "modified", "table")
+
+    def __init__(
+        self,
+        *,
+        created: int,
+        modified: int,
+        expiration_ns: int | None = None,
+        epoch: int,
+    ) -> None:
+        self.created = created
+        self.modified = modified
+        self.expiration_ns = expiration_ns
+        self.epoch = epoch
+        self.items: dict[str, Kept] | None = {}
+        self.table: _Table | None = None
+
+    def expect(self, children: int) -> None:
+        """Make room at once in a new directory for so many children."""
+        if children > BUCKET_MAX:
+            depth = _SPLIT_BITS
+            while children >> depth > BUCKET_MAX // 2 and depth < DEPTH_MAX:
+                depth += _SPLIT_BITS
+            self.items = None
+            self.table = _Table(
+                [_Bucket({}, depth, self.epoch) for _ in range(1 << depth)], 0
+            )
+
+    def clone(self, epoch: int) -> Directory:
+        """Copy the directory for a new epoch; the children themselves are shared."""
+        copy = Directory(
+            created=self.created,
+            modified=self.modified,
+            expiration_ns=self.expiration_ns,
+            epoch=epoch,
+        )
+        if self.table is not None:
+            copy.items = None
+            copy.table = self.table.clone()
+        elif self.items is not None:
+            copy.items = self.items.copy()
+        return copy
+
+    def get(self, name: str) -> Node | None:
+        child = self.kept(name)
+        return child.first() if isinstance(child, Chain) else child
+
+    def kept(self, name: str) -> Kept | None:
+        """Get a child as it is kept: a chain is not expanded."""
+        items = self.items
+        if items is not None:
+            return items.get(name)
+        return self._large().bucket(name).items.get(name)
+
+    def put(self, name: str, node: Kept) -> None:
+        items = self.items
+        if items is not None:
+            items[name] = node
+            if len(items) > BUCKET_MAX:
+                self.items = None
+                self.table = table = _Table([_Bucket(items, 0, self.epoch)], len(items))
+                table.split(0)
+            return
+        self._large().put(name, node, self.epoch)
+
+    def remove(self, name: str) -> None:
+        items = self.items
+        if items is not None:
+            del items[name]
+            return
+        table = self._large()
+        table.remove(name, self.epoch)
+        if table.count < _SHRINK_BELOW:
+            self.items = {
+                name: node for part in table.parts() for name, node in part.items()
+            }
+            self.table = None
+
+    def make_directories(self, names: list[str], index: int) -> Directory:
+        """
+        Create directories, each in the one before, the first of them in this one.
+
+        :returns: the last of them.
+        """
+        first, *rest = names
+        last = Directory(created=index, modified=index, epoch=self.epoch)
+        self.put(first, Chain("/".join(rest), 0, index, last) if rest else last)
+        return last
+
+    def follow(self, names: list[str]) -> tuple[Directory, int]:
+        """
+        Walk along the chain that begins with the first of these names.
+
+        It is cut where the names leave it, or end: something is to be put there.
+
+        :returns: the directory there, ready to be changed, and how many names lead to it.
+        """
+        chain = self._chain(names[0])
+        path, at, made, last = chain
+        rest = chain.rest()
+        if names[1 : len(rest) + 1] == rest:
+            if last.epoch != self.epoch:
+                last = last.clone(self.epoch)
+                self.put(names[0], chain._replace(last=last))
+            return last, len(rest) + 1
+        common = 0
+        for ours, theirs in zip(names[1:], rest, strict=False):
+            if ours != theirs:
+                break
+            at += len(theirs) + 1
+            common += 1
+        fork = Directory(created=made, modified=made, epoch=self.epoch)
+        fork.put(rest[common], _linked(path, at + len(rest[common]), made, last))
+        before = "/".join(rest[:common])
+        self.put(names[0], Chain(before, 0, made, fork) if common else fork)
+        return fork, common + 1
+
+    def behind(self, names: list[str]) -> tuple[Directory, int] | None:
+        """
+        Find the last directory of the chain that begins with the first of these names.
+
+        :returns: the directory, and how many names lead to it; None if they leave the chain.
+        """
+        chain = self._chain(names[0])
+        rest = chain.rest()
+        if names[1 : len(rest) + 1] != rest:
+            return None
+        return chain.last, len(rest) + 1
+
+    def _chain(self, name: str) -> Chain:
+        chain = self.kept(name)
+        if not isinstance(chain, Chain):
+            raise InvariantViolated(
+                "expected a chain of nested v2 directories at this node"
+            )
+        return chain
+
+    def fold(self, name: str, child: Directory, path: str, links: int) -> None:
+        """
+        Make a chain of a child that was read from a snapshot, and of its only child.
+
+        :param path: path of the child.
+        :param links: number of directories up to the child that one write may have made.
+        """
+        ((below, only),) = (item for part in child.parts() for item in part.items())
+        made, at = child.created, len(path) + 1
+        if isinstance(only, Chain) and only.made == made:
+            self.put(name, Chain(only.path, at, made, only.last))
+        elif isinstance(only, Directory) and links >= CHAIN_MIN:
+            self.put(name, Chain(f"{path}/{below}", at, made, only))
+
+    def parts(self) -> Iterator[dict[str, Kept]]:
+        """The children, in dicts of bounded size; see :func:`opened`."""
+        if self.items is not None:
+            yield self.items
+        else:
+            yield from self._large().parts()
+
+    def __len__(self) -> int:
+        return len(self.items) if self.items is not None else self._large().count
+
+    def __bool__(self) -> bool:
+        return True
+
+    def _large(self) -> _Table:
+        table = self.table
+        if table is None:
+            raise InvariantViolated(
+                "a v2 directory has neither a dict nor a hash table of children"
+            )
+        return table
+
+
+Node: TypeAlias = File | Directory
+
+
+class Chain(NamedTuple):
+    """
+    Directories made by one write, each with only the next one in it.
+
+    It stands in the place of the first, and takes little more than their names.
+
+    :ivar path: ends with the names of all directories but the first; they begin at ``at``.
+    :ivar made: created and modified index of all directories but the last.
+    :ivar last: the last directory, which may have any children.
+    """
+
+    path: str
+    at: int
+    made: int
+    last: Directory
+
+    def rest(self) -> list[str]:
+        """The names of all directories but the first."""
+        return self.path[self.at :].split("/")
+
+    def first(self) -> Directory:
+        """Make the first directory, for a reader: it is no part of the tree."""
+        path, at, made, last = self
+        end = path.find("/", at)
+        if end < 0:
+            end = len(path)
+        first = Directory(created=made, modified=made, epoch=PASSING)
+        first.items = {path[at:end]: _linked(path, end, made, last)}
+        return first
+
+
+Kept: TypeAlias = File | Directory | Chain
+
+
+class Descent:
+    """
+    Tells whether there are nodes at some paths below a directory.
+
+    The nodes on the way to one path are kept for the next. When the paths are sorted, none
+    is passed more than twice, however many and deep the paths are.
+    """
+
+    def __init__(self, path: str, node: Node) -> None:
+        self._before = path
+        # Each node on the way to the previous path, with the length of the node's own path.
+        self._passed: list[tuple[int, File | Directory]] = [(len(path), node)]
+
+    def finds(self, path: str) -> bool:
+        """True if there is a node at a path, which must be below the directory."""
+        before, passed = self._before, self._passed
+        end, node = passed[-1]
+        while not (path.startswith("/", end) and path.startswith(before[:end])):
+            passed.pop()
+            end, node = passed[-1]
+        self._before = path
+        while end < len(path):
+            if not isinstance(node, Directory):
+                return False
+            begin = end + 1
+            end = path.find("/", begin)
+            if end < 0:
+                end = len(path)
+            child = node.kept(path[begin:end])
+            if child is None:
+                return False
+            if isinstance(child, Chain):
+                wanted, links = path[end:] + "/", f"/{child.path[child.at :]}/"
+                if not wanted.startswith(links):
+                    return links.startswith(wanted)
+                end += len(links) - 1
+                child = child.last
+            node = child
+            passed.append((end, node))
+        return True
+
+
+def _linked(path: str, end: int, made: int, last: Directory) -> Directory | Chain:
+    """Make the child of the chain's directory whose name ends at ``end``."""
+    return last if end == len(path) else Chain(path, end + 1, made, last)
+
+
+def opened(child: Kept) -> Node:
+    """Expand a child out of :meth:`Directory.parts`."""
+    return child.first() if isinstance(child, Chain) else child
+
+
+class _Bucket:
+    """Children whose names' checksums agree in the lowest ``depth`` bits."""
+
+    __slots__ = ("depth", "epoch", "items")
+
+    def __init__(self, items: dict[str, Kept], depth: int, epoch: int) -> None:
+        self.items = items
+        self.depth = depth
+        self.epoch = epoch
+
+
+class _Table:
+    """
+    The buckets of a large directory.
+
+    :ivar slots: the bucket for each value of the lowest bits of a name's checksum.
+    """
+
+    __slots__ = ("count", "mask", "slots")
+
+    def __init__(self, slots: list[_Bucket], count: int) -> None:
+        self.slots = slots
+        self.mask = len(slots) - 1
+        self.count = count
+
+    def clone(self) -> _Table:
+        return _Table(self.slots.copy(), self.count)
+
+    def bucket(self, name: str) -> _Bucket:
+        return self.slots[_checksum(name) & self.mask]
+
+    def put(self, name: str, node: Kept, epoch: int) -> None:
+        checksum = _checksum(name)
+        bucket = self._owned(checksum, epoch)
+        items = bucket.items
+        before = len(items)
+        items[name] = node
+        if len(items) != before:
+            self.count += 1
+            if before >= BUCKET_MAX and bucket.depth < DEPTH_MAX:
+                self.split(checksum)
+
+    def remove(self, name: str, epoch: int) -> None:
+        del self._owned(_checksum(name), epoch).items[name]
+        self.count -= 1
+
+    def parts(self) -> Iterator[dict[str, Kept]]:
+        for at, bucket in enumerate(self.slots):
+            if at < 1 << bucket.depth:  # the first of the slots that share it
+                yield bucket.items
+
+    def split(self, checksum: int) -> None:
+        """Divide the bucket of this checksum by its next three bits."""
+        bucket = self.slots[checksum & self.mask]
+        shift = bucket.depth
+        if 1 << shift > self.mask:
+            self.slots *= 1 << _SPLIT_BITS
+            self.mask = len(self.slots) - 1
+        pieces: list[dict[str, Kept]] = [{} for _ in range(1 << _SPLIT_BITS)]
+        for name, node in bucket.items.items():
+            piece = _checksum(name) >> shift & (1 << _SPLIT_BITS) - 1
+            pieces[piece][name] = node
+        first = checksum & ((1 << shift) - 1)
+        for piece, items in enumerate(pieces):
+            divided = _Bucket(items, shift + _SPLIT_BITS, bucket.epoch)
+            self._place(divided, piece << shift | first)
+
+    def _owned(self, checksum: int, epoch: int) -> _Bucket:
+        bucket = self.slots[checksum & self.mask]
+        if bucket.epoch != epoch:
+            bucket = _Bucket(bucket.items.copy(), bucket.depth, epoch)
+            self._place(bucket, checksum & ((1 << bucket.depth) - 1))
+        return bucket
+
+    def _place(self, bucket: _Bucket, first: int) -> None:
+        for at in range(first, len(self.slots), 1 << bucket.depth):
+            self.slots[at] = bucket
+
+
+def _checksum(name: str) -> int:
+    return crc32(name.encode("utf-8", "surrogateescape"))

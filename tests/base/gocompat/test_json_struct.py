@@ -1,0 +1,208 @@
+"""JSON read as Go reads it."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.base.gocompat import json_struct
+from kvd.base.gocompat.json_struct import BadDocumentError, Struct
+
+MEMBER: Struct = {"peerURLs": list}
+ROLE: Struct = {"role": str, "grant": {"read": list}}
+
+# Etcd 3.4.23 refused each of them.
+MISTAKES = [
+    b"",
+    b" \t\r\n",
+    b"{",
+    b"[",
+    b'"abc',
+    b'{"a"',
+    b'{"a":',
+    b'{"a":1',
+    b'{"a":["',
+    b"[1,]",
+    b"[,",
+    b"[1 2]",
+    b'{"a":[1}',
+    b'{"a" 1}',
+    b'{"a"}',
+    b'{"a":1 2}',
+    b'{"a":false1}',
+    b'{"a":}',
+    b"{1:2}",
+    b"{,",
+    b'{"a":1,}',
+    b"NaN",
+    b"Infinity",
+    b"-Infinity",
+    b"nul",
+    b"nulx",
+    b'{"a":tru}',
+    b"fAlse",
+    b"-",
+    b"-x",
+    b"1.",
+    b"1.x",
+    b"1.5.",
+    b"1e",
+    b"1ex",
+    b"1.5E+x",
+    b"1e5e5",
+    b"01",
+    b'"a"x',
+    b'"a""',
+    b'{"a":1}}',
+    b"{}x",
+    b"[] []",
+    b'{"a":[],"b":{}]',
+    b"[{},[]x]",
+    b"[1]]",
+    b'"a\\x"',
+    b'"\\\'"',
+    b'"\\',
+    b'"a\\u12g4"',
+    b'"\\u12',
+    b'"\x01"',
+    b'{"a":"\n"}',
+    b"'",
+    b"\x00",
+    b"\xff",
+    b"\xef\xbb\xbf{}",
+]
+
+
+@pytest.mark.parametrize("data", MISTAKES, ids=repr)
+def test_what_is_no_json_for_go_is_refused(data):
+    with pytest.raises(BadDocumentError, match=r"^invalid JSON: "):
+        json_struct.read(data, depth_max=9)
+
+
+TYPES = [
+    "[1]",
+    '"s"',
+    "1",
+    "true",
+    '{"peerURLs":1}',
+    '{"peerURLs":"s"}',
+    '{"peerURLs":false}',
+    '{"PEERurls":{}}',
+    '{"peerURLs":[1.5e999]}',
+    '{"peerURLs":["a",[]]}',
+    '{"peerURLs":[{}, 1]}',
+]
+
+
+@pytest.mark.parametrize("text", TYPES, ids=repr)
+def test_a_value_of_another_type_is_refused(text):
+    document = json_struct.read(text.encode(), depth_max=9)
+    with pytest.raises(
+        BadDocumentError, match=r"^(the document|peerURLs): expected an? "
+    ):
+        json_struct.fields_of(document, MEMBER)
+
+
+def fields(text: bytes | str, struct: Struct = MEMBER) -> json_struct.Fields:
+    data = text.encode() if isinstance(text, str) else text
+    return json_struct.fields_of(json_struct.read(data, depth_max=9), struct)
+
+
+def peer_urls(text: bytes | str) -> list[str] | None:
+    return fields(text).get("peerURLs")
+
+
+def test_names_match_in_any_case_and_others_are_ignored():
+    assert peer_urls('{"a":{"peerURLs":1},"peerURLs":["x"],"peer":1}') == ["x"]
+    assert peer_urls('{"PeerUrls":["x"]}') == ["x"]
+    assert peer_urls('{"peerURL\u017f":["x"]}') == ["x"]  # a long s, as Go folds it
+    assert peer_urls('{"peerURL\u00df":["x"]}') is None
+    assert peer_urls("{}") is None
+
+
+def test_the_name_as_it_is_written_goes_before_one_in_another_case():
+    both: Struct = {"A": str, "a": str}
+    given = fields('{"a":"1","A":"2"}', both)
+    assert (given.get("a", ""), given.get("A", "")) == ("1", "2")
+
+
+def test_null_is_nothing():
+    assert peer_urls("null") is None
+    assert peer_urls('{"peerURLs":null}') is None
+    assert peer_urls('{"peerURLs":[]}') == []
+    assert peer_urls('{"peerURLs":["a"],"peerURLs":null}') is None
+    assert peer_urls('{"peerURLs":[null,"a"]}') == ["", "a"]
+    given = fields('{"role":"r","role":null,"grant":null}', ROLE)
+    assert given.get("role", "") == "r"
+    assert given.get("grant") is None
+    assert fields("{}", ROLE).get("role", "") == ""
+
+
+def test_the_last_of_a_name_counts():
+    assert peer_urls('{"peerURLs":["a","b"],"PEERURLS":["c"]}') == ["c"]
+    # Go reuses the list.
+    assert peer_urls('{"peerURLs":["a","b"],"peerURLs":[null,"c",null]}') == [
+        "a",
+        "c",
+        "",
+    ]
+
+
+def test_structs_in_structs():
+    given = fields('{"grant":{"read":["a"]},"Grant":{"READ":["b"],"x":1}}', ROLE)
+    inner = given.get("grant")
+    assert inner is not None
+    assert inner.get("read") == ["b"]
+    assert fields('{"grant":{}}', ROLE).get("grant") is not None
+    with pytest.raises(BadDocumentError, match=r"^grant: expected an object"):
+        fields('{"grant":[]}', ROLE)
+    with pytest.raises(BadDocumentError, match=r"^read: expected a string"):
+        fields('{"grant":{"read":[0]}}', ROLE)
+    with pytest.raises(BadDocumentError, match=r"^role: expected a string"):
+        fields('{"role":7}', ROLE)
+
+
+def test_what_is_no_character_is_replaced():
+    assert peer_urls(b'{"peerURLs":["\xff\xfe","\xed\xa0\x80"]}') == [
+        "\ufffd" * 2,
+        "\ufffd" * 3,
+    ]
+    assert peer_urls('{"peerURLs":["\\ud800","\\ud83d\\ude00","\\udcffa"]}') == [
+        "\ufffd",
+        "\U0001f600",
+        "\ufffda",
+    ]
+
+
+def test_only_the_first_document_is_read_when_that_is_asked_for():
+    assert json_struct.read_first(b' {"a":1} trailing', depth_max=9) == [("a", 0)]
+    with pytest.raises(BadDocumentError):
+        json_struct.read(b'{"a":1} trailing', depth_max=9)
+    with pytest.raises(BadDocumentError):
+        json_struct.read_first(b"", depth_max=9)
+
+
+def test_a_long_number_costs_no_more_than_its_digits():
+    # Python's int() refuses so many digits, and takes its time for them.
+    assert json_struct.read(b"9" * 100_000, depth_max=9) == 0
+
+
+pieces = st.one_of(
+    st.sampled_from("{}[],:\"-0x \n\\\x01\xff'"),
+    st.sampled_from(['"a"', "1", ".5", "e", "e+1", "true", "nul", "null", "\\u00"]),
+)
+
+
+@given(st.lists(pieces, max_size=12).map("".join))
+def test_what_python_takes_is_taken_and_what_it_refuses_is_refused(text):
+    data = text.encode()
+    try:
+        json.loads(text)
+    except ValueError:
+        with pytest.raises(BadDocumentError):
+            json_struct.read(data, depth_max=20)
+    else:
+        json_struct.read(data, depth_max=20)

@@ -1,0 +1,239 @@
+"""Small rules of Go's standard library."""
+
+from __future__ import annotations
+
+import contextlib
+import posixpath
+import string
+from collections.abc import Collection
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.base.gocompat import strings
+from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
+from kvd.net.http.headers import HeaderBlocks, Refusal
+from tests.turns import TURN_MAX_MS, turn_ms
+
+MS = 10**6
+MIB = 2**20
+HEX = "0123456789abcdefABCDEF"
+
+
+@pytest.mark.parametrize(
+    ("nanoseconds", "shown"),
+    [
+        (0, "0s"),
+        (1, "1ns"),
+        (999, "999ns"),
+        (1_500, "1.5µs"),
+        (12_300_000, "12.3ms"),
+        (10**9, "1s"),
+        (3_390 * MS, "3.39s"),
+        (59_999_999_999, "59.999999999s"),
+        (60 * 10**9, "1m0s"),
+        (612_280 * MS, "10m12.28s"),
+        (3_600 * 10**9, "1h0m0s"),
+        (100 * 3_600 * 10**9 + 1, "100h0m0.000000001s"),
+        (-1_500 * MS, "-1.5s"),
+    ],
+)
+def test_a_duration_is_shown_as_by_go(nanoseconds, shown):
+    assert strings.duration(nanoseconds) == shown
+
+
+@pytest.mark.parametrize(
+    ("data", "shown"),
+    [
+        (b"abc", '"abc"'),
+        (b'a"\\', '"a\\"\\\\"'),
+        (b"\n\x00\x7f", '"\\n\\x00\\x7f"'),
+        ("é\u0085\u2028".encode(), '"é\\u0085\\u2028"'),
+        (b"\xff\xc3", '"\\xff\\xc3"'),
+        ("\U000e0001😀".encode(), '"\\U000e0001😀"'),
+    ],
+)
+def test_a_string_is_quoted_as_by_go(data, shown):
+    assert strings.quote(data) == shown
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.text(alphabet="/.ab", max_size=20))
+def test_a_path_is_cleaned_as_posixpath_does(path):
+    path = f"/{path}"
+    clean = strings.clean_path(path.encode()).decode()
+    slow = "/" + posixpath.normpath(path).lstrip("/")
+    assert clean in {slow, f"{slow}/"}
+    assert clean.endswith("/") == (path.endswith("/") or slow == "/")
+    assert strings.clean_path(clean.encode()).decode() == clean
+    assert strings.is_clean(path.encode()) == (path == clean)
+    assert not strings.is_clean(path.lstrip("/").encode())
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.binary(max_size=30))
+def test_what_is_escaped_is_unescaped_again(data):
+    assert strings.unescape(strings.escape_path(data).encode()) == data
+
+
+PATH_AS_IS = (string.ascii_letters + string.digits + "-_.~$&+,/:;=@").encode()
+VISIBLE = set(range(0x21, 0x7F)) - set(b"#")
+
+
+def escaped_slowly(data: bytes, as_is: Collection[int]) -> str:
+    return "".join(chr(byte) if byte in as_is else f"%{byte:02X}" for byte in data)
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.binary() | st.text(alphabet="\n\r\t =#%.3D2Eä", max_size=200).map(str.encode))
+def test_bytes_are_escaped_one_by_one(data):
+    assert strings.escape_path(data) == escaped_slowly(data, PATH_AS_IS)
+    assert strings.escape_query(data) == escaped_slowly(data, VISIBLE)
+
+
+@pytest.mark.parametrize(
+    "unit", [b"\xff", b"a\xff", b"#", b"%", b"!\"%'()*<>?[\\]^`{|}"]
+)
+def test_what_is_long_is_escaped_within_a_turn(unit):
+    data = unit * (MIB // len(unit))
+    assert turn_ms(lambda: strings.escape_path(data)) < TURN_MAX_MS
+    assert turn_ms(lambda: strings.escape_query(data)) < TURN_MAX_MS
+
+
+def unescaped_slowly(data: bytes) -> bytes | str:
+    """
+    The text as ``url.QueryUnescape`` reads it, sign by sign, or the first bad escape.
+    """
+    out = bytearray()
+    at = 0
+    while at < len(data):
+        escape = data[at : at + 3]
+        if not escape.startswith(b"%"):
+            out += escape[:1]
+            at += 1
+        elif len(escape) == 3 and all(chr(each) in HEX for each in escape[1:]):
+            out.append(int(escape[1:], 16))
+            at += 3
+        else:
+            return f"invalid URL escape {strings.quote(escape)}"
+    return bytes(out)
+
+
+@settings(max_examples=200, deadline=None)
+@given(st.text(alphabet="%%%%==4aF\r\n_ .", max_size=16))
+def test_escapes_are_read_as_go_reads_them(text):
+    data = text.encode()
+    try:
+        meant: bytes | str = strings.unescape(data)
+    except strings.BadEscapeError as error:
+        meant = str(error)
+    assert meant == unescaped_slowly(data)
+
+
+def test_lines_of_a_chunked_body_are_bounded():
+    body = ChunkedBody()
+    assert body.feed(b"1;" + b"x" * 5_000, limit=9) == b""
+    assert body.problem == "header line too long"
+    body = ChunkedBody()
+    assert body.feed(b"0\r\n" + b"a: b\r\n" * 20_000, limit=9) == b""
+    assert body.problem == "header line too long"
+    body = ChunkedBody()
+    assert body.feed(b"0\r\na: b\r\n\r\nnext", limit=9) == b"next"
+    assert body.complete
+
+
+def test_usual_header_blocks_are_remembered_but_not_all():
+    blocks = HeaderBlocks(count_max=500)
+    first = blocks.judge(b"Host: a", False)
+    assert blocks.known == {b"Host: a": first}
+    blocks.judge(b"Host: b", True)
+    blocks.judge(b"Host: c\nA: b", False)
+    assert len(blocks.known) == 1
+    for number in range(3_000):
+        blocks.judge(b"Host: a\r\nX: %d" % number, False)
+    assert len(blocks.known) <= 1_024
+    size = len(blocks.known)
+    blocks.judge(b"Host: a\r\nX: " + b"x" * 3_000, False)
+    assert len(blocks.known) == size
+
+
+def test_a_refused_block_is_refused_again():
+    blocks = HeaderBlocks(count_max=500)
+    for _ in range(2):
+        with pytest.raises(Refusal):
+            blocks.judge(b"Host: a\r\nHost: a", False)
+    assert not blocks.known
+
+
+@pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
+def test_a_length_beyond_63_bits_is_refused(digits):
+    with pytest.raises(Refusal):
+        HeaderBlocks(count_max=9).judge(
+            f"Host: a\r\nContent-Length: {digits}".encode(), False
+        )
+
+
+def test_whole_chunks_are_counted_as_they_come():
+    body = ChunkedBody()
+    for _ in range(4):
+        assert body.feed(b"1\r\na\r\n2\r\nbc\r\n", limit=9) == b""
+    assert body.problem == TOO_LARGE
+    assert len(body.data) == 12
+
+
+# Each fills the greatest head that a client may send. Fault 1: with the first, 138 bytes
+# were enough to end a member, since a backslash and what follows matched in two ways.
+HOSTILE_MEDIA_TYPES = [
+    b'a/b; a="' + b"\\(" * (MIB // 2),
+    b'a/b; a="' + b"\\" * MIB,
+    b'a/b; a="' + b"x\\" * (MIB // 2),
+    b"a/b" + b"".join(b";%x=b" % number for number in range(MIB // 8)),
+    b"a/b" + b" ;" * (MIB // 2),
+    b"a/b;" + b" " * MIB,
+    b"a/b; " + b"a" * MIB,
+    b"a" * MIB,
+]
+
+
+@pytest.mark.parametrize("value", HOSTILE_MEDIA_TYPES, ids=lambda value: value[:12])
+def test_a_content_type_of_a_mebibyte_is_parsed_in_one_turn(value):
+    def parse() -> None:
+        with contextlib.suppress(strings.MediaTypeError):
+            strings.media_type(value)
+
+    assert turn_ms(parse) < TURN_MAX_MS
+
+
+SPECIAL = b'()<>@,;:\\"/[]?='
+
+
+def quoted_end(text: bytes) -> int | None:
+    """The loop of Go's ``mime.consumeValue``: the end of a quoted string, or None."""
+    at = 1
+    while at < len(text):
+        if text[at] == ord('"'):
+            return at + 1
+        if text[at] == ord("\\") and at + 1 < len(text) and text[at + 1] in SPECIAL:
+            at += 1
+        elif text[at] in b"\r\n":
+            return None
+        at += 1
+    return None
+
+
+@settings(max_examples=200, deadline=None)
+@given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
+def test_a_quoted_parameter_ends_where_go_ends_it(text):
+    value = f'"{text}'.encode()
+    _, problem = strings.media_type(b"a/b; a=" + value)
+    end = quoted_end(value)
+    rest = b"x" if end is None else value[end:].strip()
+    assert bool(problem) == (rest not in {b"", b";"})
+
+
+def test_more_parameters_of_a_content_type_than_a_thousand_are_bad_ones():
+    parameters = [b";a%d=b" % number for number in range(1001)]
+    assert strings.media_type(b"a/b" + b"".join(parameters[:1000])) == (b"a/b", "")
+    kind, problem = strings.media_type(b"a/b" + b"".join(parameters))
+    assert (kind, problem) == (b"a/b", "mime: invalid media parameter")

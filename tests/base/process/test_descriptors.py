@@ -1,0 +1,98 @@
+"""The limit of file descriptors of a process, and their division."""
+
+from __future__ import annotations
+
+import resource
+
+import pytest
+
+from kvd.base.process.descriptors import (
+    ConnectionLimits,
+    Limits,
+    allow_descriptors,
+    divide_descriptors,
+)
+
+
+class Descriptors:
+    """A limit as the kernel keeps it."""
+
+    def __init__(self, soft, hard, *, refusal=None):
+        self.now = (soft, hard)
+        self.refusal = refusal
+        self.limits = Limits(self.get, self.set)
+
+    def get(self, number):
+        assert number == resource.RLIMIT_NOFILE
+        return self.now
+
+    def set(self, number, limits):
+        assert number == resource.RLIMIT_NOFILE
+        assert limits != self.now
+        if self.refusal is not None:
+            raise self.refusal
+        self.now = limits
+
+
+NO_LIMIT = resource.RLIM_INFINITY
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "allowed"),
+    [
+        ((1024, 4096), (2000, 4096), 2000),
+        ((1024, NO_LIMIT), (2000, NO_LIMIT), 2000),
+        ((1024, 1500), (1500, 1500), 1500),
+        ((1024, 1024), (1024, 1024), 1024),
+        # Enough already: never lowered.
+        ((2000, 4096), (2000, 4096), 2000),
+        ((4096, 4096), (4096, 4096), 2000),
+        ((NO_LIMIT, NO_LIMIT), (NO_LIMIT, NO_LIMIT), 2000),
+    ],
+)
+def test_descriptors_are_taken_as_needed_and_allowed(before, after, allowed):
+    descriptors = Descriptors(*before)
+    assert allow_descriptors(2000, descriptors.limits) == allowed
+    assert descriptors.now == after
+
+
+@pytest.mark.parametrize("refusal", [PermissionError(1, "no"), ValueError("no")])
+def test_a_limit_that_cannot_be_raised_stays(refusal):
+    descriptors = Descriptors(1024, 4096, refusal=refusal)
+    assert allow_descriptors(2000, descriptors.limits) == 1024
+    assert descriptors.now == (1024, 4096)
+
+
+def test_the_limits_are_the_processs_own():
+    assert Limits().get(resource.RLIMIT_NOFILE) == resource.getrlimit(
+        resource.RLIMIT_NOFILE
+    )
+    assert Limits().set is resource.setrlimit
+
+
+@pytest.mark.parametrize(
+    ("had", "clients", "handshakes", "room"),
+    [
+        # Without TLS: half, until that is more than the member ever needs.
+        (256, 10_000, 0, (128, 1)),
+        (512, 10_000, 0, (256, 1)),
+        (1024, 10_000, 0, (524, 1)),
+        (256, 100, 0, (100, 1)),
+        # With it both fit, as the defaults do to each other.
+        (1024, 10_000, 1000, (477, 47)),
+        (1024, 477, 1000, (477, 47)),
+        (1024, 20, 1000, (20, 504)),
+        (11_400, 10_000, 1000, (9910, 990)),
+        (4, 10_000, 1000, (2, 1)),
+    ],
+)
+def test_few_descriptors_are_shared_out(had, clients, handshakes, room):
+    found = divide_descriptors(
+        had, clients=clients, handshakes=handshakes, sockets_each=1
+    )
+    assert found == ConnectionLimits(clients=room[0], handshakes=room[1])
+
+
+def test_a_client_of_a_proxy_takes_two():
+    room = divide_descriptors(1024, clients=10_000, handshakes=0, sockets_each=2)
+    assert room.clients == 262

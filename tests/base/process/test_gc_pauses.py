@@ -1,0 +1,82 @@
+"""The collector's pauses, measured by its own calls."""
+
+import gc
+
+import pytest
+
+from kvd.base.process.gc_pauses import LONG_SECONDS, WORK_SECONDS, YOUNG_MAX, GcPauses
+
+
+@pytest.fixture(autouse=True)
+def _thresholds():
+    """Restore the process's own, which long and short pauses change."""
+    before = gc.get_threshold()
+    yield
+    gc.set_threshold(*before)
+
+
+def test_each_collection_is_measured_by_generation():
+    now = iter((1.0, 1.25, 2.0, 2.5))
+    pauses = GcPauses(lambda: next(now))
+    for generation in (2, 0):
+        pauses._observe("start", {"generation": generation})
+        pauses._observe("stop", {"generation": generation})
+    assert [each.total for each in pauses.seconds] == [0.5, 0.0, 0.25]
+
+
+def test_the_collector_is_asked_from_begin_to_end():
+    pauses = GcPauses()
+    before = list(gc.callbacks)
+    pauses.begin()
+    try:
+        gc.collect(1)
+        assert sum(pauses.seconds[1].counts) == 1
+    finally:
+        pauses.end()
+    pauses.end()
+    assert gc.callbacks == before
+    gc.collect(1)
+    assert sum(pauses.seconds[1].counts) == 1
+
+
+def test_the_collector_comes_sooner_while_it_takes_long():
+    now = [0.0]
+    pauses = GcPauses(lambda: now[0])
+    young = []
+    gc.set_threshold(YOUNG_MAX, 1, 7)
+    for seconds in [2 * LONG_SECONDS] * 9 + [LONG_SECONDS / 2] + [0.0] * 9:
+        pauses._observe("start", {"generation": 0})
+        now[0] += seconds
+        pauses._observe("stop", {"generation": 0})
+        assert gc.get_threshold()[1:] == (1, 7)
+        young.append(gc.get_threshold()[0])
+    assert young[0] == YOUNG_MAX // 2
+    assert 0 < young[8] == young[9] < YOUNG_MAX // 10
+    assert young[10] == 2 * young[9]
+    assert young[-1] == YOUNG_MAX
+
+
+def test_after_much_work_without_a_collection_there_is_one(monkeypatch):
+    worked, collected, counts = [0.0], [], [0, 0, 7]
+    monkeypatch.setattr(gc, "collect", collected.append)
+    monkeypatch.setattr(gc, "get_count", lambda: counts)
+    gc.set_threshold(YOUNG_MAX, 1, 7)
+    pauses = GcPauses(work_seconds=lambda: worked[0])
+
+    def collected_after(seconds, *, by_itself=None):
+        collected.clear()
+        if by_itself is not None:
+            pauses._observe("start", {"generation": by_itself})
+            pauses._observe("stop", {"generation": by_itself})
+        worked[0] += seconds
+        pauses.catch_up()
+        return collected
+
+    assert collected_after(0) == []
+    assert collected_after(WORK_SECONDS / 2) == []
+    assert collected_after(WORK_SECONDS / 2) == [1]
+    assert collected_after(WORK_SECONDS / 2) == []
+    assert collected_after(WORK_SECONDS, by_itself=1) == []
+    assert collected_after(WORK_SECONDS, by_itself=0) == [1]
+    counts[2] += 1
+    assert collected_after(WORK_SECONDS) == [2], "else cycles that live long would stay"

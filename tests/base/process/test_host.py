@@ -1,0 +1,326 @@
+"""Clock, signals, collector and exit status of a member's process."""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import signal
+import sys
+
+import pytest
+from twisted.internet.error import ReactorNotRunning
+from twisted.internet.task import Clock
+from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
+
+from kvd.base.process.descriptors import ConnectionLimits, Limits
+from kvd.base.process.host import Embedded, StallWatchdog, Standalone
+from kvd.base.process.logs import Logs, Outputs
+from kvd.base.process.systemd import NOT_AGAIN
+from kvd.errors import ConfigError
+from tests.base.process.test_descriptors import Descriptors
+
+
+def test_loop_stall_watchdog():
+    clock = Clock()
+    watchdog = StallWatchdog(clock=clock, interval_seconds=0.1, limit_seconds=0.25)
+    lines = []
+    globalLogPublisher.addObserver(lines.append)
+    try:
+        watchdog.start()
+        for step in (0.1, 0.1, 0.3, 0.1, 1.1, 0.1):
+            clock.advance(step)
+    finally:
+        globalLogPublisher.removeObserver(lines.append)
+    watchdog.stop()
+    watchdog.stop()
+    assert watchdog.stalls == 1
+    assert watchdog.longest_seconds == pytest.approx(1.0)
+    assert sum(watchdog.lag_seconds.counts) == 6  # 1.1 s are one look
+    assert watchdog.lag_seconds.total == pytest.approx(1.2)
+    (line,) = lines
+    assert line["log_level"].name == "warn"
+    assert line["milliseconds"] == 1000
+    assert clock.getDelayedCalls() == []
+
+
+def test_the_supervisor_is_told_that_clients_are_answered():
+    said = []
+    process = Standalone(FakeReactor(), notify=said.append)
+    process.waiting("kvd2")
+    process.serving()
+    expected = ["STATUS=waiting for kvd2", "READY=1\nSTATUS=serving client requests"]
+    assert said == expected
+    for silent in (Standalone(FakeReactor()), Embedded(said.append)):
+        silent.waiting("kvd2")
+        silent.serving()
+    assert said == expected
+
+
+def test_a_supervisor_that_is_gone_is_no_reason_to_stop():
+    def gone(words):
+        raise FileNotFoundError(2, "no such file", "/run/notify")
+
+    lines = []
+    globalLogPublisher.addObserver(lines.append)
+    try:
+        Standalone(FakeReactor(), notify=gone).serving()
+    finally:
+        globalLogPublisher.removeObserver(lines.append)
+    (line,) = lines
+    assert line["log_level"] is LogLevel.warn
+
+
+class FakeReactor(Clock):
+    """The part of a reactor that Standalone needs."""
+
+    def __init__(self, *, running=True):
+        super().__init__()
+        self.running = running
+        self.stops = 0
+        self.when_running = []
+
+    def callWhenRunning(self, call):
+        if self.running:
+            call()
+        else:
+            self.when_running.append(call)
+
+    callFromThread = callWhenRunning
+    doIteration = staticmethod(lambda delay: None)
+
+    def stop(self):
+        self.stops += 1
+        if self.stops > 1:
+            raise ReactorNotRunning
+
+
+@pytest.fixture
+def restored():
+    """Undo afterwards what Standalone changes in the process."""
+    switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
+    observers = list(globalLogPublisher._observers)
+    callbacks = list(gc.callbacks)
+    numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    handlers = {number: signal.getsignal(number) for number in numbers}
+    yield
+    sys.setswitchinterval(switch)
+    gc.set_threshold(*thresholds)
+    gc.unfreeze()
+    gc.callbacks[:] = callbacks
+    for observer in set(globalLogPublisher._observers) - set(observers):
+        globalLogPublisher.removeObserver(observer)
+    for observer in observers:
+        globalLogPublisher.addObserver(observer)
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.usefixtures("restored")
+def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
+    reactor = FakeReactor()
+    process = Standalone(reactor)
+    process.prepare()
+    atexit.unregister(process._set_exit_status)
+    os.kill(os.getpid(), signal.SIGTERM)
+    os.kill(os.getpid(), signal.SIGTERM)
+    assert reactor.stops == 2
+    assert process._status == 0
+    assert gc.get_threshold() == (5_000, 1, 30_000)
+    assert sys.getswitchinterval() < 0.001
+    gc.collect()
+    assert sum(process.gc_pauses[2].counts) > 0
+    reactor.doIteration(0)
+    reactor.doIteration(0)
+    assert sum(process.turns.counts) == 1
+    assert process._pauses._collected_at is None
+    (timer,) = reactor.calls
+    timer.func()
+    assert process._pauses._collected_at is not None  # it has called catch_up
+
+
+@pytest.mark.usefixtures("restored")
+def test_a_signal_before_the_reactor_runs_stops_it_when_it_does():
+    reactor = FakeReactor(running=False)
+    process = Standalone(reactor)
+    process.prepare()
+    atexit.unregister(process._set_exit_status)
+    os.kill(os.getpid(), signal.SIGTERM)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # as Twisted puts its own there
+    for call in reactor.when_running:
+        call()
+    assert reactor.stops == 1
+    os.kill(os.getpid(), signal.SIGTERM)
+    assert process._status == 0
+
+
+@pytest.mark.usefixtures("restored")
+def test_a_hangup_opens_log_files_again_and_asks_for_a_look_at_others():
+    logs, looked = Logs(publisher=LogPublisher()), []
+    logs.reopen = lambda: looked.append("log")
+    process = Standalone(FakeReactor(), logs=logs)
+    process.prepare()
+    atexit.unregister(process._set_exit_status)
+    process.on_hangup(lambda: looked.append("certificates"))
+    os.kill(os.getpid(), signal.SIGHUP)
+    assert looked == ["log", "certificates"]
+
+
+@pytest.mark.usefixtures("restored")
+def test_a_member_that_becomes_a_proxy_only_needs_more_descriptors():
+    reactor = FakeReactor()
+    soft = []
+    limits = Limits(get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0]))
+    process = Standalone(reactor, connections_max=1000, limits=limits)
+    assert process.prepare() is None
+    observers = list(globalLogPublisher._observers)
+    assert process.prepare(sockets_each=2) is None
+    atexit.unregister(process._set_exit_status)
+    assert soft == [1500, 2500]
+    assert globalLogPublisher._observers == observers
+    os.kill(os.getpid(), signal.SIGTERM)
+    assert reactor.stops == 1
+
+
+@pytest.mark.usefixtures("restored")
+def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
+    def refuse(path):
+        raise PermissionError(13, "Permission denied", path)
+
+    logs = Logs(
+        outputs=("/var/log/kvd",),
+        available=Outputs(streams={}, open=refuse),
+        publisher=LogPublisher(),
+    )
+    process = Standalone(FakeReactor(), logs=logs)
+    with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
+        process.prepare()
+    atexit.unregister(process._set_exit_status)
+    assert gc.get_threshold() == (5_000, 1, 30_000)
+
+
+@pytest.mark.usefixtures("restored")
+def test_an_end_before_the_reactor_runs_stops_it_when_it_does(monkeypatch):
+    reactor = FakeReactor(running=False)
+    process = Standalone(reactor)
+    process.end(1)
+    process.end(0)
+    assert reactor.stops == 0
+    for call in reactor.when_running:
+        call()
+    assert reactor.stops == 2
+    left = []
+    monkeypatch.setattr(os, "_exit", left.append)
+    process._set_exit_status()
+    assert left == [1]
+
+
+@pytest.mark.parametrize(("supervisor", "status"), [(None, 1), (print, 78)])
+def test_a_supervisor_is_told_that_the_process_need_not_be_started_again(
+    monkeypatch, supervisor, status
+):
+    left = []
+    monkeypatch.setattr(os, "_exit", left.append)
+    process = Standalone(FakeReactor(), notify=supervisor)
+    process.end(NOT_AGAIN)
+    process._set_exit_status()
+    assert left == [status]
+
+
+def test_a_process_that_ended_well_leaves_as_it_likes(monkeypatch):
+    process = Standalone(FakeReactor())
+    monkeypatch.setattr(os, "_exit", pytest.fail)
+    process.end(0)
+    process._set_exit_status()
+
+
+@pytest.mark.usefixtures("restored")
+def test_what_was_recovered_is_out_of_the_collectors_sight():
+    Standalone(FakeReactor()).recovered()
+    assert gc.get_freeze_count() > 0
+
+
+@pytest.mark.usefixtures("restored")
+@pytest.mark.parametrize(
+    ("descriptors", "room", "line"),
+    [
+        (Descriptors(1024, 10_600), None, None),
+        (
+            Descriptors(1024, 4096),
+            ConnectionLimits(clients=3270, handshakes=100),
+            (
+                "connections-max: 10000 clients need 10600 file descriptors, but the "
+                "process limit is 4096, which allows 3270 clients; raise the limit "
+                "(ulimit -n, LimitNOFILE=) or set connections-max to at most 3270"
+            ),
+        ),
+    ],
+)
+def test_too_few_descriptors_for_the_clients_are_one_line(descriptors, room, line):
+    events = []
+    globalLogPublisher.addObserver(events.append)
+    process = Standalone(
+        FakeReactor(),
+        connections_max=10_000,
+        handshakes_max=100,
+        limits=descriptors.limits,
+    )
+    assert process.prepare() == room
+    atexit.unregister(process._set_exit_status)
+    warned = [each for each in events if each["log_level"] is LogLevel.warn]
+    assert [each["log_format"].format(**each) for each in warned] == (
+        [line] if line else []
+    )
+    assert descriptors.now[0] == descriptors.now[1]
+
+
+def test_an_embedded_member_leaves_the_process_alone():
+    ended = []
+    process = Embedded(ended.append)
+    before = (sys.getswitchinterval(), gc.get_threshold())
+    process.prepare()
+    process.recovered()
+    process.end(1)
+    assert ended == [1]
+    assert (sys.getswitchinterval(), gc.get_threshold()) == before
+
+
+def test_what_is_logged_can_be_changed_while_the_member_runs():
+    seen = []
+    publisher = LogPublisher(seen.append)
+    logs = Logs(publisher=publisher)
+    logs.begin()
+    process = Standalone(FakeReactor(), logs=logs)
+    log = Logger(namespace="kvd.x", observer=publisher)
+    log.debug("1")
+    assert process.set_log_level("debug")
+    log.debug("2")
+    assert process.set_log_level("fatal")
+    log.error("3")
+    assert [event["log_format"] for event in seen] == ["2"]
+
+
+def test_the_log_of_an_embedding_program_is_not_changed():
+    assert not Embedded(lambda status: None).set_log_level("debug")
+    levels = []
+    assert Embedded(lambda status: None, levels.append).set_log_level("debug")
+    assert levels == ["debug"]
+    assert Embedded(lambda status: None).gc_pauses == ()
+    assert Embedded(lambda status: None).turns is None
+
+
+@pytest.mark.usefixtures("restored")
+def test_no_collection_looks_at_many_containers_but_a_full_one():
+    Standalone(FakeReactor()).prepare()
+    gc.freeze()
+    looked_at = []
+
+    def begins(phase, info):
+        if phase == "start" and info["generation"] < 2:
+            young = range(info["generation"] + 1)
+            looked_at.append(sum(len(gc.get_objects(each)) for each in young))
+
+    gc.callbacks.append(begins)
+    kept = [[number] for number in range(300_000)]
+    assert len(kept) > max(looked_at) * 3
+    assert len(looked_at) > 5

@@ -1,0 +1,163 @@
+"""Libraries that a start does without, and their import once clients are served."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from kvd.base.process.late_imports import LATE_MODULES, RELEASED_MAX, LateImports
+from tests.client_port import FakeImports
+from tests.frontend.ui.page import Page
+
+# Together they took a quarter of a start.
+HEAVY = [
+    "klein",
+    "werkzeug",
+    "treq",
+    "prometheus_client",
+    "twisted.names",
+    "twisted.web.client",
+    "twisted.web.http",
+    "kvd.server.proxy",
+    "kvd.client",
+]
+START = """
+import sys
+import twisted.scripts.twistd, kvd.cli.tap, kvd.server.role, kvd.net.listeners.tls
+"""
+
+
+def loaded_after(program: str) -> list[str]:
+    program += f"\nprint(*(name for name in {HEAVY} if name in sys.modules))"
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+    )
+    return done.stdout.split()
+
+
+def test_a_start_imports_no_heavy_library():
+    assert loaded_after(START) == []
+
+
+def test_requests_import_nothing_more_once_the_late_modules_are_there():
+    served = "import kvd.net.http.bridge, kvd.server.http_api, kvd.frontend.metrics.collector"
+    late = f"""
+import importlib
+for name in {LATE_MODULES}:
+    importlib.import_module(name)
+before = set(sys.modules)
+{served}
+assert set(sys.modules) == before
+"""
+    assert loaded_after(START + late) == [
+        "klein",
+        "werkzeug",
+        "prometheus_client",
+        "twisted.web.http",
+    ]
+
+
+def at_once(do):
+    do()
+
+
+def test_modules_are_imported_one_after_the_other_and_once():
+    loaded, jobs = [], []
+    imports = LateImports(at_once, ["a", "b"], loaded.append, jobs.append)
+    imports.start()
+    imports.start()
+    assert loaded == []
+    (job,) = jobs
+    job()
+    assert loaded == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("begin", "expected"), [("start", ["a"]), ("wait", ["a", "b"])]
+)
+def test_a_stop_ends_the_imports_with_the_present_one_unless_a_request_waits(
+    begin, expected
+):
+    loaded = []
+
+    def load(module):
+        loaded.append(module)
+        imports.stop()
+
+    imports = LateImports(at_once, ["a", "b"], load, at_once)
+    getattr(imports, begin)()
+    assert loaded == expected
+
+
+def test_no_request_waits_for_a_thread_that_cannot_be_started():
+    def refuse(_job):
+        raise RuntimeError("can't start new thread")
+
+    assert LateImports(at_once, run=refuse).wait().called
+
+
+def test_a_crowd_of_waiters_goes_on_in_several_turns():
+    jobs, turns = [], []
+    imports = LateImports(turns.append, ["sys"], run=jobs.append)
+    waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
+    jobs.pop()()
+    turns.pop()()
+    assert [each.called for each in waiting] == [True] * RELEASED_MAX + [False]
+    turns.pop()()
+    assert waiting[-1].called
+    assert turns == []
+
+
+def test_without_modules_there_is_no_thread():
+    imports = LateImports(at_once, (), run=pytest.fail)
+    imports.start()
+    assert imports.wait().called
+
+
+def test_waiters_go_on_in_the_reactors_thread_also_if_a_module_is_missing():
+    jobs, calls = [], []
+    imports = LateImports(calls.append, ["no such module"], run=jobs.append)
+    waiting = imports.wait()
+    with pytest.raises(ImportError):
+        jobs.pop()()
+    assert not waiting.called
+    calls.pop()()
+    assert waiting.called
+
+
+def test_a_waiter_may_go_away_also_while_others_go_on():
+    imports = FakeImports()
+    gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
+    told = []
+    first.addCallback(lambda _: second.cancel())
+    for each in (gone, second, last):
+        each.addCallbacks(told.append, lambda failure: told.append(failure.type))
+    gone.cancel()
+    imports.finish()
+    assert told == [CancelledError, CancelledError, None]
+
+
+@pytest.mark.parametrize(
+    ("target", "status"),
+    [
+        ("/metrics", 200),
+        ("/health", 200),
+        ("/v2/members/leader", 200),
+        ("/nowhere", 404),
+        ("/ui/", 200),
+        ("/ui/api/me", 200),
+        ("/", 404),
+    ],
+)
+def test_klein_routes_wait_for_late_imports_and_keys_do_not(target, status):
+    imports = FakeImports()
+    port = Page(imports=imports)
+    client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")
+    assert port.get("/v2/keys").status == 200
+    assert client.said == b""
+    imports.finish()
+    port.settle()
+    assert client.said.startswith(b"HTTP/1.1 %d " % status)

@@ -1,0 +1,60 @@
+"""The component names in the server log do not depend on the package layout."""
+
+from __future__ import annotations
+
+import io
+import json
+from importlib.util import find_spec
+
+import pytest
+from twisted.logger import Logger, LogPublisher
+
+from kvd.base.process.logs import COMPONENTS, Logs, Outputs
+
+PACKAGES = {component: package for package, component in COMPONENTS.items()}
+PACKAGES["server"] = "kvd.server"
+# The packages that logged in kvd 1.0.
+NAMES = """
+    api_v2 api_v3 bootstrap discovery grpc http http2 node operations peer ports process
+    proxy server tls turn web whenleader
+"""
+each_name = pytest.mark.parametrize("name", NAMES.split())
+
+
+def debug_lines(option: str, form: str = "capnslog") -> list[str]:
+    """Log a debug message in every package, with ``log-package-levels: option=DEBUG``."""
+    output, publisher = io.StringIO(), LogPublisher()
+    Logs(
+        package_levels=[(option, "debug")],
+        form=form,
+        outputs=["stderr"],
+        available=Outputs(streams={"stderr": output}),
+        publisher=publisher,
+    ).begin()
+    for package in PACKAGES.values():
+        Logger(f"{package}.module.Class", observer=publisher).debug("message")
+    return output.getvalue().splitlines()
+
+
+@pytest.mark.parametrize("package", COMPONENTS)
+def test_each_component_is_an_existing_package(package):
+    assert find_spec(package).origin
+
+
+@each_name
+@pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
+def test_a_package_name_of_1_0_selects_only_its_component(name, spelling):
+    (line,) = debug_lines(spelling.format(name))
+    assert line.endswith(f" debug {name}: message")
+
+
+@each_name
+def test_a_module_path_selects_only_its_component(name):
+    (line,) = debug_lines(f"{PACKAGES[name]}.module")
+    assert line.endswith(f" debug {name}: message")
+
+
+@each_name
+def test_json_lines_have_the_logger_names_of_1_0(name):
+    (line,) = debug_lines(name, form="zap")
+    assert json.loads(line)["logger"] == f"kvd.{name}.module.Class"

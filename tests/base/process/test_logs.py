@@ -1,0 +1,304 @@
+"""Lines of the log: levels, destinations and formats."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import sys
+
+import pytest
+from twisted.logger import (
+    Logger,
+    LogLevel,
+    LogPublisher,
+    formatEvent,
+    globalLogPublisher,
+)
+from twisted.python.failure import Failure
+
+from kvd.base.process.logs import Lines, Logs, Outputs
+from kvd.errors import ConfigError
+
+
+class Desk:
+    """A publisher, what it is observed by, and files in memory."""
+
+    def __init__(self):
+        self.default = []
+        self.files = {}
+        self.publisher = LogPublisher(self.default.append)
+        self.streams = {"stdout": io.StringIO(), "stderr": io.StringIO()}
+
+    def open(self, path):
+        if path.startswith("/none/"):
+            raise FileNotFoundError(2, "No such file or directory", path)
+        return self.files.setdefault(path, io.StringIO())
+
+    def begin(self, **options):
+        logs = Logs(
+            available=Outputs(streams=self.streams, open=self.open),
+            publisher=self.publisher,
+            **options,
+        )
+        logs.begin()
+        return logs
+
+    def say(
+        self, text, level=LogLevel.info, namespace="kvd.frontend.v2.keys", **fields
+    ):
+        Logger(namespace, observer=self.publisher).emit(level, text, **fields)
+
+    def seen(self):
+        return [formatEvent(event) for event in self.default]
+
+
+@pytest.fixture
+def desk():
+    return Desk()
+
+
+@pytest.mark.parametrize(
+    ("level", "written"),
+    [
+        ("debug", ["debug", "info", "warn", "error", "critical"]),
+        ("info", ["info", "warn", "error", "critical"]),
+        ("warn", ["warn", "error", "critical"]),
+        ("error", ["error", "critical"]),
+        ("fatal", ["critical"]),
+        ("panic", ["critical"]),
+    ],
+)
+def test_the_log_begins_at_its_level(desk, level, written):
+    desk.begin(level=level)
+    for each in LogLevel.iterconstants():
+        desk.say(each.name, each)
+    assert sorted(desk.seen()) == sorted(written)
+
+
+def test_a_level_can_be_set_later(desk):
+    logs = desk.begin()
+    desk.say("quiet", LogLevel.debug)
+    logs.set_level("debug")
+    desk.say("loud", LogLevel.debug)
+    logs.set_level("error")
+    desk.say("too little", LogLevel.warn)
+    assert desk.seen() == ["loud"]
+
+
+@pytest.mark.parametrize(
+    ("package", "namespace", "other"),
+    [
+        (
+            "etcdhttp",
+            "kvd.frontend.v2.watches.Watch",
+            "kvd.replica.transport.peer.Peer",
+        ),
+        (
+            "kvd.frontend.v2.watches",
+            "kvd.frontend.v2.watches.Watch",
+            "kvd.frontend.v2.keys",
+        ),
+        ("rafthttp", "kvd.replica.transport.peer.Peer", "kvd.frontend.v2.keys"),
+        (
+            "etcdserver/api/rafthttp",
+            "kvd.replica.transport.peer.Peer",
+            "kvd.frontend.v2.keys",
+        ),
+        ("etcdserver", "kvd.replica.node.node.Node", "kvd.server.service.KvdService"),
+        ("twisted.web", "twisted.web.http", "twisted.internet"),
+    ],
+)
+def test_a_package_may_have_a_level_of_its_own(desk, package, namespace, other):
+    desk.begin(level="error", package_levels=[(package, "debug")])
+    desk.say("told", LogLevel.debug, namespace)
+    desk.say("not told", LogLevel.warn, other)
+    assert desk.seen() == ["told"]
+
+
+def test_a_star_is_every_package(desk):
+    desk.begin(level="error", package_levels=[("*", "debug"), ("peer", "error")])
+    desk.say("told", LogLevel.debug)
+    desk.say("not told", LogLevel.warn, "kvd.replica.transport.peer")
+    assert desk.seen() == ["told"]
+
+
+def test_lines_go_to_each_output_and_nowhere_else(desk):
+    desk.begin(outputs=("stderr", "/var/log/kvd", "stderr"))
+    desk.say("hello {who}", who="there")
+    assert desk.default == []
+    for file in (desk.streams["stderr"], desk.files["/var/log/kvd"]):
+        assert file.getvalue().endswith(" info  api_v2: hello there\n")
+        assert file.getvalue().count("\n") == 1
+    assert desk.streams["stdout"].getvalue() == ""
+
+
+def test_the_journal_of_etcds_options_is_standard_error():
+    streams = Outputs().streams
+    assert streams["systemd/journal"] is streams["stderr"] is sys.__stderr__
+
+
+def test_a_name_cannot_forge_a_line(desk):
+    """Not even for a terminal, which takes a carriage return for a new beginning."""
+    desk.begin(outputs=("default", "stdout"))
+    user = "root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well\u2028"
+    desk.say("authentication is off, says {user}", user=user)
+    line = desk.streams["stdout"].getvalue()
+    assert line.endswith(
+        r"says root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well"
+        "\\u2028\n"
+    )
+    assert line[:-1].isprintable()
+    (seen,) = desk.seen()
+    assert seen.isprintable()
+
+
+def test_a_traceback_keeps_its_lines(desk):
+    desk.begin(outputs=("stdout",))
+    desk.say("it failed", log_failure=Failure(ValueError("why")))
+    first, *rest = desk.streams["stdout"].getvalue().splitlines()
+    assert first.endswith("it failed")
+    assert any(line.endswith("ValueError: why") for line in rest)
+
+
+def test_the_default_is_kept_beside_others(desk):
+    desk.begin(outputs=("default", "stdout"))
+    desk.say("hello")
+    assert desk.seen() == ["hello"]
+    assert "hello" in desk.streams["stdout"].getvalue()
+    assert desk.streams["stderr"].getvalue() == ""
+
+
+def test_a_structured_line_is_a_json_object(desk):
+    desk.begin(form="zap")
+    desk.say("one\n{two}", namespace="kvd.server.service", two='"2"')
+    desk.say("failed", LogLevel.critical, log_failure=Failure(ValueError("x")))
+    assert desk.default == []
+    first, second = map(json.loads, desk.streams["stderr"].getvalue().splitlines())
+    assert first["level"] == "info"
+    assert first["logger"] == "kvd.server.service"
+    assert first["msg"] == 'one\n"2"'
+    assert first["ts"][:2] == "20"
+    assert "stacktrace" not in first
+    assert "ValueError" in second["stacktrace"]
+
+
+def test_a_file_that_cannot_be_written_changes_nothing(desk):
+    with pytest.raises(ConfigError) as caught:
+        desk.begin(outputs=("/none/a", "stderr", "/none/b"))
+    assert caught.value.problems == tuple(
+        f"log-outputs: cannot write to /none/{name}: No such file or directory; expected "
+        "default, stdout, stderr or a file"
+        for name in "ab"
+    )
+    desk.say("hello")
+    assert desk.seen() == ["hello"]
+
+
+def test_a_real_file_is_appended_to(tmp_path):
+    path = tmp_path / "log"
+    path.write_text("before\n")
+    publisher = LogPublisher()
+    Logs(outputs=(str(path),), publisher=publisher).begin()
+    Logger("kvd", observer=publisher).info("after")
+    before, after = path.read_text().splitlines()
+    assert before == "before"
+    assert after.endswith(" info  kvd: after")
+    for observer in list(publisher._observers):
+        observer._observer._observer._file.close()
+
+
+@pytest.fixture
+def outputs():
+    """Real files, closed after the test."""
+    files = []
+
+    def open_(path):
+        files.append(Outputs().open(path))
+        return files[-1]
+
+    yield Outputs(streams={"stderr": io.StringIO()}, open=open_)
+    for file in files:
+        file.close()
+
+
+def test_a_file_that_was_renamed_is_left_for_a_new_one(tmp_path, outputs):
+    publisher, path = LogPublisher(), tmp_path / "kvd.log"
+    places = ("stderr", str(path))
+    logs = Logs(outputs=places, available=outputs, publisher=publisher)
+    logs.begin()
+    log = Logger("kvd.server.service", observer=publisher)
+    log.info("one")
+    path.rename(tmp_path / "kvd.log.1")
+    log.info("two")
+    logs.reopen()
+    log.info("three")
+    logs.reopen()
+    log.info("four")
+    old, new = (tmp_path / "kvd.log.1").read_text(), path.read_text()
+    assert [line.split()[-1] for line in old.splitlines()] == ["one", "two"]
+    assert [line.split()[-1] for line in new.splitlines()] == ["three", "four"]
+
+
+def test_a_file_that_cannot_be_opened_again_goes_on(tmp_path, outputs):
+    publisher, folder = LogPublisher(), tmp_path / "log"
+    folder.mkdir()
+    path = str(folder / "kvd.log")
+    logs = Logs(outputs=(path,), available=outputs, publisher=publisher)
+    logs.begin()
+    folder.rename(tmp_path / "old")
+    lines = []
+    globalLogPublisher.addObserver(lines.append)
+    try:
+        logs.reopen()
+    finally:
+        globalLogPublisher.removeObserver(lines.append)
+    (line,) = lines
+    assert formatEvent(line).endswith(
+        "still writing to the old file: No such file or directory"
+    )
+    Logger("kvd.server.service", observer=publisher).info("on")
+    assert "on" in (tmp_path / "old/kvd.log").read_text()
+
+
+def lines_of(file, *events):
+    publisher = LogPublisher(Lines(file))
+    for level, text, fields in events:
+        Logger("kvd.replica.storage.wal.Wal", observer=publisher).emit(
+            level, text, **fields
+        )
+    file.seek(0)
+    return file.read().splitlines()
+
+
+def test_the_journal_is_told_a_priority_and_no_time(tmp_path, monkeypatch):
+    with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
+        found = os.fstat(file.fileno())
+        monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino}")
+        failure = {"log_failure": Failure(ValueError("why"))}
+        first, second, *rest = lines_of(
+            file,
+            (LogLevel.warn, "slow", {}),
+            (LogLevel.critical, "it failed", failure),
+        )
+    assert (first, second) == ("<4>storage: slow", "<2>storage: it failed")
+    assert rest[-1].endswith("ValueError: why")
+    assert all(line.startswith("<2>") for line in rest)
+
+
+def test_another_stream_than_the_journals_has_times(tmp_path, monkeypatch):
+    with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
+        monkeypatch.setenv("JOURNAL_STREAM", "1:1")
+        (line,) = lines_of(file, (LogLevel.warn, "slow", {}))
+    assert line.endswith(" warn  storage: slow")
+    assert line.startswith("20")
+
+
+def test_of_libraries_only_warnings_are_told(desk):
+    logs = desk.begin()
+    for level in (LogLevel.info, LogLevel.warn):
+        desk.say(level.name, level, "twisted.internet.tcp.Port")
+    assert desk.seen() == ["warn"]
+    logs.set_level("debug")
+    desk.say("more", LogLevel.info, "twisted.internet.tcp.Port")
+    assert desk.seen() == ["warn", "more"]

@@ -1,0 +1,107 @@
+"""A process that hangs is ended, and no other; each test has one to lose."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+from twisted.internet.task import Clock
+from twisted.logger import globalLogPublisher
+
+from kvd.base.process.watchdog import STATUS, Watchdog
+from tests.integration.conftest import require
+
+# From glibc 2.41 on (Debian 13) the signal does not reach the handler that makes it a
+# status: the process is aborted, the first of a container by an illegal instruction.
+ENDED = {STATUS, -signal.SIGABRT, -signal.SIGSEGV}
+
+PROGRAM = """
+import atexit, re, time
+from twisted.internet import reactor
+from kvd.base.process.watchdog import Watchdog
+
+LIMIT = 0.2
+at_the_end = []
+atexit.register(lambda: [compute(seconds) for seconds in at_the_end])
+
+def compute(seconds):
+    began = time.thread_time()
+    while time.thread_time() - began < seconds:
+        pass
+
+def hang_in_one_call():
+    re.match(r"(a|a)*b", "a" * 64)
+
+def hang_in_python():
+    while True:
+        pass
+
+def wait():
+    time.sleep(3 * LIMIT)
+    reactor.stop()
+
+def end_slowly():
+    at_the_end.append(3 * LIMIT)
+    reactor.stop()
+
+def work_in_turns(left=30):
+    compute(LIMIT / 10)
+    if left:
+        reactor.callLater(0, work_in_turns, left - 1)
+    else:
+        reactor.stop()
+
+reactor.callWhenRunning(Watchdog(reactor, seconds=LIMIT).start)
+reactor.callLater(0.01, {does})
+reactor.run()
+"""
+
+
+def run(does, *before):
+    program = PROGRAM.replace("{does}", does)
+    return subprocess.run(
+        [*before, sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+@pytest.mark.parametrize("does", ["hang_in_one_call", "hang_in_python"])
+def test_a_process_that_hangs_says_at_what_and_ends(does):
+    ended = run(does)
+    assert ended.returncode in ENDED
+    assert "the event loop has been blocked for 0.2 s of CPU time" in ended.stderr
+    assert f"in {does}" in ended.stderr
+
+
+@pytest.mark.netns
+def test_the_first_process_of_a_container_is_ended_too():
+    require(os.geteuid() == 0, "root")
+    ended = run("hang_in_one_call", "unshare", "--pid", "--kill-child", "--mount-proc")
+    assert ended.returncode in ENDED
+    assert "in hang_in_one_call" in ended.stderr
+
+
+@pytest.mark.parametrize("does", ["wait", "work_in_turns", "end_slowly"])
+def test_a_process_that_waits_or_has_much_to_do_is_not_ended(does):
+    ended = run(does)
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+def test_a_system_without_such_a_timer_is_told_of(monkeypatch):
+    monkeypatch.setattr("kvd.base.process.watchdog._OWN_TIME", 1 << 20)
+    lines = []
+    globalLogPublisher.addObserver(lines.append)
+    clock = Clock()
+    try:
+        Watchdog(clock, seconds=1).start()
+    finally:
+        globalLogPublisher.removeObserver(lines.append)
+    (line,) = lines
+    assert "hang-timeout is disabled" in line["log_format"]
+    assert clock.getDelayedCalls() == []

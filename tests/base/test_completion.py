@@ -1,0 +1,14 @@
+"""Waiting without taking the result."""
+
+from twisted.internet.defer import fail, succeed
+
+from kvd.base.completion import completion_of
+from kvd.errors import StorageError
+
+
+def test_waiting_for_a_deferred_leaves_its_result_to_its_owner():
+    for made in (succeed(1), fail(StorageError("x"))):
+        fired = []
+        completion_of(made).addCallback(fired.append)
+        assert fired == [None]
+        made.addErrback(lambda failure: failure.trap(StorageError))

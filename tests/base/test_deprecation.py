@@ -1,0 +1,104 @@
+"""Renamed public names keep working, warn, and are listed in docs/promises.rst."""
+
+import re
+from importlib import import_module
+from pathlib import Path
+
+import attrs
+import pytest
+
+from kvd.api import Embedded
+from kvd.base.deprecation import RENAMED
+from kvd.client import TLS, Limits, NoResponse
+from kvd.testing import InMemoryMember
+
+PUBLIC = [
+    import_module(f"kvd.{name}")
+    for name in ("api", "client", "client.v3", "client.recipes", "testing")
+]
+MODULE_ALIASES = [
+    (module, name)
+    for module in PUBLIC
+    for name in module.__all__
+    if f"{module.__name__}.{name}" in RENAMED
+]
+
+
+@pytest.mark.parametrize(("module", "old"), MODULE_ALIASES)
+def test_old_module_attribute_is_the_renamed_object(module, old):
+    new = RENAMED[f"{module.__name__}.{old}"]
+    with pytest.deprecated_call(match=f"{old} is deprecated; use {new} instead"):
+        assert getattr(module, old) is getattr(module, new)
+
+
+def test_import_of_old_name_warns_once_at_the_importing_line():
+    with pytest.deprecated_call() as warnings:
+        from kvd.client import NoAnswer
+    assert NoAnswer is NoResponse
+    assert [warning.filename for warning in warnings] == [__file__]
+
+
+def test_star_import_provides_old_names():
+    namespace = {}
+    with pytest.deprecated_call():
+        exec("from kvd.client import *", namespace)
+    assert namespace["NoAnswer"] is NoResponse
+
+
+@pytest.mark.parametrize("module", PUBLIC)
+def test_unknown_module_attribute_is_an_error(module):
+    assert not hasattr(module, "Nonsense")
+
+
+def test_old_keyword_sets_the_renamed_field():
+    with pytest.deprecated_call(match="use watch_idle_seconds") as warnings:
+        assert Limits(silent_seconds=3) == Limits(watch_idle_seconds=3)
+    assert [warning.filename for warning in warnings] == [__file__]
+
+
+def test_old_keyword_works_with_evolve():
+    with pytest.deprecated_call():
+        assert attrs.evolve(Limits(), silent_seconds=3).watch_idle_seconds == 3
+
+
+def test_old_attribute_reads_the_renamed_field():
+    with pytest.deprecated_call(match="use ca_certificates"):
+        assert TLS(b"pem").authorities == b"pem"
+
+
+def test_old_methods_and_their_old_keywords_work():
+    with InMemoryMember() as member:
+        with pytest.deprecated_call(match="use isolate"):
+            assert member.cut_off == member.isolate
+        with (
+            pytest.deprecated_call(match="use fsync_seconds"),
+            pytest.raises(ValueError, match="-1"),
+        ):
+            member.slow_disk(sync_seconds=-1)
+
+
+def test_old_retry_method_accepts_its_old_keywords():
+    with InMemoryMember() as member:
+        client = member.client()
+        with pytest.deprecated_call() as warnings:
+            retried = client.retries.until_answered(
+                ask=lambda: client.set("/a", "1"), again=bool, until_seconds=0
+            )
+        assert len(warnings) == 4
+        assert member.result_of(retried).node.value == "1"
+
+
+def test_embedded_accepts_its_old_keyword():
+    statuses = []
+    with pytest.deprecated_call(match="use on_exit"):
+        Embedded(ended=statuses.append).end(78)
+    assert statuses == [78]
+
+
+def test_promises_lists_exactly_the_renamed_names():
+    import_module("kvd.testing.process")
+    page = (Path(__file__).parents[2] / "docs/promises.rst").read_text()
+    section = page.partition(".. _renamed-python-names:")[2].partition(".. _")[0]
+    listed = re.findall(r"\* - .*\n +- ``(\w+)``\n +- ``(\w+)``", section)
+    renamed = {(old.rpartition(".")[2], new) for old, new in RENAMED.items()}
+    assert set(listed) == renamed

@@ -1,0 +1,22 @@
+"""Values and the ranges that they fall into."""
+
+from kvd.base.histogram import Histogram, Peak, doubling
+
+
+def test_each_bound_is_twice_the_one_before():
+    assert doubling(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
+
+
+def test_a_value_on_a_bound_belongs_below_it():
+    histogram = Histogram((1.0, 2.0))
+    for value in (0.5, 1.0, 1.5, 2.0, 2.5, 100.0):
+        histogram.observe(value)
+    assert histogram.counts == [2, 2, 2]
+    assert histogram.total == 107.5
+
+
+def test_a_peak_begins_again_when_it_is_read():
+    peak = Peak()
+    for value in (1.0, 3.0, 2.0):
+        peak.observe(value)
+    assert [peak.take(), peak.take()] == [3.0, None]

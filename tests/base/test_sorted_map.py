@@ -1,0 +1,111 @@
+"""The sorted map, beside a dictionary that is sorted for each question."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.base import sorted_map
+from kvd.base.sorted_map import SortedMap
+from kvd.store.state_machine import at_once
+
+REMOVALS = [
+    *([("remove", first, last)] for first in (0, 4, 9, 30) for last in (2, 5, 9, None)),
+    [("remove", 30, None), ("pop", 9), ("pop", 8), ("pop", 7)],
+    [("without", {0, 1, 2, 5})],
+]
+
+numbers = st.integers(0, 30)
+ends = st.one_of(st.none(), numbers)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _short_runs():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sorted_map, "_RUN_MAX", 3)
+        yield
+
+
+def between(model, least, end):
+    return [key for key in sorted(model) if least <= key and (end is None or key < end)]
+
+
+@settings(max_examples=300)
+@given(
+    st.lists(
+        st.one_of(
+            st.tuples(st.just("put"), numbers, numbers),
+            st.tuples(st.just("put"), numbers, numbers),
+            st.tuples(st.just("pop"), numbers),
+            st.tuples(st.just("remove"), numbers, ends),
+            st.tuples(st.just("without"), st.sets(numbers)),
+        ),
+        max_size=60,
+    ),
+    numbers,
+    ends,
+    st.integers(1, 9),
+)
+@pytest.mark.slow
+def test_it_is_a_sorted_dictionary(changes, least, end, most):
+    compare(changes, least, end, most)
+
+
+@pytest.mark.parametrize("changes", REMOVALS)
+def test_parts_of_runs_and_whole_ones_are_removed(changes):
+    compare([("put", key, key) for key in range(10)] + changes, 0, None, 9)
+
+
+def compare(changes, least, end, most):
+    subject, model = SortedMap(), {}
+    for change in changes:
+        match change:
+            case "put", key, value:
+                subject.put(key, value)
+                model[key] = value
+            case "pop", key:
+                assert subject.pop(key) == model.pop(key, None)
+            case "remove", first, last:
+                subject.remove_between(first, last)
+                for key in between(model, first, last):
+                    del model[key]
+            case "without", keys:
+                gone = sorted(keys & model.keys())
+                subject = at_once(subject.without(gone))
+                for key in gone:
+                    del model[key]
+        found = between(model, least, end)
+        assert subject.count(least, end) == len(found)
+        assert len(subject) == len(model)
+        keys, values = subject.some(least, end, most)
+        assert keys == found[:most]
+        assert values == [model[key] for key in keys]
+        assert subject.first() == min(model, default=None)
+        assert list(subject.from_(least)) == between(model, least, None)
+        assert [key for run in subject.runs() for key in run] == sorted(model)
+        assert all(1 <= len(run) <= 3 for run in subject.runs())
+    assert [subject.get(key) for key in range(32)] == [
+        model.get(key) for key in range(32)
+    ]
+
+
+@pytest.mark.parametrize("gone", [range(0), range(1), range(4), range(9), range(4, 9)])
+def test_a_key_that_was_found_is_put_at_its_place_wherever_that_is_now(gone):
+    keys = SortedMap()
+    for key in range(9):
+        keys.put(key, "old")
+    assert keys.get(7) == "old"
+    for key in gone:
+        keys.pop(key)
+    keys.put(7, "new")
+    wanted = {key: "old" for key in range(9) if key not in gone} | {7: "new"}
+    assert list(zip(*keys.some(0, None, 99), strict=True)) == sorted(wanted.items())
+
+
+def test_free_run_releases_one_run_per_call():
+    keys = SortedMap()
+    for key in range(7):
+        keys.put(key, None)
+    steps = [(keys.free_run(), len(keys)) for _ in range(4)]
+    assert steps == [(True, 6), (True, 3), (False, 0), (False, 0)]

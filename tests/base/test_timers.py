@@ -1,0 +1,104 @@
+"""Periodic work: when it runs, and how it ends."""
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from kvd.base.timers import Timers, align_timers
+
+
+def test_functions_are_repeated_until_all_are_stopped():
+    clock, done = Clock(), []
+    timers = Timers(clock, done.append)
+    timers.every(2, lambda: done.append("slow"))
+    timers.every(1.5, lambda: done.append("fast"), now=True)
+    clock.pump([1.5, 0.5])
+    assert done == ["fast", "fast", "slow"]
+    for _ in range(2):
+        timers.stop()
+    assert not timers.running
+    assert not clock.getDelayedCalls()
+
+
+def test_a_failure_is_told_and_ends_its_function_alone():
+    clock, failures, done = Clock(), [], []
+    timers = Timers(clock, failures.append)
+    timers.every(1, lambda: 1 / 0)
+    timers.every(1, lambda: done.append(1))
+    clock.pump([1, 1])
+    assert [each.type for each in failures] == [ZeroDivisionError]
+    assert done == [1, 1]
+    assert timers.running
+    timers.stop()
+
+
+def test_a_function_may_stop_the_timers_at_its_first_call():
+    clock = Clock()
+    timers = Timers(clock, print)
+    timers.every(1, timers.stop, now=True)
+    assert not clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize("seconds", [0, -1])
+def test_an_interval_is_above_zero(seconds):
+    with pytest.raises(ValueError, match="interval"):
+        Timers(Clock(), print).every(seconds, print)
+
+
+def test_calls_for_which_it_is_too_late_are_left_out():
+    clock, times = Clock(), []
+    timers = Timers(clock, times.append)
+    timers.every(2, lambda: times.append(clock.seconds()))
+    clock.pump([7, 0.5, 0.5, 2])
+    assert times == [7, 8, 10]
+    timers.stop()
+
+
+def test_rounding_lets_no_function_run_twice_at_one_time():
+    clock, times = Clock(), []
+    clock.advance(1e6 + 0.3)
+    timers = Timers(clock, times.append)
+    timers.every(0.1, lambda: times.append(clock.seconds()) or 1 / (len(times) < 200))
+    for _ in range(100):
+        clock.advance(clock.calls[0].getTime() - clock.seconds())
+    assert len(times) == len(set(times)) == 100
+    timers.stop()
+
+
+@pytest.mark.parametrize("end", ["result", "failure", "stop"])
+def test_a_deferred_of_the_function_is_waited_for(end):
+    clock, failures, results = Clock(), [], []
+    timers = Timers(clock, failures.append)
+    timers.every(1, lambda: results.append(Deferred()) or results[-1])
+    clock.pump([1, 1, 1])
+    (result,) = results
+    if end == "stop":
+        timers.stop()
+    if end == "failure":
+        result.errback(KeyError())
+    else:
+        result.callback(None)
+    clock.advance(1)
+    assert timers.running == (end == "result")
+    assert len(results) == 1 + timers.running
+    assert [each.type for each in failures] == [KeyError] * (end == "failure")
+
+
+@pytest.mark.parametrize(("is_aligned", "turns"), [(False, 3), (True, 1)])
+def test_aligned_timers_share_their_turns_whenever_they_began(is_aligned, turns):
+    clock, times = Clock(), []
+    clock.advance(7.013)
+    if is_aligned:
+        align_timers(clock)
+    timers = Timers(clock, times.append)
+    for seconds in (0.1, 0.2, 1.0):
+        clock.advance(0.13)
+        timers.every(seconds, lambda: times.append(round(clock.seconds() * 1000)))
+    while clock.seconds() < 12:
+        due = clock.getDelayedCalls()[0].getTime()
+        clock.advance(due - clock.seconds() + 1e-6)  # as a reactor, a little late
+    late = [each for each in times if 10_000 <= each < 11_000]
+    assert len(late) == 10 + 5 + 1
+    assert len({each % 100 for each in late}) == turns
+    assert not is_aligned or late[0] == 10_013
+    timers.stop()

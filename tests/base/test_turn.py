@@ -1,0 +1,89 @@
+"""Calls that wait until everything is read."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.internet.task import Clock
+
+from kvd.base.turn import AfterReading
+
+
+def test_what_reading_wants_done_comes_after_all_of_it():
+    clock = Clock()
+    after, seen = AfterReading(clock), []
+
+    def read():
+        for name in ("a", "b"):
+            seen.append(f"read {name}")
+            after.call(partial(seen.append, f"do {name}"))
+
+    after.read(read)
+    assert seen == ["read a", "read b", "do a", "do b"]
+    assert not clock.getDelayedCalls()
+
+
+def test_what_it_leads_to_comes_in_the_same_turn():
+    after, seen = AfterReading(Clock()), []
+
+    def save():
+        seen.append("save")
+        after.call(partial(seen.append, "send"))
+
+    after.read(lambda: after.call(save))
+    assert seen == ["save", "send"]
+
+
+def test_without_reading_it_comes_in_the_next_turn():
+    clock = Clock()
+    after, seen = AfterReading(clock), []
+    after.call(partial(seen.append, 1))
+    after.call(partial(seen.append, 2))
+    assert seen == []
+    assert len(clock.getDelayedCalls()) == 1
+    clock.advance(0)
+    assert seen == [1, 2]
+    after.call(partial(seen.append, 3))
+    clock.advance(0)
+    assert seen == [1, 2, 3]
+
+
+def test_reading_does_what_waited_for_the_next_turn():
+    clock = Clock()
+    after, seen = AfterReading(clock), []
+    after.call(partial(seen.append, 1))
+    after.read(partial(seen.append, "read"))
+    assert seen == ["read", 1]
+    clock.advance(0)
+    assert seen == ["read", 1]
+
+
+def test_a_bug_in_one_leaves_the_others_their_turn(logged_failures):
+    after, seen = AfterReading(Clock()), []
+
+    def fail():
+        raise ZeroDivisionError
+
+    def read():
+        after.call(fail)
+        after.call(partial(seen.append, 1))
+
+    after.read(read)
+    after.read(lambda: after.call(partial(seen.append, 2)))
+    assert seen == [1, 2]
+    (failure,) = logged_failures
+    assert failure.check(ZeroDivisionError)
+    logged_failures.clear()
+
+
+def test_reading_inside_of_reading_loses_nothing():
+    after, seen = AfterReading(Clock()), []
+
+    def read():
+        after.call(partial(seen.append, "outer"))
+        after.read(lambda: after.call(partial(seen.append, "inner")))
+        after.call(partial(seen.append, "last"))
+
+    after.read(read)
+    after.read(lambda: None)
+    assert seen == ["outer", "inner", "last"]

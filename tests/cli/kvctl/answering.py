@@ -1,0 +1,100 @@
+"""A command that is run without a network: a test gives the answers."""
+
+from __future__ import annotations
+
+import io
+import json
+import shlex
+from typing import NamedTuple
+
+from kvd.cli.kvctl.cluster import Cluster
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.documents import refused
+from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.errors import ClusterError, Failed
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, parse, reordered
+from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.table import PROGRAM
+from kvd.cli.kvctl.wire import Answer
+
+URL = "http://m1:2379"
+
+
+class Ended(NamedTuple):
+    """
+    The outcome of a command.
+
+    :ivar asked: method, target and body of each request.
+    :ivar hint: the hint that a terminal would show.
+    """
+
+    status: int
+    out: str
+    err: str
+    asked: list[tuple[str, str, str]]
+    hint: str
+
+
+class Wire:
+    """
+    In place of the real one.
+
+    :param answers: to one request after the other: a document or bytes with status 200,
+        a status with either, or an exception.
+    """
+
+    def __init__(self, answers):
+        self.answers = list(answers)
+        self.asked = []
+        self.authorization = ""
+        self.endpoints = []
+        self.anonymous = []
+
+    def ask(self, endpoint, request, deadline):
+        self.endpoints.append(endpoint.url)
+        self.anonymous.append(request.anonymous)
+        body = (request.body or b"").decode()
+        self.asked.append((request.method, request.target, body))
+        answer = self.answers.pop(0)
+        if isinstance(answer, BaseException):
+            raise answer
+        status, document = answer if isinstance(answer, tuple) else (200, answer)
+        if not isinstance(document, bytes):
+            document = json.dumps(document).encode()
+        return Answer(endpoint.url, status, {}, document)
+
+
+def _connect(context, _sync):
+    """Return a cluster of one endpoint behind ``context.wire``, which tests replace."""
+    return Cluster([endpoint_of(URL)], context.wire, total_seconds=5.0, shuffle=list)
+
+
+def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
+    """The context of a command; flags stand behind the command's words."""
+    path, words = [PROGRAM], shlex.split(line)
+    while path[-1].subcommands:
+        word = words.pop(0)
+        path.extend(each for each in path[-1].subcommands if each.named(word))
+    values = {flag.name: flag.unset for flag in GLOBAL_FLAGS} | {"api": "2"}
+    given, args = parse(path[-1].flags, reordered(path[-1].flags, words))
+    streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
+    context = Context(path, args, values | given, streams, {}, _connect)
+    context.wire = Wire(answers)
+    return context
+
+
+def ended(context: Context, run=None, **others) -> Ended:
+    """Run the context's command, or another function in its place."""
+    run = run or context.path[-1].run
+    try:
+        status, said, hint = run(context, **others) or 0, "", ""
+    except (Failed, ClusterError) as error:
+        failure = error if isinstance(error, Failed) else refused(error)
+        status, said, hint = failure.status, f"{failure.text}\n", failure.hint
+    out, err = (each.getvalue() for each in context.streams[1:])
+    assert not context.wire.answers, "nobody asked for the rest"
+    return Ended(status, out, err + said, context.wire.asked, hint)
+
+
+def run(line: str, *answers, stdin: bytes = b"") -> Ended:
+    return ended(context_of(line, *answers, stdin=stdin))

@@ -1,0 +1,104 @@
+"""The command around a load: endpoints, output, and cleaning up."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvd.cli.kvctl.bench.command import remove
+from kvd.cli.kvctl.bench.load import Result
+from kvd.cli.kvctl.bench.report import as_text, figures_of
+from kvd.cli.kvctl.errors import EndpointFailed
+from tests.cli.kvctl.answering import context_of
+
+SETTING = {"kind": "put", "clients": 2, "keys": 3, "sizeBytes": 4, "endpoints": 1}
+
+
+def result(*seconds, taken=0.5, **errors):
+    made = Result(taken_seconds=taken)
+    for each in seconds:
+        made.answered(200, each)
+    for why, count in errors.items():
+        made.errors[why] = count
+    return made
+
+
+def test_the_report_is_for_reading():
+    lines = as_text(figures_of(SETTING, result(0.001, 0.003, refused=2, late=5)))
+    assert lines[:3] == [
+        "put: 2 clients, 3 keys, 4-byte values, 1 endpoints",
+        "completed   2 requests in 0.50 s",
+        "throughput  4.0 requests/s",
+    ]
+    assert lines[3].startswith("latency     average 2.00 ms, 50% 1.0")
+    assert lines[3].endswith("max 3.00 ms")
+    assert lines[4:] == ["errors      7", "  5 x late", "  2 x refused"]
+
+
+def test_nothing_measured_is_told_as_that():
+    assert as_text(figures_of(SETTING, result(taken=0.0)))[1:] == [
+        "completed   0 requests in 0.00 s",
+        "throughput  0.0 requests/s",
+        "errors      0",
+    ]
+
+
+def test_programs_get_seconds():
+    document = json.loads(json.dumps(figures_of(SETTING, result(0.25))))
+    assert (document["answered"], document["rate"], document["errors"]) == (1, 2.0, {})
+    assert document["latencySeconds"]["longest"] == 0.25
+    assert (document["completed"], document["latencySeconds"]["max"]) == (1, 0.25)
+    assert document["kind"] == "put"
+
+
+GONE = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
+DONE = {"action": "delete", "node": {"key": "/b", "dir": True}}
+
+
+def removed(*answers):
+    context = context_of("bench", *answers)
+    pauses = []
+    remove(context, "/b", pauses.append)
+    assert context.wire.answers == []
+    return context, pauses
+
+
+def test_what_was_written_is_removed_and_looked_after():
+    context, pauses = removed(DONE, GONE)
+    assert [(method, target) for method, target, _ in context.wire.asked] == [
+        ("DELETE", "/v2/keys/b?recursive=true&dir=true"),
+        ("GET", "/v2/keys/b?quorum=true"),
+    ]
+    assert len(pauses) == 1
+    assert context.streams.err.getvalue() == ""
+
+
+def test_what_comes_late_is_removed_too():
+    context, _ = removed(DONE, DONE, DONE, GONE)
+    assert [method for method, _, _ in context.wire.asked] == [
+        "DELETE",
+        "GET",
+        "DELETE",
+        "GET",
+    ]
+    assert context.streams.err.getvalue() == ""
+
+
+@pytest.mark.parametrize(
+    ("answers", "why"),
+    [
+        ([(401, b"no\n")], "no"),
+        (
+            [EndpointFailed("http://m1:2379", "connection refused")],
+            "connection refused",
+        ),
+        ([DONE] * 20, "keep recreating it"),
+    ],
+)
+def test_what_cannot_be_removed_is_named(answers, why):
+    context, _ = removed(*answers)
+    first, second = context.streams.err.getvalue().splitlines()[-2:]
+    assert why in context.streams.err.getvalue()
+    assert first.startswith("kvctl: /b could not be removed: ") or "error #0" in first
+    assert second == "kvctl: remove it with: kvctl rm --recursive /b"

@@ -1,0 +1,191 @@
+"""Clients of a bench, on connections that a test gives."""
+
+from __future__ import annotations
+
+from threading import Barrier, Event, Timer
+
+import pytest
+
+from kvd.cli.kvctl.bench.load import ERRORS_MAX, Load, Result, head_of, rendered
+from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.wire import Request
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+GET = Request("GET", "/v2/keys/a")
+SECONDS = 30
+HEAD = head_of(endpoint_of("http://m1"), "Basic eA==")
+
+
+class Connection:
+    """
+    One whose other end is the test's.
+
+    :param answers: pieces of what comes back; an exception in place of one is raised.
+    """
+
+    def __init__(self, *answers, refused=None):
+        self.answers = list(answers)
+        self.refused = refused
+        self.sent = []
+        self.seconds = None
+        self.closed = False
+        self.sock = self
+
+    def limit(self, seconds):
+        self.seconds = seconds
+
+    def connect(self):
+        if self.refused is not None:
+            raise self.refused
+
+    def sendall(self, data):
+        self.sent.append(data)
+
+    def recv(self, _):
+        if not self.answers:
+            return b""
+        answer = self.answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    def close(self):
+        self.closed = True
+
+
+class Wire:
+    """Gives out one of the connections after the other, and knows for which endpoint."""
+
+    authorization = "Basic eA=="
+
+    def __init__(self, *connections):
+        self.connections = list(connections)
+        self.endpoints = []
+
+    def new_connection(self, endpoint):
+        self.endpoints.append(endpoint.url)
+        return self.connections.pop(0)
+
+
+def loaded(*connections, requests, clients=1, endpoints=("http://m1", "http://m2")):
+    wire, result = Wire(*connections), Result()
+    places = [endpoint_of(each) for each in endpoints]
+    Load(wire, places, clients, 10.0, iter([GET] * requests), result).run(print)
+    assert all(each.closed for each in connections)
+    return result, wire.endpoints
+
+
+def test_a_request_follows_the_answer_to_the_one_before():
+    connection = Connection(OK[:10], OK[10:], OK)
+    result, _ = loaded(connection, requests=2)
+    assert connection.sent == [rendered(GET, HEAD)] * 2
+    assert connection.answers == []
+    assert connection.seconds == 10
+    assert (result.latencies.total(), result.errors) == (2, {})
+    assert result.taken_seconds > 0
+
+
+def test_the_end_of_an_answer_is_found_in_whatever_pieces_it_comes():
+    chunked = OK.replace(b"Content-Length: 2", b"Transfer-Encoding: chunked")
+    data = chunked.replace(b"ok", b"2;x=y\r\nok\r\n0\r\n\r\n") + OK
+    result, _ = loaded(Connection(*(bytes([each]) for each in data)), requests=2)
+    assert (result.latencies.total(), result.errors) == (2, {})
+
+
+def test_clients_are_spread_over_the_endpoints():
+    meeting = Barrier(4)  # so that none of them has all the requests
+
+    class Meeting(Connection):
+        def connect(self):
+            meeting.wait(SECONDS)
+
+    result, endpoints = loaded(*(Meeting(OK) for _ in range(4)), requests=4, clients=4)
+    assert result.latencies.total() == 4
+    assert sorted(endpoints) == ["http://m1"] * 2 + ["http://m2"] * 2
+
+
+@pytest.mark.parametrize(
+    ("lost", "why"),
+    [
+        (
+            Connection(refused=ConnectionRefusedError(111, "Connection refused")),
+            "refused",
+        ),
+        (Connection(), "the connection was closed"),
+        (Connection(TimeoutError("timed out")), "timed out"),
+        (Connection(b"SSH-2.0\r\n\r\n"), "HTTP"),
+    ],
+)
+def test_a_request_without_an_answer_is_an_error_and_the_next_endpoint_is_asked(
+    lost, why
+):
+    result, endpoints = loaded(lost, Connection(OK), requests=2)
+    assert endpoints == ["http://m1", "http://m2"]
+    assert result.latencies.total() == 1
+    assert [why in each for each in result.errors] == [True], result.errors
+
+
+def test_an_error_of_the_server_is_counted_by_its_status():
+    result, _ = loaded(Connection(OK.replace(b"200", b"500"), OK), requests=2)
+    assert result.errors == {"status 500": 1}
+    assert result.latencies.total() == 1
+
+
+def test_an_interrupted_load_sends_no_more():
+    result = Result()
+    connection = Connection(*[OK] * 1000)
+
+    def requests():
+        while True:
+            yield GET
+
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    load = Load(
+        Wire(connection), [endpoint_of("http://m1")], 1, 10.0, requests(), result
+    )
+    with pytest.raises(KeyboardInterrupt):
+        load.run(interrupt)
+    assert load._next() is None
+
+
+def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
+    result, connection, sent, answered = Result(), Connection(), Event(), Event()
+    connection.recv = lambda _: sent.set() or (answered.wait(SECONDS) and OK)
+
+    def interrupt(_):
+        assert sent.wait(SECONDS)
+        Timer(0.05, answered.set).start()
+        raise KeyboardInterrupt
+
+    endpoints = [endpoint_of("http://m1")]
+    with pytest.raises(KeyboardInterrupt):
+        Load(Wire(connection), endpoints, 1, 10.0, iter([GET]), result).run(interrupt)
+    assert result.done == 1
+
+
+def test_errors_are_told_apart_up_to_a_limit():
+    result = Result()
+    for number in range(ERRORS_MAX + 5):
+        result.failed(f"error {number}")
+    result.failed("error 1")
+    assert len(result.errors) == ERRORS_MAX + 1
+    assert result.errors["other errors"] == 5
+    assert result.errors["error 1"] == 2
+
+
+def test_a_request_has_what_its_server_needs():
+    ask = Request("PUT", "/v2/keys/a", b"value=1")
+    assert rendered(ask, HEAD) == (
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: m1\r\nUser-Agent: kvctl\r\n"
+        b"Authorization: Basic eA==\r\n"
+        b"Content-Type: application/x-www-form-urlencoded\r\n"
+        b"Content-Length: 7\r\n\r\nvalue=1"
+    )
+    assert head_of(endpoint_of("http://[::1]:2379"), "") == (
+        b"Host: [::1]:2379\r\nUser-Agent: kvctl\r\n"
+    )
+    assert head_of(endpoint_of("unix:///run/kvd"), "").startswith(
+        b"Host: localhost\r\n"
+    )

@@ -1,0 +1,38 @@
+"""The requests of a bench."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+from random import Random
+
+from kvd.cli.kvctl.bench.command import requests_of, writes_of
+from kvd.cli.kvctl.wire import Request
+
+WRITES = writes_of("/bench", keys=3, size=4)
+
+
+def drawn(kind, count, writes=WRITES):
+    return list(islice(requests_of(kind, writes, Random(1)), count))
+
+
+def test_there_is_a_write_for_each_key():
+    assert [
+        Request("PUT", f"/v2/keys/bench/{number}", b"value=vvvv") for number in range(3)
+    ] == WRITES
+
+
+def test_all_keys_are_written():
+    assert set(drawn("put", 50)) == set(WRITES)
+
+
+def test_reads_have_no_form_and_quorum_reads_say_so():
+    assert set(drawn("get", 9, WRITES[:1])) == {Request("GET", "/v2/keys/bench/0")}
+    assert set(drawn("quorum-get", 9, WRITES[:1])) == {
+        Request("GET", "/v2/keys/bench/0?quorum=true")
+    }
+
+
+def test_a_mixture_is_four_reads_to_a_write():
+    methods = Counter(each.method for each in drawn("mixed", 10_000))
+    assert 7_700 < methods["GET"] < 8_300

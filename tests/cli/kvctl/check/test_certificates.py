@@ -1,0 +1,185 @@
+"""Certificates in files, in handshakes and in metrics."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    PrivateFormat,
+    load_pem_private_key,
+)
+
+from kvd.cli.kvctl.check.certificates import (
+    HandshakeResult,
+    check_files,
+    check_presented,
+)
+from kvd.cli.kvctl.tls import Files
+from kvd.frontend.checks.expiry import check_reported
+from kvd.frontend.checks.findings import Level
+from kvd.net.tls.certificates import issue, make_authority
+from tests.cli.kvctl.looks import seen
+
+NOW = datetime(2026, 6, 1, tzinfo=UTC)
+CA = make_authority("authority", now=NOW, days=365)
+BETWEEN = make_authority("between", now=NOW, days=365, issuer=CA)
+ANN = issue(CA, "ann", now=NOW, days=100)
+
+
+@pytest.fixture
+def files(tmp_path):
+    def made(issued=ANN, *, chain=b"", key=None, authority=CA, mode=0o600):
+        contents = {
+            "ca": authority.certificate_pem,
+            "certificate": issued.certificate_pem + chain,
+            "key": issued.key_pem if key is None else key,
+        }
+        for name, content in contents.items():
+            (tmp_path / name).write_bytes(content)
+        (tmp_path / "key").chmod(mode)
+        return Files(**{name: str(tmp_path / name) for name in contents})
+
+    return made
+
+
+def findings(given, now=NOW):
+    return list(check_files(given, now=now))
+
+
+def worst(given, now=NOW):
+    return [each.seen for each in findings(given, now) if each.level is not Level.OK]
+
+
+def test_a_pair_that_fits_is_well(files):
+    found = findings(files())
+    assert {each.level for each in found} == {Level.OK}
+    assert [each.seen for each in found] == [
+        "--cert-file: ann is valid for 100 days",
+        "--ca-file: authority is valid for 365 days",
+    ]
+
+
+def test_without_files_there_is_nothing_to_be_said():
+    assert findings(Files()) == []
+
+
+@pytest.mark.parametrize(
+    ("days", "level", "words"),
+    [
+        (-3, Level.PROBLEM, "expired 3 days ago"),
+        (10, Level.WARNING, "expires in 10 days"),
+        (90, Level.OK, "valid for 90 days"),
+    ],
+)
+def test_the_end_of_a_certificate_is_told_in_days(files, days, level, words):
+    found = findings(files(issue(CA, "ann", now=NOW, days=days)))
+    assert (found[0].level, words in found[0].seen) == (level, True)
+
+
+def test_a_certificate_of_the_future_is_a_problem(files):
+    later = issue(CA, "ann", now=NOW, days=9, begins=datetime(2026, 6, 5, tzinfo=UTC))
+    assert "not valid until 2026-06-05 00:00:00+00:00" in worst(files(later))[0]
+
+
+def test_another_key_is_a_problem(files):
+    other = issue(CA, "bob", now=NOW, days=9)
+    assert worst(files(key=other.key_pem)) == ["--key-file does not match --cert-file"]
+
+
+@pytest.mark.parametrize("key", [b"", b"no key", CA.certificate_pem])
+def test_no_key_is_a_problem(files, key):
+    assert worst(files(key=key)) == ["--key-file contains no readable private key"]
+
+
+def test_a_key_with_a_password_cannot_be_read(files):
+    key = load_pem_private_key(ANN.key_pem, None)
+    locked = key.private_bytes(
+        Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")
+    )
+    assert worst(files(key=locked)) == ["--key-file contains no readable private key"]
+
+
+def test_a_key_that_others_can_read_is_a_warning(files):
+    assert worst(files(mode=0o644)) == [
+        "--key-file is accessible to other users (mode 644)"
+    ]
+
+
+def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
+    for name, content in (("x", "x"), ("y", "-----BEGIN CERTIFICATE-----\nx\n")):
+        (tmp_path / name).write_text(content)
+    bad = Files(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
+    assert worst(bad) == [
+        "--cert-file contains no readable certificate",
+        "--ca-file contains no readable certificate",
+    ]
+
+
+def test_a_chain_may_have_several_links(files):
+    leaf = issue(BETWEEN, "ann", now=NOW, days=100)
+    assert worst(files(leaf, chain=BETWEEN.certificate_pem)) == []
+    assert "was not issued by a CA" in worst(files(leaf))[0]
+
+
+def test_an_authority_of_the_same_name_is_another_one(files):
+    other = make_authority("authority", now=NOW, days=365)
+    assert "was not issued by a CA" in worst(files(authority=other))[0]
+
+
+def der(issued):
+    return issued.certificate.public_bytes(Encoding.DER)
+
+
+def test_a_member_that_is_trusted_shows_when_it_ends():
+    (found,) = check_presented({"https://m1:1": HandshakeResult(der(ANN))}, now=NOW)
+    assert (found.level, found.seen) == (
+        Level.OK,
+        "https://m1:1: ann is valid for 100 days",
+    )
+
+
+def test_one_that_is_not_trusted_is_told_with_the_names_it_has():
+    named = issue(CA, "m", now=NOW, days=100, hosts=["a.example", "10.0.0.1"])
+    shown = HandshakeResult(der(named), "Hostname mismatch")
+    first, second = check_presented({"https://m1:1": shown}, now=NOW)
+    assert first.level is Level.PROBLEM
+    assert first.seen == (
+        "https://m1:1: Hostname mismatch; the certificate is for a.example, 10.0.0.1"
+    )
+    assert second.level is Level.OK
+
+
+def test_a_certificate_without_names_fits_no_host():
+    shown = HandshakeResult(der(ANN), "Hostname mismatch")
+    assert (
+        "the certificate is for no host"
+        in next(check_presented({"u": shown}, now=NOW)).seen
+    )
+
+
+def test_no_handshake_is_a_problem_without_a_certificate():
+    (found,) = check_presented(
+        {"https://m1:1": HandshakeResult(b"", "refused")}, now=NOW
+    )
+    assert (found.level, found.seen) == (Level.PROBLEM, "https://m1:1: refused")
+
+
+def test_bytes_that_are_no_certificate_are_passed_over():
+    assert list(check_presented({"u": HandshakeResult(b"x")}, now=NOW)) == []
+
+
+def test_what_members_tell_of_their_files_is_told_when_it_ends_soon():
+    metrics = {
+        "kvd_certificate_days_left{file=server.pem}": 200,
+        "kvd_certificate_days_left{file=peer.pem}": 3.2,
+        "kvd_certificate_days_left{file=ca.pem}": -1.0,
+    }
+    assert [
+        (each.level, each.seen) for each in check_reported([seen(metrics=metrics)])
+    ] == [
+        (Level.PROBLEM, "m1: ca.pem expired 1 days ago"),
+        (Level.WARNING, "m1: peer.pem expires in 3 days"),
+    ]

@@ -1,0 +1,47 @@
+"""Users and roles of both APIs in a move."""
+
+from __future__ import annotations
+
+from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
+
+
+def test_users_and_roles_are_created_and_those_without_a_password_are_told(clusters):
+    source, target = clusters.source, clusters.target
+    auth = source.v2.auth
+    source.do(auth.create_role("reader", read=["/a/*"], write=["/b"]))
+    source.do(auth.create_user("ann", "sesame", ["reader"]))
+    source.do(auth.create_user("bob", "sesame"))
+    target.do(target.v2.auth.create_user("bob", "his own"))
+    for _ in range(2):
+        clusters.finish(clusters.begin(copy_v2_accounts(source.side, target.side)))
+        assert clusters.told == ["v2 user ann needs a new password on the target"]
+    assert target.do(target.v2.auth.users()) == source.do(auth.users())
+    assert target.do(target.v2.auth.role("reader")) == source.do(auth.role("reader"))
+
+
+def test_users_and_roles_of_the_v3_api_are_created(clusters):
+    source, target = clusters.source, clusters.target
+
+    def call(cluster, method, **message):
+        found = cluster.do(cluster.v3.call(f"auth/{method}", message))
+        found.pop("header")
+        return found
+
+    permission = {"permType": "READWRITE", "key": b"/a/\xff", "range_end": b"/b"}
+    call(source, "role/add", name="writer")
+    call(source, "role/grant", name="writer", perm=permission)
+    call(
+        source, "role/add", name="root"
+    )  # it shows a permission that cannot be granted
+    call(source, "user/add", name="ann", password="sesame")
+    call(source, "user/grant", user="ann", role="writer")
+    for _ in range(2):
+        clusters.finish(clusters.begin(copy_v3_accounts(source.side, target.side)))
+        assert clusters.told == ["v3 user ann needs a new password on the target"]
+    for method, message in {
+        "role/get": {"role": "writer"},
+        "user/get": {"name": "ann"},
+        "user/list": {},
+        "role/list": {},
+    }.items():
+        assert call(target, method, **message) == call(source, method, **message)

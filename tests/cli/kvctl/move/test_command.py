@@ -1,0 +1,62 @@
+"""The flags of ``kvctl move``."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.move.command import make_side, reach
+from kvd.cli.kvctl.tls import Files
+from kvd.testing import InMemoryMember
+from tests.cli.kvctl.conftest import typed
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("move", "move: --from is required: give the source's"),
+        ("move --from http://m1", "move: --to is required: give the target's"),
+        (
+            "move --from m1:x --to m2",
+            "move: invalid source options: endpoint 'm1:x' has an invalid host or port",
+        ),
+        ("move away", "move: this command takes options only"),
+        ("move --from m1 --to m2 --only 4", "move: --only must be 2 or 3"),
+        (
+            "move --from m1 --v2-to-v3 /a",
+            "move: --v2-to-v3 works within the cluster",
+        ),
+        ("move --to m1 --v2-to-v3 /a", "move: --v2-to-v3 works within the cluster"),
+        ("move --from m1 --from-cert c", "KeyFile and CertFile must both be present"),
+    ],
+)
+def test_flags_that_cannot_be_meant_are_named(line, said):
+    ended = typed(*line.split())
+    assert ended.status == 1
+    assert said in ended.err
+
+
+def test_only_members_that_were_named_are_asked():
+    """Advertised URLs, such as localhost, may be the other cluster from here."""
+    with InMemoryMember() as member:
+        given = "http://10.0.0.1:2379"
+        assert member.url != given
+        side = make_side(member.reactor, print, "target", [given], Files(), None)
+        for client in (side.v2, side.v3):
+            member.result_of(client.get("/a") if client is side.v3 else client.ls())
+            assert client.endpoints == (given,)
+            member.result_of(client.close())
+
+
+def test_a_cluster_that_never_answered_is_waited_for_for_some_seconds_only(clusters):
+    target = clusters.target
+    target.member.stop()
+    reaching = clusters.begin(reach("to", target.side))
+    before = target.member.seconds
+    clusters.until(lambda: target.member.seconds > before + 1)
+    target.member.start()
+    clusters.finish(reaching)
+    target.member.stop()
+    with pytest.raises(Failed, match=f"^move: --to: {target.member.url}: "):
+        clusters.finish(clusters.begin(reach("to", target.side)))
+    assert not clusters.told

@@ -1,0 +1,66 @@
+"""Keys as both sides of a move are compared by them, and how much of them is kept."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.cli.kvctl.move.comparison import NAMES_MAX, SUBTREES_MAX, Batch, Comparison
+from kvd.cli.kvctl.transfer.records import Record
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "same"),
+    [
+        (Record(b"a", b"1"), Record(b"a", b"1"), True),
+        (Record(b"a", b"1"), Record(b"a", b"2"), False),
+        (Record(b"a", b"1", lease=1), Record(b"a", b"1", lease=2), False),
+        (Record(b"a", b"1", ttl=9), Record(b"a", b"1"), False),
+        (Record(b"a", b"1", ttl=9), Record(b"a", b"1", ttl=7), True),
+        (Record(b"a", b"1", ttl=9), Record(b"a", b"1", ttl=6), False),
+    ],
+)
+def test_answers_take_some_time_of_a_key_and_nothing_else(source, target, same):
+    comparison = Comparison(1)
+    assert (comparison.add(source, target) is None) == same
+    assert comparison.different.count == (not same)
+
+
+def test_a_key_that_is_about_to_end_may_be_gone_on_one_side():
+    comparison = Comparison(1)
+    assert comparison.add(Record(b"a", b"1", ttl=2), None) is None
+    assert comparison.add(None, Record(b"a", b"1", ttl=2)) is None
+    assert comparison.add(Record(b"b", b"1", ttl=3), None) == Record(b"b", b"1", ttl=3)
+    assert comparison.add(None, Record(b"c", b"1", ttl=3)) == Record(b"c", None)
+    assert [*comparison.different.lines] == [
+        "b: only in the source",
+        "c: only in the target",
+    ]
+
+
+def test_a_report_has_a_limited_number_of_names_and_subtrees():
+    comparison = Comparison(1)
+    for number in range(1000):
+        record = Record(b"/%04d/a" % number, b"")
+        comparison.add(record, None)
+        comparison.add(record, record)
+    assert comparison.different.count == 1000
+    assert len(comparison.different.lines) == NAMES_MAX
+    assert len(comparison.subtrees) == SUBTREES_MAX + 1
+    assert sum(each.count for each in comparison.subtrees.values()) == 1000
+
+
+def test_a_batch_has_the_newest_of_each_key_and_ends_where_a_request_does():
+    batch = Batch()
+    for number in range(500):
+        changes = (Record(b"a", b"%d" % number), Record(b"b", None))
+        assert batch.has_room(changes)
+        batch.add(changes)
+    assert batch.take() == [(Record(b"a", b"499"), Record(b"b", None))]
+    batch.add(tuple(Record(b"%d" % number, b"") for number in range(127)))
+    assert batch.has_room((Record(b"a", b""),))
+    assert not batch.has_room((Record(b"a", b""), Record(b"b", b"")))
+    assert not batch.has_room((Record(b"a", b"x" * (1 << 20)),))
+    assert [len(each) for each in batch.take()] == [127]
+    batch.add(tuple(Record(b"%d" % number, None) for number in range(300)))
+    assert [len(each) for each in batch.take()] == [128, 128, 44]
+    assert batch.take() == []

@@ -1,0 +1,756 @@
+"""A move of both APIs between two clusters that are written to, stopped and full of odd keys."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from random import Random
+
+import attrs
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.move.mover import Mover
+from kvd.cli.kvctl.move.run import Move
+from kvd.cli.kvctl.transfer.side import Side
+from kvd.cli.kvctl.transfer.v2_store import MigratedStore
+from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.client import Limits, RequestRejected
+from kvd.client.v3 import Delete, Put
+from kvd.testing.disk import SimulatedDisk
+from tests.cli.kvctl.move.two_clusters import Cluster, TwoClusters
+
+ODD = {b"/a/\xff\x00": b"\x00\xff", b"a": b"", b"/a": b"1", b"/a/": b"2", b"/a-b": b"3"}
+
+
+def put_all(cluster, keys):
+    cluster.do(cluster.v3.txn(then=[Put(*each) for each in keys.items()]))
+
+
+def test_keys_of_any_bytes_are_the_same_afterwards(clusters):
+    put_all(clusters.source, ODD)
+    move = clusters.moved(clusters.move(3))
+    assert move.is_equal
+    assert clusters.target.values_by_key() == clusters.source.values_by_key()
+    assert len(clusters.target.values_by_key()) == len(ODD)
+
+
+def test_a_tree_is_the_same_afterwards(clusters):
+    source = clusters.source
+    for key, value in {"/a/b": "1", "/a-b": "2", "/a/ä +%": "", "/a.b/c": "3"}.items():
+        source.do(source.v2.set(key, value))
+    source.do(source.v2.mkdir("/empty"))
+    source.do(source.v2.mkdir("/brief", ttl=500))
+    source.do(source.v2.create_in_order("/queue", "first"))
+    source.do(source.v2.set("/brief/session", "ann", ttl=300))
+    clusters.moved(clusters.move(2))
+    assert clusters.target.tree() == source.tree()
+    for key, ttl in {"/brief": 500, "/brief/session": 300}.items():
+        left = clusters.target.do(clusters.target.v2.get(key)).node.ttl
+        assert ttl - 10 < left <= ttl
+
+
+def test_a_directory_that_is_there_gets_the_time_to_live_of_the_source(clusters):
+    source, target = clusters.source, clusters.target
+    source.do(source.v2.mkdir("/brief", ttl=500))
+    source.do(source.v2.mkdir("/plain"))
+    source.do(source.v2.set("/brief/a/b", "1"))
+    for key in ("/brief/a/b", "/plain/c"):
+        target.do(target.v2.set(key, "1"))
+    clusters.moved(clusters.move(2), delete_others=True)
+    assert target.tree() == source.tree()
+    assert target.do(target.v2.get("/brief")).node.ttl > 400
+
+
+def test_changes_follow_while_programs_write(clusters):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/kept": "1", "/removed": "1"})
+    source.do(source.v2.set("/removed/a", "1"))
+    move = clusters.move(2, 3, when_equal=False)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: all(each.is_level for each in move.movers))
+    source.do(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
+    source.do(source.v2.set("/new", "2"))
+    source.do(source.v2.delete("/removed", recursive=True))
+    clusters.until(
+        lambda: "/new" in target.values_by_key() and "/removed" not in target.tree()
+    )
+    assert target.values_by_key() == {
+        "/kept": "1",
+        "/new": "2",
+        "kvctl-move": target.values_by_key()["kvctl-move"],
+    }
+    assert not ends
+    move.switch()
+    clusters.finish(ends)
+    assert "stop all clients that write to the source now" in clusters.told
+    assert target.values_by_key() == source.values_by_key()
+    assert target.tree() == source.tree() == {"/new": "2"}
+
+
+def test_a_lease_has_its_id_in_the_target_and_lives_as_long_as_in_the_source(clusters):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(3))
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    move = clusters.move(3, when_equal=False)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 9)
+    (found,) = target.do(target.v3.range("/session")).kvs
+    assert found.lease == lease.id
+    source.do(lease.release())
+    clusters.until(lambda: "/session" not in target.values_by_key())
+    move.switch()
+    clusters.finish(ends)
+
+
+def begun(clusters, *apis):
+    """A move that follows the source's changes, and the list of its result."""
+    move = clusters.move(*apis, when_equal=False)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: all(each.is_level for each in move.movers))
+    return move, ends
+
+
+def switched(clusters, move, ends):
+    move.switch()
+    clusters.finish(ends)
+    assert move.is_equal
+    assert clusters.target.values_by_key() == clusters.source.values_by_key()
+    assert clusters.target.tree() == clusters.source.tree()
+
+
+def test_lost_history_leads_to_another_comparison(clusters):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/a": "1", "/b": "1"})
+    source.do(source.v2.set("/a/b", "1"))
+    move, ends = begun(clusters, 2, 3)
+    target.member.stop()  # what the move has to write has to wait
+    for number in range(5):
+        put_all(source, {"/a": f"{number}", f"/new/{number}": "2"})
+        source.do(source.v2.set("/a/b", f"{number}"))
+        source.do(source.v2.set(f"/a/{number}", "2"))
+    clusters.until(lambda: any("for the target" in line for line in clusters.told))
+    source.do(source.v3.delete("/b"))
+    source.do(source.v3.compact(source.do(source.v3.range("/a")).revision))
+    source.member.clear_history()
+    source.member.restart()
+    target.member.advance(5)  # the move tries, and is refused
+    target.member.start()
+    switched(clusters, move, ends)
+
+
+def test_an_interrupted_move_goes_on_with_what_was_changed_and_removed_meanwhile(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/kept": "1", "/removed": "1"})
+    source.do(source.v2.set("/removed", "1"))
+    source.do(source.v2.set("/kept", "1"))
+    first = clusters.move(2, 3, when_equal=False)
+    clusters.finish(clusters.begin(first.claim(delete_others=False)))
+    running = Deferred.fromCoroutine(first.run())
+    ends = []
+    running.addBoth(ends.append)
+    clusters.until(
+        lambda: "/removed" in target.values_by_key() and "/removed" in target.tree()
+    )
+    running.cancel()
+    clusters.until(lambda: ends)
+    source.do(source.v3.delete("/removed"))
+    source.do(source.v2.delete("/removed"))
+    clusters.moved(clusters.move(2, 3))
+    assert target.values_by_key() == source.values_by_key() == {"/kept": "1"}
+    assert target.tree() == {"/kept": "1"}
+
+
+def test_a_move_that_goes_on_renews_the_leases_of_keys_that_are_there(clusters):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(6))
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    clusters.moved(clusters.move(3))
+    move = clusters.move(3, when_equal=False)
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    ends = clusters.begin(move.run())
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 12)
+    assert "/session" in target.values_by_key()
+    switched(clusters, move, ends)
+    source.do(lease.release())
+
+
+def test_leases_without_keys_are_in_the_target_too(clusters):
+    """A client that waits to take a lock has one, and goes on renewing it."""
+    source, target = clusters.source, clusters.target
+    source.do(source.side.call("lease/grant", ID=1, TTL=60))
+    move, ends = begun(clusters, 3)
+    source.do(source.side.call("lease/grant", ID=2, TTL=60))
+    switched(clusters, move, ends)
+    found = target.do(target.side.call("lease/leases"))
+    assert {int(each["ID"]) for each in found["leases"]} == {1, 2}
+
+
+def lose_data(cluster):
+    """Let a member begin anew with an empty disk; its cluster has the same id."""
+    cluster.member.kill()
+    cluster.member._host.disk = SimulatedDisk(Random(0))
+    cluster.member.start()
+    cluster.member.wait_until_serving()
+
+
+@pytest.mark.parametrize("api", [2, 3])
+def test_a_source_that_loses_its_data_takes_nothing_from_the_target(clusters, api):
+    source, target = clusters.source, clusters.target
+    for number in range(9):
+        put_all(source, {f"/{number}": "1"})
+        source.do(source.v2.set(f"/{number}", "1"))
+    _, ends = begun(clusters, api)
+    lose_data(source)
+    with pytest.raises(Failed, match="has lost writes"):
+        clusters.finish(ends)
+    with pytest.raises(Failed, match="--delete-others"):
+        clusters.moved(clusters.move(api))
+    held = target.tree() if api == 2 else target.values_by_key()
+    assert {f"/{number}" for number in range(9)} <= held.keys()
+
+
+@pytest.mark.parametrize("api", [2, 3])
+def test_a_name_that_is_given_to_the_target_too_early_ends_the_move(clusters, api):
+    """The target is equal to itself, whatever it lacks."""
+    _, ends = begun(clusters, api)
+    there, here = clusters.source.side, clusters.target.side
+    there.v2, there.v3 = here.v2, here.v3
+    with pytest.raises(Failed, match="point to the target"):
+        clusters.finish(ends)
+
+
+@pytest.mark.parametrize("api", [2, 3])
+def test_a_move_from_a_cluster_to_itself_is_refused(clusters, api):
+    """Its two readings would differ by what programs write, and take that back."""
+    source = clusters.source
+    put_all(source, {"/a": "1"})
+    source.do(source.v2.set("/a", "1"))
+    clusters.target.side = source.side
+    with pytest.raises(Failed, match="are the same cluster"):
+        clusters.moved(clusters.move(api), delete_others=True)
+    assert source.values_by_key() == source.tree() == {"/a": "1"}
+    clusters.target.side = Side("target", clusters.target.v2, clusters.target.v3, print)
+    clusters.moved(clusters.move(api))  # no mark has stayed there
+
+
+@pytest.mark.parametrize("api", [2, 3])
+def test_a_target_with_other_keys_is_left_alone(clusters, api):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/a": "new"})
+    source.do(source.v2.set("/a", "new"))
+    put_all(target, {"/a": "old", "/b": "1"})
+    target.do(target.v2.set("/a", "old"))
+    with pytest.raises(Failed, match="--delete-others"):
+        clusters.moved(clusters.move(api))
+    assert target.values_by_key() == {"/a": "old", "/b": "1"}
+    assert target.tree() == {"/a": "old"}
+    clusters.moved(clusters.move(2, 3), delete_others=True)
+    assert target.values_by_key() == target.tree() == {"/a": "new"}
+    # The source of a moment ago is a live cluster like any other now.
+    with pytest.raises(Failed, match="--delete-others"):
+        clusters.moved(clusters.move(api, back=True))
+
+
+def test_a_move_from_its_own_target_is_refused(clusters):
+    put_all(clusters.source, {"/a": "1"})
+    begun(clusters, 3)
+    with pytest.raises(Failed, match="are not swapped"):
+        clusters.moved(clusters.move(3, back=True), delete_others=True)
+
+
+def test_a_full_target_costs_time_only(clusters):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/a": "1"})
+    move, ends = begun(clusters, 2, 3)
+    alarm = {"action": "ACTIVATE", "alarm": "NOSPACE"}
+    target.do(target.v3.call("maintenance/alarm", alarm))
+    put_all(source, {"/b": "1"})
+    clusters.until(lambda: any("space exceeded" in line for line in clusters.told))
+    target.do(target.v3.call("maintenance/alarm", alarm | {"action": "DEACTIVATE"}))
+    switched(clusters, move, ends)
+
+
+def test_a_value_that_the_target_does_not_read_is_not_waited_for():
+    """Its refusal has the status of a full target."""
+    with closing(TwoClusters()) as both:
+        put_all(both.source, {"/a": "1"})
+        move = both.move(3)
+        source = both.source.side
+        move.movers[0].source = Swollen(source, Leases(source, both.target.side))
+        both.moved(move)
+        assert move.movers[0].comparison.refused.count == 1
+
+
+class Swollen(V3Store):
+    """A source with a higher ``max-request-bytes`` than the target."""
+
+    async def records(self, only=None):
+        async for each in super().records(only):
+            yield attrs.evolve(each, value=b"x" * (12 << 20))
+
+
+def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(clusters):
+    source = clusters.source
+    put_all(source, {"/a": "1"})
+    move = clusters.move(2, 3, quiet=4)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    for number in range(4):
+        before = source.member.seconds
+        clusters.until(lambda before=before: source.member.seconds > before + 3)
+        assert not ends
+        put_all(source, {"/a": f"{number}"})
+    switched(clusters, move, ends)
+
+
+def test_a_client_that_only_deletes_keys_of_a_lease_is_waited_for(clusters):
+    source = clusters.source
+    source.do(source.side.call("lease/grant", ID=1, TTL=600))
+    for number in range(5):
+        source.do(source.side.call("kv/put", key=b"/%d" % number, lease=1))
+    move = clusters.move(3, quiet=4)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    for number in range(4):
+        before = source.member.seconds
+        clusters.until(lambda before=before: source.member.seconds > before + 3)
+        assert not ends
+        source.do(source.v3.delete(f"/{number}"))
+    switched(clusters, move, ends)
+
+
+def test_keys_whose_lease_ends_in_the_target_alone_at_the_end_are_written_again(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(6))
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    move = clusters.move(3, quiet=9)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 4)
+    target.do(target.side.call("lease/revoke", ID=lease.id))
+    switched(clusters, move, ends)
+    source.do(lease.release())
+
+
+def test_writers_of_other_directories_do_not_hold_up_a_part_of_the_tree(clusters):
+    source = clusters.source
+    source.do(source.v2.set("/app/a", "1"))
+    move = clusters.move("/app", quiet=2)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: source.do(source.v2.set("/other", "1")) and ends)
+    assert move.is_equal
+    assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
+
+
+def test_an_old_value_that_the_target_does_not_let_go_is_named_among_many_keys(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {"/a": each.side.name} | dict.fromkeys("bcdefgh", "1"))
+    move = clusters.move(3)
+    (only,) = move.movers
+    only.few_keys = 3
+    only.target = Choosy(target.side, Leases(source.side, target.side))
+    clusters.moved(move, delete_others=True)
+    assert not move.is_equal
+
+
+def slow(store, clock, seconds):
+    """Let each key that a store reads take some time."""
+
+    class Slow(type(store)):
+        __slots__ = ()
+
+        async def records(self, only=None):
+            async for each in super().records(only):
+                yield each
+                await deferLater(clock, seconds)
+
+    store.__class__ = Slow
+
+
+@pytest.mark.parametrize(
+    ("apis", "few_keys"), [((2,), 99), ((2, "/_x"), 99), ((3,), 99), ((3,), 50)]
+)
+def test_sessions_that_go_on_expiring_do_not_hold_the_switch_up(
+    clusters, apis, few_keys
+):
+    source, target = clusters.source, clusters.target
+    for ttl in range(10, 70):
+        source.do(source.v2.set(f"/{ttl}", "1", ttl=ttl))
+        source.do(source.side.call("lease/grant", ID=ttl, TTL=ttl))
+        source.do(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
+    move = clusters.move(*apis, when_equal=False, quiet=2)
+    move.movers[0].few_keys = few_keys
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: "/12" not in source.tree())
+    slow(move.movers[0].source, source.side.v3.clock, 0.04)
+    move.switch()
+    clusters.finish(ends)
+    assert move.is_equal
+    assert move.read_only_seconds < 5  # simulated ones
+    keys = Cluster.tree if apis[0] == 2 else Cluster.values_by_key
+    assert "/40" in keys(source)
+    assert keys(source).keys() <= keys(target).keys()
+    assert "/13" not in keys(target)
+
+
+def test_a_time_to_live_is_what_is_left_when_its_key_is_written(clusters):
+    source, target = clusters.source, clusters.target
+    for number in range(300):
+        source.do(source.v2.set(f"/{number:03}", "1", ttl=600))
+    move = clusters.move(2, when_equal=False)
+    slow(move.movers[0].source, source.side.v3.clock, 0.03)
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: move.movers[0].is_level)
+    left = [each.do(each.v2.get("/299")).node.ttl for each in (source, target)]
+    assert abs(left[0] - left[1]) <= 4
+    switched(clusters, move, ends)
+
+
+def test_a_hidden_key_outlives_its_directory_being_made_anew(clusters):
+    source, target = clusters.source, clusters.target
+    source.do(source.v2.set_dir("/app", ttl=100))
+    source.do(source.v2.set("/app/_x", "1"))
+    source.do(source.v2.set("/a", "1"))
+    move, ends = begun(clusters, 2, "/app/_x")
+    slow(move.movers[0].source, source.side.v3.clock, 1)
+    source.do(source.v2.refresh("/app", ttl=900))  # which no watch tells
+    switched(clusters, move, ends)
+    assert target.do(target.v2.get("/app/_x")).node.value == "1"
+
+
+def test_what_is_too_long_for_one_answer_is_read_in_pieces():
+    with closing(TwoClusters(Limits(body_bytes_max=3000, request_seconds=30))) as both:
+        source = both.source
+        for number in range(12):
+            source.do(source.v2.set(f"/{number % 3}/{number % 2}/{number}", "x" * 300))
+            source.do(source.v3.put(f"/{number}", "x" * 300))
+        both.moved(both.move(2, 3))
+        assert len(source.tree()) == 21
+        assert both.target.tree() == source.tree()
+        assert both.target.values_by_key() == source.values_by_key()
+
+
+def test_keys_that_may_have_other_bytes_leave_a_move_that_can_go_on(clusters):
+    """The v2 API shows such bytes as U+FFFD."""
+    source = clusters.source
+    source.do(source.v2.set("/raw", b"\xff"))
+    source.do(source.v2.set("/a", "1"))
+    for _ in range(2):  # the second one needs no --delete-others
+        move = clusters.moved(clusters.move(2))
+        assert not move.is_equal
+        assert len(move.movers[0].complete.lossy.lines) == 1
+
+
+class Dying(V3Store):
+    """A source that loses its data while it is read."""
+
+    async def records(self, only=None):
+        async for each in super().records(only):
+            if each.key == b"/5":
+                self.marked = self._marked_anew
+                return
+            yield each
+
+    async def _marked_anew(self):
+        return 1, ""
+
+
+def test_a_source_that_is_lost_while_it_is_compared_removes_nothing(clusters):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3)
+    sides = source.side, target.side
+    move.movers[0].source = Dying(source.side, Leases(*sides))
+    with pytest.raises(Failed, match="has lost writes"):
+        clusters.moved(move, delete_others=True)
+    assert len(target.values_by_key().keys() - {"kvctl-move"}) == 9
+
+
+class Silent(V3Store):
+    """A source whose changes are late."""
+
+    def watch(self, after):
+        return SilentWatch()
+
+
+class SilentWatch:
+    def next(self):
+        return Deferred()
+
+    def close(self):
+        """Nothing comes any more, as before."""
+
+
+def test_a_target_that_lacks_a_change_is_not_level_at_the_first_look(clusters):
+    source = clusters.source
+    put_all(source, {"/a": "1"})
+    move = clusters.move(3, when_equal=False)
+    (only,) = move.movers
+    only.source = Silent(source.side, Leases(source.side, clusters.target.side))
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    running = Deferred.fromCoroutine(move.run())
+    clusters.until(lambda: only.comparison.count)
+    put_all(source, {"/a": "2"})
+    clusters.until(lambda: only.behind)
+    assert not only.is_level
+    running.addErrback(lambda failure: failure.trap(CancelledError))
+    running.cancel()
+
+
+def test_keys_that_were_written_are_remembered_up_to_some_bytes(clusters):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3, when_equal=False)
+    (only,) = move.movers
+    only.few_keys, only.few_bytes = 3, 1000
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_ready)
+    for key, is_ready in (("/x" * 300, True), ("/x" * 300, True), ("/y" * 300, False)):
+        put_all(source, {key: "1"})
+        clusters.until(lambda key=key: key in target.values_by_key())
+        assert only.is_ready == is_ready
+    switched(clusters, move, ends)
+
+
+class Choosy(V3Store):
+    """A target that refuses a key, as for another limit than the source's."""
+
+    async def import_all(self, records):
+        if any(each.key == b"/a" for each in records):
+            raise RequestRejected(400, "etcdserver: request is too large")
+        await super().import_all(records)
+
+
+def test_a_key_that_the_target_refuses_is_named_and_the_others_are_moved(clusters):
+    put_all(clusters.source, {"/a": "1", "/b": "1"})
+    move = clusters.move(3)
+    sides = clusters.source.side, clusters.target.side
+    move.movers[0].target = Choosy(sides[1], Leases(*sides))
+    clusters.moved(move)
+    assert not move.is_equal
+    found = move.movers[0].comparison
+    assert [*found.different.lines] == ["/a: only in the source"]
+    assert [*found.refused.lines] == ["/a: 400: etcdserver: request is too large"]
+    assert clusters.target.values_by_key().keys() == {"/b", "kvctl-move"}
+
+
+def test_a_tree_becomes_keys_of_the_v3_api_and_they_are_kept_current(clusters):
+    source = clusters.source
+    for key in ("/app/a", "/app/dir/b", "/app/dir-c", "/other"):
+        source.do(source.v2.set(key, "1"))
+    source.do(source.v2.set("/app/brief", "1", ttl=10))
+    put_all(source, {"/apple": "v3"})
+    leases = Leases(source.side, source.side)
+    store = V3Store(source.side, leases, b"/app/")
+    clock = source.side.v3.clock
+    one = Mover(MigratedStore(source.side, "/app"), store, clock)
+    move = Move([one], leases, clock, clusters.told.append)
+    ends = clusters.begin(move.claim(delete_others=False))
+    clusters.finish(ends)
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: one.is_level)
+    assert [key for key in source.values_by_key() if key.startswith("/")] == [
+        *("/app/a", "/app/brief", "/app/dir-c", "/app/dir/b", "/apple")
+    ]
+    source.do(source.v2.set("/app/a", "2"))
+    source.do(source.v2.mkdir("/app/empty"))
+    source.do(source.v2.delete("/app/dir", recursive=True))
+    clusters.until(lambda: "/app/dir/b" not in source.values_by_key())
+    source.member.advance(10)
+    clusters.until(lambda: "/app/brief" not in source.values_by_key())
+    move.switch()
+    clusters.finish(ends)
+    assert source.values_by_key() == {"/app/a": "2", "/app/dir-c": "1", "/apple": "v3"}
+
+
+def test_of_many_keys_only_those_written_since_the_last_comparison_are_read_at_the_end(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    put_all(source, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3, when_equal=False)
+    (only,) = move.movers
+    only.few_keys = 3
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_level)
+    assert not only.is_ready  # the first copy has written more keys than are remembered
+    move.switch()
+    clusters.until(lambda: only.is_switching)
+    source.do(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
+    clusters.finish(ends)
+    assert only.complete.count == 9
+    assert only.comparison.count == 1  # and the other one is in neither
+    assert move.read_only_seconds < 5  # simulated ones: round trips and pauses
+    assert move.is_equal
+    assert target.values_by_key() == source.values_by_key()
+
+
+class Ending(V3Store):
+    """A target in which a lease lives for a moment longer than in the source."""
+
+    counts = 0
+
+    async def count(self):
+        self.counts += 1
+        return await super().count() + (self.counts == 1)
+
+
+def test_a_key_that_ends_at_the_switch_leads_to_no_comparison_of_all(clusters):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3, when_equal=False)
+    (only,) = move.movers
+    only.few_keys = 3
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_ready)
+    only.target = Ending(target.side, Leases(source.side, target.side))
+    switched(clusters, move, ends)
+    assert only.target.counts > 1
+    assert only.comparison.count == 0
+
+
+class Restless(V3Store):
+    """A source that changes once between the end of a watch and the comparison after it."""
+
+    late_write = None
+
+    def watch(self, after):
+        return ClosedLate(super().watch(after), self)
+
+    async def marked(self):
+        if self.late_write is not None:
+            write, self.late_write = self.late_write, None
+            await write()
+        return await super().marked()
+
+
+class ClosedLate:
+    def __init__(self, watch, store):
+        self.next = watch.next
+        self._watch = watch
+        self._store = store
+
+    def close(self):
+        self._watch.close()
+        if self._store is not None:
+            client = self._store._side.v3
+            self._store.late_write = lambda: client.delete("/5")
+            self._store = None
+
+
+def test_a_change_just_before_the_last_comparison_is_followed(clusters):
+    source, target = clusters.source, clusters.target
+    for each in (source, target):
+        put_all(each, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3, when_equal=False)
+    (only,) = move.movers
+    only.few_keys = 3
+    only.source = Restless(source.side, Leases(source.side, target.side))
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_ready)
+    complete = only.complete
+    switched(clusters, move, ends)
+    assert "/5" not in target.values_by_key()
+    assert only.complete is complete
+
+
+class EndedLeases(Leases):
+    """The source says that they have ended, and will remove their keys in a moment."""
+
+    async def left(self, lease_id):
+        return 0
+
+
+def test_a_key_whose_lease_has_just_ended_is_no_difference(clusters):
+    source, target = clusters.source, clusters.target
+    lease = source.do(source.v3.lease(60))
+    put_all(source, {"/a": "1"})
+    source.do(source.v3.put("/session", "ann", lease=lease))
+    move = clusters.move(3)
+    (only,) = move.movers
+    only.target = V3Store(target.side, EndedLeases(source.side, target.side))
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_switching)
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 1.5)
+    source.do(lease.release())
+    clusters.finish(ends)
+    assert move.is_equal
+    assert target.values_by_key() == {"/a": "1"}
+
+
+def test_a_key_that_the_target_has_lost_leads_to_a_comparison_of_all(
+    clusters,
+):
+    source, target = clusters.source, clusters.target
+    put_all(source, {f"/{number}": "1" for number in range(9)})
+    move = clusters.move(3)
+    (only,) = move.movers
+    only.few_keys = 3
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: only.is_switching)
+    target.do(target.v3.delete("/5"))
+    clusters.finish(ends)
+    assert target.values_by_key() == source.values_by_key()
+
+
+def test_a_bar_shows_the_keys_that_are_compared_and_then_the_changes_behind(clusters):
+    source, target, shown = clusters.source, clusters.target, []
+
+    def fill(action):
+        alarm = {"action": action, "alarm": "NOSPACE"}
+        target.do(target.v3.call("maintenance/alarm", alarm))
+
+    for number in range(20):
+        source.do(source.v2.set(f"/{number % 7}/{number}", "1"))
+    for first in (0, 100):
+        keys = range(first, first + 100)
+        put_all(source, {f"/{number}": "1" for number in keys})
+    move = clusters.move(
+        2, 3, when_equal=False, advance=lambda *told: shown.append(told)
+    )
+    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    fill("ACTIVATE")
+    ends = clusters.begin(move.run())
+    clusters.until(lambda: (129, 200) in [told[:2] for told in shown])
+    assert move.movers[0].source.size == 27  # seven directories are keys, too
+    fill("DEACTIVATE")
+    clusters.until(lambda: shown[-1] == (1, 1, "v2: 0 changes behind"))
+    fill("ACTIVATE")
+    put_all(source, {"/0": "2"})
+    before = source.member.seconds
+    clusters.until(lambda: source.member.seconds > before + 1)  # it is being written
+    for number in range(5):
+        put_all(source, {"/0": f"{number}"})
+    clusters.until(lambda: shown[-1] == (0, 6, "v3: 6 changes behind"))
+    fill("DEACTIVATE")
+    clusters.until(lambda: shown[-1][:2] == (1, 1))
+    switched(clusters, move, ends)
+    assert not any("behind" in line for line in clusters.told)

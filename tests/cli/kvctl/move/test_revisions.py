@@ -1,0 +1,426 @@
+"""Revisions after a move, on targets with and without import."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.move import run
+from kvd.cli.kvctl.move.mover import Mover
+from kvd.cli.kvctl.move.run import Move
+from kvd.cli.kvctl.transfer.side import MARKER, is_supported
+from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
+from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
+from kvd.client.v3 import Compacted, Put, prefix
+from tests.cli.kvctl.move.test_move import slow
+from tests.cli.kvctl.move.two_clusters import STEP_SECONDS
+
+KEYS = [f"/{directory}/{name}" for directory in "ab" for name in "uvwxyz"]
+RESTORED = 10**15  # a revision that only a restore reaches
+
+apis = pytest.mark.parametrize("api", [2, 3])
+targets = pytest.mark.parametrize("imports", [True, False], ids=["import", "replay"])
+
+
+class WithoutImport:
+    """A target like etcd or kvd 1.0."""
+
+    __slots__ = ()
+    history_length = 0  # saves 1,000 writes
+
+    async def import_mark(self, cluster_id, position):
+        return False
+
+
+class OldV2Store(WithoutImport, V2Store):
+    __slots__ = ()
+
+
+class OldV3Store(WithoutImport, V3Store):
+    __slots__ = ()
+
+
+@pytest.fixture(autouse=True)
+def _small_margin(monkeypatch):
+    monkeypatch.setattr(run, "MARGIN", 0)
+
+
+def move_of(clusters, api, imports, **options):
+    move = clusters.move(api, **options)
+    if not imports:
+        move.movers[0].target.__class__ = {2: OldV2Store, 3: OldV3Store}[api]
+    return move
+
+
+def start(clusters, move):
+    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    return clusters.begin(move.run())
+
+
+def write_randomly(cluster, api, random, count):
+    """Create, overwrite, update and delete keys, so that no two orders agree."""
+    for _ in range(count):
+        (key, other), action = random.sample(KEYS, 2), random.randrange(4)
+        if api == 3:
+            puts = [Put(key, "1"), Put(other, "2")][:action]
+            cluster.do(cluster.v3.txn(then=puts) if puts else cluster.v3.delete(key))
+            continue
+        with suppress(KeyNotFound):
+            write = cluster.v2.update if action == 1 else cluster.v2.set
+            cluster.do(write(key, f"{action}") if action else cluster.v2.delete(key))
+
+
+def revisions(cluster, api):
+    """Return the create revision, mod revision and version of each key."""
+    if api == 2:
+        nodes = cluster.do(cluster.v2.ls(recursive=True))
+        return {node.key: (node.created_index, node.modified_index) for node in nodes}
+    kvs = cluster.do(cluster.v3.range(prefix("/"))).kvs
+    return {kv.name: (kv.create_revision, kv.mod_revision, kv.version) for kv in kvs}
+
+
+def position(cluster, api):
+    if api == 2:
+        return cluster.member.etcd_index
+    return cluster.do(cluster.v3.range("/")).revision
+
+
+def jump(cluster, api, revision):
+    side = cluster.side
+    store = V2Store(side) if api == 2 else V3Store(side, Leases(side, side))
+    assert cluster.do(store.import_mark("jump", revision))
+    cluster.do(store.mark(""))
+
+
+def assert_preserved(clusters, api, imports, is_ahead=True):
+    source, target = revisions(clusters.source, api), revisions(clusters.target, api)
+    assert source.keys() == target.keys()
+    if imports:
+        assert target == source
+    keys = source.keys() & KEYS
+    for field in (0, 1):
+        for one in keys:
+            assert source[one][field] <= target[one][field] or not is_ahead, one
+            for other in keys:
+                if source[one][field] < source[other][field]:
+                    assert target[one][field] < target[other][field], (one, other)
+
+
+def assert_history_is_gone(cluster, api, after):
+    if api == 2:
+        watch = cluster.v2.watch("/", recursive=True, after_index=after, relist=False)
+    else:
+        watch = cluster.v3.watch(prefix(""), after=after, relist=False)
+    with pytest.raises((Compacted, EventIndexCleared)):
+        cluster.do(watch.next())
+    watch.close()
+
+
+@apis
+@targets
+@pytest.mark.parametrize("other_writes", [0, 10, 90])
+def test_revisions_or_their_order_survive_whatever_the_target_had(
+    clusters, api, imports, other_writes
+):
+    random = Random(other_writes)
+    write_randomly(clusters.source, api, random, 50)
+    write_randomly(clusters.target, api, random, other_writes)
+    highest = max(position(clusters.source, api), position(clusters.target, api))
+    move = clusters.moved(move_of(clusters, api, imports), delete_others=True)
+    assert move.is_equal
+    assert_preserved(clusters, api, imports)
+    assert position(clusters.target, api) > highest
+    assert len(move.warnings) == (0 if imports else 1)
+
+
+@apis
+@targets
+@pytest.mark.parametrize("seed", range(3))
+def test_writes_during_the_copy_and_the_watch_keep_their_order(
+    clusters, api, imports, seed
+):
+    random = Random(seed)
+    write_randomly(clusters.source, api, random, 30)
+    move = move_of(clusters, api, imports, when_equal=False)
+    (mover,) = move.movers
+    mover.few_keys = 99 if seed else 8
+    slow(mover.source, clusters.source.side.v3.clock, 0.02)
+    ends = start(clusters, move)
+    for _ in range(25):
+        write_randomly(clusters.source, api, random, 2)
+        clusters.pass_time()
+    clusters.until(lambda: mover.is_level)
+    if api == 3:  # the watch alone keeps the order, without a repair at the end
+        assert_preserved(clusters, api, imports)
+    move.switch()
+    clusters.finish(ends)
+    assert move.is_equal
+    assert_preserved(clusters, api, imports)
+
+
+def delay_writes(store, clock, seconds):
+    """Add latency to each request that writes keys or the marker."""
+
+    def delayed(method):
+        async def call(self, argument):
+            await deferLater(clock, seconds)
+            await method(self, argument)
+
+        return call
+
+    kind = type(store)
+    names = "write", "import_all", "mark"
+    methods = {name: delayed(getattr(kind, name)) for name in names}
+    store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
+
+
+@apis
+@targets
+def test_a_move_catches_up_with_a_source_that_outpaces_the_target_requests(
+    clusters, api, imports
+):
+    source, random = clusters.source, Random(0)
+    move = move_of(clusters, api, imports, when_equal=False)
+    (mover,) = move.movers
+    mover.few_keys = len(KEYS) + 1
+    for cluster in (source, clusters.target):
+        put = cluster.v2.set if api == 2 else cluster.v3.put
+        for number in range(mover.few_keys):  # too many for a full final comparison
+            cluster.do(put(f"/old{number}", ""))
+    write_randomly(source, api, random, 50)
+    clock = source.side.v3.clock
+    delay_writes(mover.target, clock, STEP_SECONDS)
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    complete, lags = mover.complete, []
+    for step in range(120):
+        write_randomly(source, api, random, 4)
+        clusters.pass_time()
+        lags.append(mover.behind)
+        if step == 10:
+            move.switch()
+    assert mover.is_switching, "the switchover starts although the writer never pauses"
+    assert max(lags) < 200
+    stopped_seconds = clock.seconds()
+    clusters.finish(ends)
+    assert clock.seconds() - stopped_seconds < 5
+    assert api == 2 or mover.complete is complete, "no key had to be repaired"
+    assert move.is_equal
+    assert_preserved(clusters, api, imports)
+    assert position(clusters.target, api) > position(source, api)
+
+
+@targets
+def test_coalescing_does_not_reorder_keys_and_the_deletion_of_their_directory(
+    clusters, imports
+):
+    source = clusters.source
+    move = move_of(clusters, 2, imports, when_equal=False)
+    (mover,) = move.movers
+    delay_writes(mover.target, source.side.v3.clock, 1)
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    for key in ("/first", "/a/old"):
+        source.do(source.v2.set(key, "1"))
+    source.do(source.v2.delete("/a", recursive=True))
+    source.do(source.v2.set("/a/new", "1"))
+    clusters.until(lambda: "/a/new" in clusters.target.tree())
+    assert clusters.target.tree() == source.tree()
+    move.switch()
+    clusters.finish(ends)
+
+
+@apis
+@targets
+def test_a_resumed_move_notices_keys_that_were_rewritten_with_the_same_value(
+    clusters, api, imports
+):
+    source = clusters.source
+    put, delete = (
+        (source.v2.set, source.v2.delete)
+        if api == 2
+        else (source.v3.put, source.v3.delete)
+    )
+    for key in KEYS:
+        source.do(put(key, "1"))
+    first = move_of(clusters, api, imports, when_equal=False)
+    clusters.finish(clusters.begin(first.claim(delete_others=False)))
+    running = Deferred.fromCoroutine(first.run())
+    clusters.until(lambda: first.movers[0].is_level)
+    running.addErrback(lambda _: None).cancel()
+    clusters.until(lambda: running.called)
+    untouched = revisions(clusters.target, api)[KEYS[-1]]
+    source.do(delete(KEYS[1]))
+    for key in KEYS[:2]:
+        source.do(put(key, "1"))
+    assert clusters.moved(move_of(clusters, api, imports)).is_equal
+    assert_preserved(clusters, api, imports)
+    assert revisions(clusters.target, api)[KEYS[-1]] == untouched
+
+
+@apis
+@targets
+def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, imports):
+    """Also if it has seen keys expire on the source after the move."""
+    source = clusters.source
+    write_randomly(source, api, Random(0), 20)
+    for number in range(1, 31):
+        if api == 2:
+            source.do(source.v2.set(f"/session/{number}", "", ttl=60))
+        else:
+            source.do(source.side.call("lease/grant", ID=number, TTL=60))
+            source.do(source.side.call("kv/put", key=b"/%d" % number, lease=number))
+    move = clusters.move(api)
+    if not imports:
+        (mover,) = move.movers
+        kind = type(mover.target)
+        members = {"__slots__": (), "import_mark": WithoutImport.import_mark}
+        mover.target.__class__ = type("WithFullHistory", (kind,), members)
+    clusters.moved(move)
+    at_the_switch = position(source, api)
+    source.member.advance(70)
+    assert position(source, api) == at_the_switch + 30
+    for after in (5, at_the_switch, at_the_switch + 30):
+        assert_history_is_gone(clusters.target, api, after)
+
+
+@apis
+@targets
+def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
+    clusters, api, imports
+):
+    jump(clusters.source, api, RESTORED)
+    write_randomly(clusters.source, api, Random(0), 20)
+    move = clusters.moved(move_of(clusters, api, imports))
+    assert_preserved(clusters, api, imports, is_ahead=imports)
+    assert (position(clusters.target, api) > RESTORED) == imports
+    assert any("LOWER" in line for line in move.warnings) != imports
+    assert any("LOWER" in line for line in clusters.told[:-1]) != imports
+    assert ("LOWER" in move.summary) != imports
+
+
+@apis
+def test_a_source_that_is_restored_during_the_move_stops_it(clusters, api):
+    move = clusters.move(api, when_equal=False)
+    ends = start(clusters, move)
+    clusters.until(lambda: move.movers[0].is_level)
+    if api == 2:
+        indexes = {"created_index": RESTORED, "modified_index": RESTORED}
+        clusters.source.do(clusters.source.v2.import_node("/a", "", **indexes))
+    else:
+        kv = {"key": b"a", "create_revision": 1, "mod_revision": RESTORED, "version": 1}
+        clusters.source.do(clusters.source.side.call("kvd/import", kvs=[kv]))
+    with pytest.raises(Failed, match="lost writes"):
+        clusters.finish(ends)
+
+
+@apis
+def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
+    clusters, api
+):
+    jump(clusters.source, api, 50)
+    for cluster in (clusters.source, clusters.target):
+        write_randomly(cluster, api, Random(0), 20)
+    assert clusters.moved(move_of(clusters, api, False), delete_others=True).is_equal
+    assert_preserved(clusters, api, False)
+
+
+@pytest.mark.parametrize(("key", "is_new"), [(KEYS[0], False), (KEYS[-1], True)])
+def test_a_repair_at_the_switchover_compares_all_keys_only_if_it_moves_an_old_key(
+    clusters, key, is_new
+):
+    source, target = clusters.source, clusters.target
+    for name in KEYS[:-1]:
+        source.do(source.v3.put(name, "1"))
+    move = move_of(clusters, 3, False, when_equal=False)
+    (mover,) = move.movers
+    mover.few_keys = 5
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    move.switch()
+    clusters.until(lambda: mover.is_switching)
+    complete = mover.complete
+    source.do(source.v3.put(key, "2"))
+    clusters.until(lambda: target.values_by_key().get(key) == "2")
+    target.do(target.v3.delete(key))
+    target.do(target.v3.put(key, "wrong"))
+    clusters.finish(ends)
+    assert move.is_equal
+    assert_preserved(clusters, 3, False)
+    assert (mover.complete is complete) == is_new
+
+
+class IgnoresRevisions(V3Store):
+    """A target that claims to import, but writes keys as usual."""
+
+    import_all = V3Store.write
+
+
+class IgnoresWrites(OldV3Store):
+    async def write(self, records):
+        """Keep the keys as they are."""
+
+
+@pytest.mark.parametrize("kind", [IgnoresRevisions, IgnoresWrites])
+def test_equal_values_in_another_order_are_not_reported_as_equal(clusters, kind):
+    for cluster, keys in ((clusters.source, "ab"), (clusters.target, "ba")):
+        for key in keys:
+            cluster.do(cluster.v3.put(key, "1"))
+    move = clusters.move(3)
+    sides = clusters.source.side, clusters.target.side
+    move.movers[0].target = kind(sides[1], Leases(*sides))
+    assert not clusters.moved(move, delete_others=True).is_equal
+
+
+def test_hidden_keys_and_directories_keep_their_indexes(clusters):
+    source, target = clusters.source, clusters.target
+    for key in ("/other", "/app/_x/a", "/app/b", "/app/_x/c"):
+        source.do(source.v2.set(key, "1"))
+    assert clusters.moved(clusters.move(2, "/app/_x")).is_equal
+    for key in ("/app", "/app/_x"):
+        ours, theirs = (side.do(side.v2.get(key)).node for side in (source, target))
+        assert set(ours.nodes) == set(theirs.nodes)
+        assert ours.created_index == theirs.created_index
+
+
+@pytest.mark.parametrize("index", [50, RESTORED])
+def test_v2_to_v3_keeps_the_order_and_ends_above_the_index(clusters, index):
+    cluster, side = clusters.source, clusters.source.side
+    jump(cluster, 2, index)
+    keys = ["/app/c", "/app/a", "/app/b"]
+    for key in keys:
+        cluster.do(cluster.v2.set(key, "1"))
+    leases, clock = Leases(side, side), side.v3.clock
+    mover = Mover(MigratedStore(side, "/app"), V3Store(side, leases, b"/app/"), clock)
+    move = Move([mover], leases, clock, clusters.told.append)
+    ends = start(clusters, move)
+    clusters.until(lambda: mover.is_level)
+    cluster.do(cluster.v2.set("/app/c", "2"))  # v2 gives it a new createdIndex
+    move.switch()
+    clusters.finish(ends)
+    found = revisions(cluster, 3)
+    assert move.is_equal
+    assert sorted(found, key=found.get) == keys, "readers never see a key deleted"
+    assert min(found.values())[0] > index
+    assert position(cluster, 3) > position(cluster, 2)
+    assert not any(key.startswith(MARKER) for key in cluster.values_by_key())
+    if index < RESTORED:  # the history of the live v3 store is intact
+        cluster.do(cluster.v3.range("/", revision=1))
+
+
+@pytest.mark.parametrize(
+    ("status", "message"), [(404, "Not Found"), (400, "etcdserver: not capable")]
+)
+def test_etcd_and_mixed_clusters_count_as_without_import(clusters, status, message):
+    async def rejected(*error):
+        raise RequestRejected(*error)
+
+    assert not clusters.source.do(is_supported(rejected(status, message)))
+    with pytest.raises(RequestRejected):
+        clusters.source.do(is_supported(rejected(400, "something else")))

@@ -1,0 +1,105 @@
+"""Hints: a terminal sees them, a script sees etcdctl's words alone."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+
+from kvd.cli.kvctl import program
+from kvd.cli.kvctl.errors import EndpointFailed, of_failures
+from kvd.cli.kvctl.program import of_word
+from kvd.cli.kvctl.streams import Streams
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+def told(*words, err):
+    streams = Streams(io.BytesIO(), io.StringIO(), err)
+    status = program.run(words, {}, streams)
+    return status, streams.err.getvalue()
+
+
+NOBODY = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
+
+
+def test_a_script_sees_what_etcdctl_says_and_no_more():
+    status, err = told(*NOBODY, err=io.StringIO())
+    assert status == 2
+    assert "hint" not in err
+    assert err.count("connection refused") == 4
+
+
+def test_a_terminal_is_told_the_endpoints_tried_and_their_errors():
+    status, err = told(*NOBODY, err=Terminal())
+    plain, hint = err.split("hint: ")
+    assert status == 2
+    assert plain.startswith("Error:  client: etcd cluster is unavailable")
+    for port in (1, 2):
+        assert f"  http://127.0.0.1:{port}: connection refused\n" in hint
+    assert hint.count("check that a member is running") == 1
+    assert "KVCTL_ENDPOINTS" not in hint
+
+
+def test_an_endpoint_as_clients_of_v3_write_it_is_corrected():
+    status, err = told("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
+    assert status == 1
+    assert err.endswith(
+        "hint: v2 endpoints must be URLs, such as http://127.0.0.1:2379\n"
+    )
+
+
+def test_without_endpoints_the_hint_names_the_flag():
+    failures = [
+        EndpointFailed("http://127.0.0.1:2379", "connection refused"),
+        EndpointFailed("http://127.0.0.1:4001", "connection refused"),
+    ]
+    assert "--endpoints or KVCTL_ENDPOINTS" in of_failures(failures)
+    failures.append(EndpointFailed("http://m1:2379", "connection refused"))
+    assert "KVCTL_ENDPOINTS" not in of_failures(failures)
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        ("TLS: unable to get local issuer certificate", "--ca-file"),
+        ("TLS: tlsv13 alert certificate required", "--cert-file"),
+        ("TLS: tlsv1 alert internal error", "revoked"),
+        ("TLS: wrong version number", "http:// instead"),
+        ('not an HTTP response: "\\x15"', "https:// instead"),
+        ("client: etcd member http://m1 has no leader", "kvctl check"),
+        ("client: endpoint http://m1 exceeded header timeout", "--timeout"),
+        ("name or service not known", "check its spelling"),
+    ],
+)
+def test_each_failure_has_its_meaning(words, hint):
+    assert hint in of_failures([EndpointFailed("http://m1", words)])
+
+
+def test_an_unknown_failure_is_shown_as_it_is():
+    assert of_failures([EndpointFailed("http://m1", "client: odd")]) == (
+        "kvctl tried these endpoints:\n  http://m1: odd"
+    )
+
+
+@pytest.mark.parametrize(
+    ("words", "unknown", "hint"),
+    [
+        (["gte", "/a"], "gte", "hint: did you mean get?\n"),
+        (["member", "lst"], "lst", "hint: did you mean list?\n"),
+        (["help", "exprot"], "exprot", "hint: did you mean export?\n"),
+        (["xyzzy"], "xyzzy", ""),
+        (["member", "put"], "put", ""),
+    ],
+)
+def test_a_command_that_is_mistyped_is_guessed(words, unknown, hint):
+    line = f"No help topic for '{unknown}'\n"
+    assert told(*words, err=Terminal()) == (3, line + hint)
+    assert told(*words, err=io.StringIO()) == (3, line)
+
+
+def test_nothing_like_it_is_no_guess():
+    assert of_word("xyzzy", ["get", "set"]) == ""

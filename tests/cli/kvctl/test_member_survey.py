@@ -1,0 +1,114 @@
+"""The survey of members: any one that answers is enough to find them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvd.cli.kvctl.member_survey import NoMemberList
+from tests.cli.kvctl.looks import said, survey
+
+M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
+LIST = {
+    "members": [
+        {"id": "a1", "name": "m1", "peerURLs": ["http://p1"], "clientURLs": [M1]},
+        {"id": "a2", "name": "m2", "peerURLs": ["http://p2"], "clientURLs": [M2]},
+        {"id": "a3", "name": "", "peerURLs": ["http://p3"], "clientURLs": []},
+    ]
+}
+
+
+def answers_of(url, member_id):
+    return {
+        (url, "/v2/members"): said(LIST),
+        (url, "/health"): said({"health": "true"}),
+        (url, "/debug/vars"): said({"raft.status": {"id": member_id}}),
+        (url, "/metrics"): said(b""),
+        (url, "/version"): said({"etcdserver": "3.4.23"}),
+    }
+
+
+def observed(answers, *given):
+    looking = survey(answers, *given)
+    return looking.observe(looking.find())
+
+
+def test_every_member_of_the_list_is_seen_through_its_own_url():
+    seen = observed(answers_of(M1, "a1") | answers_of(M2, "a2"), M1)
+    assert [(each.member.shown, each.endpoint) for each in seen] == [
+        ("m1", M1),
+        ("m2", M2),
+        ("a3", ""),
+    ]
+    assert seen[2].trouble == "the member has not been started yet"
+
+
+def test_members_without_the_v2_api_are_found_by_that_of_v3():
+    listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
+    answers = answers_of(M1, "a1") | {
+        (M1, "/v2/members"): said(b"404 page not found", 404),
+        (M1, "/v3/cluster/member/list"): said({"members": [listed]}),
+    }
+    (seen,) = observed(answers, M1)
+    assert (seen.member.member_id, seen.endpoint) == ("a1", M1)
+
+
+def test_the_first_endpoint_that_answers_lists_them():
+    seen = observed(answers_of(M2, "a2"), M1, M2)
+    assert [each.answers for each in seen] == [False, True, False]
+    assert seen[0].trouble == f"{M1}/debug/vars: connection refused"
+
+
+def test_an_endpoint_that_no_member_publishes_is_a_way_to_it_all_the_same():
+    inside = "http://192.168.0.1:2379"
+    seen = observed(answers_of(inside, "a1"), inside)
+    assert [each.endpoint for each in seen] == [inside, "", ""]
+
+
+def test_a_proxy_stands_for_the_member_that_it_asked_unless_that_answers_itself():
+    found = survey(answers_of(PROXY, "a1") | answers_of(M1, "a1"), PROXY).find()
+    assert found.endpoints == {"a1": M1}
+
+
+def test_one_member_that_knows_the_learners_is_enough():
+    answers = answers_of(M1, "a1") | answers_of(M2, "a2")
+    looking = survey(answers, M1)
+    assert [each.learner for each in looking.with_learners(looking.find()).members] == [
+        None,
+        None,
+        None,
+    ]
+    # a1 and a3; the second member has not been added yet, as far as this one knows.
+    listed = {"members": [{"ID": "161"}, {"ID": "163", "isLearner": True}]}
+    refused = said({"error": "etcdserver: rpc not supported for learner"}, 400)
+    answers |= {
+        (M1, "/v3/cluster/member/list"): refused,
+        (M2, "/v3/cluster/member/list"): said(listed),
+    }
+    members = looking.with_learners(looking.find()).members
+    assert [each.learner for each in members] == [False, None, True]
+
+
+def test_ids_that_are_no_numbers_tell_of_no_learner():
+    listed = said({"members": [{"ID": "a1"}]})
+    looking = survey(
+        answers_of(M1, "a1") | {(M1, "/v3/cluster/member/list"): listed}, M1
+    )
+    assert looking.with_learners(looking.find()).members[0].learner is None
+
+
+def test_without_an_answer_each_endpoints_error_is_shown():
+    with pytest.raises(NoMemberList) as raised:
+        survey({(M2, "/v2/members"): said(b"", 404)}, M1, M2, M3).find()
+    assert raised.value.troubles == {
+        M1: f"{M1}/v2/members: connection refused",
+        M2: f"{M2}/v3/cluster/member/list: connection refused",
+        M3: f"{M3}/v2/members: connection refused",
+    }
+
+
+def test_what_is_no_list_of_members_is_trouble():
+    for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
+        with pytest.raises(NoMemberList):
+            survey({(M1, "/v2/members"): said(body)}, M1).find()

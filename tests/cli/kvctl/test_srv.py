@@ -1,0 +1,86 @@
+"""Endpoints from a domain's SRV records."""
+
+from __future__ import annotations
+
+import pytest
+from dns.name import from_text
+from dns.rdata import from_text as record_of
+from dns.resolver import NXDOMAIN, Resolver
+
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.srv import TARGETS_MAX, client_urls
+
+
+class Dns(Resolver):
+    """
+    A resolver with answers of the test.
+
+    :ivar records: host and port by name.
+    :ivar trouble: what comes of asking for any name.
+    """
+
+    def __init__(self):
+        super().__init__(configure=False)
+        self.nameservers = ["192.0.2.1"]
+        self.records = {}
+        self.trouble = NXDOMAIN()
+
+    def resolve(self, qname, rdtype, *, lifetime):
+        name = from_text(qname).to_text(omit_final_dot=True)
+        if name not in self.records:
+            raise self.trouble
+        return [
+            record_of("IN", rdtype, f"0 0 {port} {host}")
+            for host, port in self.records[name]
+        ]
+
+
+@pytest.fixture
+def records():
+    return Dns()
+
+
+def found(records, domain="d.example", service=""):
+    return client_urls(domain, service, records)
+
+
+def test_endpoints_with_tls_come_first(records):
+    records.records = {
+        "_etcd-client._tcp.d.example": [("m1.example.", 2379)],
+        "_etcd-client-ssl._tcp.d.example": [("m2.example.", 2380)],
+    }
+    assert found(records) == ["https://m2.example.:2380", "http://m1.example.:2379"]
+
+
+def test_a_service_has_records_of_its_own(records):
+    records.records = {"_etcd-client-ssl-blue._tcp.d.example": [("m1.example.", 1)]}
+    assert found(records, service="blue") == ["https://m1.example.:1"]
+
+
+def test_records_of_neither_kind_are_an_error_that_names_both(records):
+    with pytest.raises(Failed) as caught:
+        found(records)
+    assert caught.value.status == 1
+    both = (
+        "lookup _etcd-client-ssl._tcp.d.example: ",
+        "lookup _etcd-client._tcp.d.example: ",
+    )
+    assert [each in caught.value.text for each in both] == [True, True]
+
+
+def test_a_target_that_is_the_root_says_that_there_is_none(records):
+    records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
+    with pytest.raises(Failed, match="dns lookup errors"):
+        found(records)
+
+
+def test_no_more_targets_are_taken_than_there_may_be(records):
+    many = [("m.example.", port) for port in range(1, TARGETS_MAX + 50)]
+    records.records = {"_etcd-client._tcp.d.example": many}
+    assert len(found(records)) == TARGETS_MAX
+
+
+@pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
+def test_a_domain_that_cannot_be_is_refused(domain):
+    with pytest.raises(Failed, match="dns lookup errors"):
+        client_urls(domain)

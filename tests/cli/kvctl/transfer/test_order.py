@@ -1,0 +1,38 @@
+"""An export and an import keep the order in which keys were created."""
+
+import pytest
+
+from kvd.cli.kvctl.transfer.record_writer import Outcome
+from kvd.cli.kvctl.transfer.records import Revisions, decode, encode
+from tests.cli.kvctl.transfer.store import Store, v2_record
+from tests.cli.kvctl.transfer.test_import_command import imported, text_of
+from tests.cli.kvctl.transfer.test_import_run import importing, numbered
+
+CREATED = {"/p/a": 9, "/p/b": 4, "/p/c": 30, "/p/d": 5}
+RECORDS = [
+    v2_record(key, b"1", revisions=Revisions(created))
+    for key, created in CREATED.items()
+]
+
+
+@pytest.mark.parametrize("api", ["2", "3"])
+def test_a_record_has_its_create_revision(api):
+    assert decode(encode(RECORDS[0], api), api).revisions.created == 9
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [("", sorted(CREATED, key=CREATED.get)), ("--unordered --jobs 1", list(CREATED))],
+)
+def test_keys_are_imported_in_creation_order_by_default(flags, expected):
+    store = Store()
+    assert imported(store, f"import - {flags}", text_of(*RECORDS)).status == 0
+    assert list(store.nodes) == expected
+
+
+def test_only_keys_of_one_revision_are_written_concurrently():
+    groups = []
+    running = importing(lambda _: Outcome.CREATED, done=groups.append, ordered=True)
+    records = [v2_record("/a", b"", revisions=Revisions(n)) for n in (1, 2, 2, 2, 3)]
+    running.run(numbered(*records))
+    assert groups == [1, 4, 5]

@@ -1,0 +1,185 @@
+"""One record: what comes of it depends on what is there."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.cli.kvctl.errors import BadAnswer
+from kvd.cli.kvctl.transfer.cluster_side import side_of
+from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
+from kvd.cli.kvctl.transfer.records import Header
+from kvd.cli.kvctl.transfer.v2_store import V2Store, as_shown
+from kvd.client import ClientError
+from tests.cli.kvctl.transfer.store import Store, refusal, said, v2_record
+
+ALL = (Outcome.CONFLICT, Outcome.SKIPPED, Outcome.REPLACED)
+BYTES = b"\xff\xfe"
+
+
+@pytest.fixture
+def store():
+    return Store()
+
+
+def putting(store, otherwise=Outcome.CONFLICT, source="/", destination="/", **options):
+    header = Header(prefix=source, index=1)
+    return RecordWriter(
+        lambda: V2Store(side_of(store.cluster())),
+        header,
+        destination,
+        otherwise,
+        **options,
+    )
+
+
+@pytest.mark.parametrize("otherwise", ALL)
+@pytest.mark.parametrize(
+    "record",
+    [
+        v2_record("/a", b"1"),
+        v2_record("/a", BYTES),
+        v2_record("/a", "\ufffd".encode()),
+        v2_record("/a", b"", ttl=5),
+        v2_record("/a"),
+        v2_record("/a", ttl=5),
+    ],
+)
+def test_a_record_is_created_once_and_then_left_as_it_is(store, otherwise, record):
+    put = putting(store, otherwise).put
+    assert put(record) is Outcome.CREATED
+    before = dict(store.nodes)
+    assert put(record) is Outcome.UNCHANGED
+    value = None if record.key == b"/a/" else record.value
+    assert store.nodes == before == {"/a": (value, record.ttl is not None)}
+
+
+@pytest.mark.parametrize(
+    ("otherwise", "outcome"),
+    [
+        (Outcome.CONFLICT, Outcome.CONFLICT),
+        (Outcome.SKIPPED, Outcome.SKIPPED),
+        (Outcome.REPLACED, Outcome.REPLACED),
+    ],
+)
+@pytest.mark.parametrize(
+    ("there", "record"),
+    [
+        ((b"2", False), v2_record("/a", b"1")),
+        ((b"1", True), v2_record("/a", b"1")),
+        ((b"1", False), v2_record("/a", b"1", ttl=5)),
+        ((b"\xff\xff", False), v2_record("/a", BYTES)),
+        ((b"1", False), v2_record("/a")),
+        ((None, True), v2_record("/a")),
+        ((None, False), v2_record("/a", ttl=5)),
+    ],
+)
+def test_the_otherwise_decides_about_what_is_there(
+    store, otherwise, outcome, there, record
+):
+    store.nodes["/a"] = there
+    assert (
+        putting(store, otherwise, dry=True).put(record) is outcome
+        or record.value == BYTES
+    )
+    assert store.nodes["/a"] == there
+    assert putting(store, otherwise).put(record) is outcome
+    value = None if record.key == b"/a/" else record.value
+    changed = (value, record.ttl is not None)
+    assert store.nodes["/a"] == (changed if outcome is Outcome.REPLACED else there)
+
+
+def test_a_directory_is_never_removed_for_a_key(store):
+    store.put("/a")
+    put = putting(store, Outcome.REPLACED).put
+    assert put(v2_record("/a", b"1")) is Outcome.CONFLICT
+    assert store.nodes == {"/a": (None, False)}
+
+
+@pytest.mark.parametrize("dry", [False, True])
+def test_a_key_where_a_directory_has_to_be_is_a_conflict(store, dry):
+    store.put("/a", b"1")
+    record = v2_record("/a/b", b"2")
+    assert putting(store, dry=dry).put(record) is Outcome.CONFLICT
+    assert putting(store, Outcome.REPLACED, dry=dry).put(record) is Outcome.CONFLICT
+    assert putting(store, Outcome.SKIPPED, dry=dry).put(record) is Outcome.SKIPPED
+    assert store.nodes == {"/a": (b"1", False)}
+
+
+def test_a_dry_run_writes_nothing(store):
+    put = putting(store, Outcome.REPLACED, dry=True).put
+    assert put(v2_record("/a", b"1")) is Outcome.CREATED
+    assert put(v2_record("/d", ttl=5)) is Outcome.CREATED
+    assert store.nodes == {}
+    assert {method for method, _, _ in store.asked} == {"GET"}
+
+
+def test_bytes_that_are_not_certain_are_left_out_unless_wanted(store):
+    record = v2_record("/a", "\ufffd".encode(), lossy=True)
+    assert putting(store).put(record) is Outcome.LEFT_OUT
+    assert store.asked == []
+    assert putting(store, lossy=True).put(record) is Outcome.CREATED
+
+
+def test_a_tree_can_go_elsewhere(store):
+    put = putting(store, source="/p", destination="/other/place").put
+    assert put(v2_record("/p/a b", b"1")) is Outcome.CREATED
+    assert store.nodes == {"/other/place/a b": (b"1", False)}
+    up = putting(store, source="/p", destination="/").put
+    assert up(v2_record("/p/a", b"1")) is Outcome.CREATED
+    assert "/a" in store.nodes
+
+
+def test_names_that_mean_something_in_a_url_arrive_as_they_are(store):
+    for key in ("/a?b", "/a#b", "/a%41", "/ä/ö", "/a+b&c=d"):
+        assert putting(store).put(v2_record(key, b"&=+%")) is Outcome.CREATED
+        assert store.nodes[key] == (b"&=+%", False)
+
+
+def test_a_key_that_vanishes_meanwhile_is_created_after_all(store):
+    store.next = [refusal(105, "Key already exists"), refusal(100, "Key not found")]
+    assert putting(store).put(v2_record("/a", b"1")) is Outcome.CREATED
+    assert store.nodes == {"/a": (b"1", False)}
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        (
+            refusal(110, "Not allowed", cause="/a"),
+            "^110: Not allowed \\(/a\\) \\[9\\]$",
+        ),
+        (said(413, b"too large"), "^413: too large"),
+        (said(400, b"[]"), r"^400: \[\]"),
+    ],
+)
+def test_what_the_cluster_refuses_is_told_in_its_words(store, answer, words):
+    store.next = [answer]
+    with pytest.raises(ClientError, match=words):
+        putting(store).put(v2_record("/a", b"1"))
+
+
+def test_an_answer_of_no_member_is_none(store):
+    store.next = [said(200, b"")]
+    with pytest.raises(BadAnswer, match="probably not valid etcd cluster endpoint"):
+        putting(store).put(v2_record("/a", b"1"))
+
+
+def test_a_value_that_changes_while_it_is_replaced_is_told(store):
+    store.put("/a", b"1")
+    store.next = [refusal(105, ""), store.ask("GET", "/v2/keys/a", b"")]
+    store.nodes["/a"] = (None, False)
+    put = putting(store, Outcome.REPLACED).put
+    assert put(v2_record("/a", b"2")) is Outcome.CONFLICT
+
+
+def test_bytes_are_shown_as_a_server_shows_them():
+    # Each byte by itself, as Go does: these three begin a character that does not end.
+    text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
+    assert as_shown(text) == ("\ufffd" * 3).encode()
+    assert as_shown("ä") == "ä".encode()
+
+
+def test_a_name_that_cannot_be_shown_may_have_an_empty_value(store):
+    record = v2_record("/\ufffd", b"")
+    put = putting(store, lossy=True).put
+    assert [put(record), put(record)] == [Outcome.CREATED, Outcome.UNCHANGED]

@@ -1,0 +1,117 @@
+"""Keys of the v3 API in exports and imports: leases that are shared, refusals, other files."""
+
+from __future__ import annotations
+
+import io
+import json
+
+import pytest
+
+from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
+from kvd.cli.kvctl.transfer import export_command
+from kvd.cli.kvctl.transfer.cluster_side import side_of
+from kvd.cli.kvctl.transfer.import_file import BrokenFile, check
+from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
+from kvd.cli.kvctl.transfer.records import (
+    End,
+    Header,
+    Malformed,
+    Record,
+    decode,
+    encode,
+)
+from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.client import RequestRejected
+from tests.cli.kvctl import answering
+
+HEADER = Header(prefix="/a", index=7, api="3")
+RECORD = Record(b"/a\xff", b"\xff", ttl=5, lease=42)
+CREATED = {"header": {"revision": "9"}, "succeeded": True, "responses": [{}]}
+
+
+def refused(message):
+    return 400, {"code": 5, "message": f"etcdserver: {message}"}
+
+
+def writer(*answers):
+    """A writer below another prefix, and the list of its requests."""
+    context = answering.context_of("import -", *answers)
+    side = side_of(context.cluster)
+    store = V3Store(side, Leases(side, side))
+    return RecordWriter(
+        lambda: store, HEADER, "/b", Outcome.CONFLICT
+    ), context.wire.asked
+
+
+def test_keys_share_a_new_lease_which_is_granted_once_and_found_by_a_second_run():
+    exists = refused("lease already exists")
+    first, asked = writer({}, CREATED, CREATED)
+    assert [first.put(RECORD), first.put(RECORD)] == [Outcome.CREATED] * 2
+    assert [target for _, target, _ in asked] == [
+        *("/v3/lease/grant", "/v3/kv/txn", "/v3/kv/txn")
+    ]
+    granted, written, _ = (json.loads(body) for _, _, body in asked)
+    put = written["success"][0]["request_put"]
+    assert put == {"key": "L2L/", "value": "/w==", "lease": granted["ID"]}
+    assert granted["TTL"] == 5
+    again, asked = writer(exists, CREATED)
+    assert again.put(RECORD) is Outcome.CREATED
+    assert [json.loads(body) for _, _, body in asked] == [granted, written]
+
+
+def test_a_lease_that_ends_during_an_import_is_granted_anew():
+    ended = refused("requested lease not found")
+    late, asked = writer({}, ended, {}, CREATED)
+    assert late.put(RECORD) is Outcome.CREATED
+    assert len(asked) == 4
+
+
+def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkeypatch):
+    leased = [
+        {"key": "L2E=", "lease": each, "mod_revision": 1} for each in (7, 7, 8, 7)
+    ]
+    header = {"header": {"revision": "9"}}
+    for leases_max, asked_for in ((2, [7, 8]), (1, [7, 8, 7])):
+        monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
+        answers = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
+        context = answering.context_of("export -", header | {"kvs": leased}, *answers)
+        side = side_of(context.cluster)
+        store = V3Store(side, Leases(side, side), b"/a", 9)
+        records = export_command.with_times(
+            side, export_command.each_of(store.records())
+        )
+        assert {each.lease for each in records} == {7}
+        bodies = [json.loads(body) for _, _, body in context.wire.asked]
+        assert bodies[0]["revision"] == 9
+        assert [each["ID"] for each in bodies[1:]] == asked_for
+
+
+def test_a_refusal_ends_the_import_and_so_does_silence():
+    record = Record(b"/a/1", b"")
+    with pytest.raises(RequestRejected, match="no space"):
+        writer(refused("no space"))[0].put(record)
+    with pytest.raises(ClusterError, match="refused"):
+        writer(EndpointFailed("http://m1", "refused"))[0].put(record)
+
+
+def test_lines_of_v3_keys_are_read_as_they_were_written():
+    for line in (HEADER, RECORD, Record(b"no slash//", b"")):
+        assert decode(encode(line, "3"), "3") == line
+    for fields in (
+        '"dir":true',
+        '"value":"","lease":"x"',
+        '"value":"","ttl":5',
+        '"value":"","lease":"2a"',
+    ):
+        with pytest.raises(Malformed):
+            decode(f'{{"key":"a",{fields}}}'.encode(), "3")
+
+
+def test_a_file_of_the_other_api_is_told_with_the_command_for_it():
+    for header, api, other in (
+        (HEADER, "2", "3"),
+        (Header(prefix="/", index=1), "3", "2"),
+    ):
+        file = io.BytesIO(encode(header) + encode(End(0)))
+        with pytest.raises(BrokenFile, match=f"kvctl --api {other} import"):
+            check(file, api)

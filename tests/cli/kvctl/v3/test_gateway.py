@@ -1,0 +1,73 @@
+"""The v3 API as kvctl calls it: tokens, refusals, and what is sent again."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvd.cli.kvctl.cluster import Cluster
+from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.errors import EndpointFailed, Failed
+from kvd.cli.kvctl.gateway import Gateway
+from tests.cli.kvctl.answering import Wire
+
+OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})
+RANGE = ("POST", "/v3/kv/range", "{}")
+HEADER = {"revision": "9007199254740993"}
+
+
+def gateway(*answers, auth=("ann", "sesame")):
+    """A gateway of two endpoints that give these answers, and what they hear."""
+    wire = Wire(answers)
+    endpoints = [endpoint_of(f"http://m{number}") for number in (1, 2)]
+    cluster = Cluster(endpoints, wire, total_seconds=5.0, shuffle=lambda given: given)
+    return Gateway(cluster, auth), wire
+
+
+def logins(wire):
+    return [json.loads(body) for _, target, body in wire.asked if "/auth/" in target]
+
+
+def test_one_login_serves_all_requests_until_its_token_is_refused():
+    first, second = {"token": "one"}, {"token": "two"}
+    v3, wire = gateway(first, {}, {}, OLD, second, {"header": HEADER})
+    for _ in range(2):
+        v3.call("kv/range", {}, reads=True)
+    assert wire.authorization == "one"
+    assert v3.call("kv/range", {}) == {"header": {"revision": 9007199254740993}}
+    assert wire.authorization == "two"
+    assert logins(wire) == [{"name": "ann", "password": "sesame"}] * 2
+
+
+def test_a_second_refusal_is_an_error():
+    v3, wire = gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
+    with pytest.raises(Failed, match="invalid auth token"):
+        v3.call("kv/range", {})
+    assert not wire.answers
+
+
+def test_a_cluster_without_users_takes_every_user():
+    off = (400, {"message": "etcdserver: authentication is not enabled", "code": 9})
+    v3, wire = gateway(off, {}, {})
+    v3.call("kv/range", {})
+    v3.call("kv/range", {})
+    assert len(logins(wire)) == 1
+
+
+def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
+    lost = EndpointFailed("http://m1", "cut off")
+    v3, wire = gateway(lost, auth=None)
+    with pytest.raises(Failed, match="cut off"):
+        v3.call("kv/put", {})
+    v3, wire = gateway(lost, {}, auth=None)
+    v3.call("kv/range", {}, reads=True)
+    assert wire.asked == [RANGE, RANGE]
+    assert wire.endpoints == ["http://m1", "http://m2"]
+
+
+def test_what_is_no_v3_server_is_said_so_with_what_may_be_the_cause():
+    v3, _ = gateway((404, b"404 page not found"), auth=None)
+    with pytest.raises(Failed, match="not valid JSON: b'404 page not found'") as caught:
+        v3.call("kv/range", {})
+    assert "enable-grpc-gateway" in caught.value.hint

@@ -1,0 +1,55 @@
+"""Ranges that are read in pages, and trees made of them."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+import pytest
+
+from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.gateway import end_of
+from kvd.cli.kvctl.tree import ASCII, drawn
+from kvd.cli.kvctl.v3.listing import DEPTH_MAX, scan, tree_of
+
+
+def kvs(*keys, value="1"):
+    return [
+        {name: b64encode(text.encode()).decode() for name, text in pair.items()}
+        for pair in ({"key": key, "value": value} for key in keys)
+    ]
+
+
+class Pages:
+    """A gateway with one key a page, whose revision goes on."""
+
+    def __init__(self, *keys):
+        self.kvs = kvs(*keys)
+        self.asked = []
+
+    def call(self, method, message, *, reads):
+        assert (method, reads) == ("kv/range", True)
+        self.asked.append((message["key"], message["revision"]))
+        found = self.kvs[len(self.asked) - 1]
+        header = {"revision": 6 + len(self.asked)}
+        return {"header": header, "kvs": [found], "more": found is not self.kvs[-1]}
+
+
+def test_all_pages_are_of_the_first_ones_revision():
+    pages = Pages("/a", "/b", "/c")
+    assert list(scan(pages, b"/", values=True)) == pages.kvs
+    assert pages.asked == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "end"),
+    [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")],
+)
+def test_a_prefix_ends_before_the_next_key_that_has_another(prefix, end):
+    assert end_of(prefix) == end
+
+
+def test_a_tree_has_a_limit_in_bytes_and_one_in_depth():
+    with pytest.raises(Failed, match="--response-bytes-max"):
+        tree_of("/", kvs("/a", "/b", value="x" * 100), 200)
+    deep = "/" + "a/" * 5 * DEPTH_MAX
+    assert len(list(drawn(tree_of("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1

@@ -1,0 +1,83 @@
+"""A watch, a renewed lease and a guarded write, at a gateway that loses connections."""
+
+from __future__ import annotations
+
+import json
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from threading import Thread
+
+import pytest
+
+from tests.cli.kvctl.conftest import typed
+
+HEADER = {"revision": "7"}
+
+
+@pytest.fixture
+def gateway():
+    """Answers each request with the next lines, and then closes the connection."""
+
+    class Answering(BaseHTTPRequestHandler):
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            server.asked.append(json.loads(body))
+            self.send_response(200 if server.lines else 503)
+            self.end_headers()
+            for each in server.lines.pop(0) if server.lines else ():
+                document = {"result": {"header": HEADER, **each}}
+                self.wfile.write(json.dumps(document).encode() + b"\n")
+
+        def log_message(self, *_):
+            pass
+
+    server = HTTPServer(("127.0.0.1", 0), Answering)
+    server.asked, server.lines = [], []
+    thread = Thread(target=server.serve_forever)
+    thread.start()
+    yield server
+    server.shutdown()
+    thread.join()
+    server.server_close()
+
+
+def kvctl(server, *words):
+    endpoint = f"127.0.0.1:{server.server_port}"
+    return typed("--api", "3", "--endpoints", endpoint, *words)
+
+
+def changed(revision):
+    kv = {"key": "YQ==", "value": "MQ==", "mod_revision": str(revision)}
+    return {"events": [{"kv": kv}]}
+
+
+def test_a_watch_goes_on_behind_the_last_change_that_it_has_seen(gateway):
+    ended = {"canceled": True, "cancel_reason": "etcdserver: that is all"}
+    gateway.lines = [[{"created": True}], [{"created": True}, changed(9)], [ended]]
+    status, out, err = kvctl(gateway, "watch", "a")
+    first = [each["create_request"]["start_revision"] for each in gateway.asked]
+    assert first == [0, 8, 10]
+    assert (status, out) == (5, "PUT\na\n1\n")
+    assert err.startswith("watch was canceled (etcdserver: that is all)\n")
+
+
+def test_a_lease_is_renewed_until_there_is_none(gateway):
+    gateway.lines = [[{"ID": "7", "TTL": "1"}], [{"ID": "7"}]]
+    lines = "lease {0} keepalived with TTL(1)\nlease {0} expired or revoked.\n"
+    ended = kvctl(gateway, "lease", "keep-alive", "7")
+    assert ended == (0, lines.format("0000000000000007"), "")
+
+
+def test_an_older_value_is_not_put_back_over_a_change_that_was_not_seen(gateway):
+    gateway.lines = [[{"kvs": [{"value": "b2xk"}]}], [{}]]
+    ended = kvctl(gateway, "put", "a", "--from-revision", "3")
+    guard = {"target": "MOD", "result": "LESS", "mod_revision": 8, "key": "YQ=="}
+    assert gateway.asked[1]["compare"] == [guard]
+    left_alone = "Error: the key was modified concurrently, so it was not overwritten\n"
+    assert ended == (1, "", left_alone)
+
+
+def test_a_cluster_that_never_answered_is_an_error(gateway):
+    for words in (["watch", "a"], ["lease", "keep-alive", "7"]):
+        ended = kvctl(gateway, *words)
+        assert (ended.status, ended.out) == (1, "")
+        assert "has no leader" in ended.err

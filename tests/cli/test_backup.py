@@ -1,0 +1,345 @@
+"""``kvd backup`` as it is typed: what it says, and with which exit status it ends."""
+
+import errno
+import io
+import os
+import signal
+import stat
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+
+from kvd.cli import backup, command
+from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.table import PROGRAM
+from kvd.replica.storage.data_dir import DataDir, StorageSettings
+from kvd.replica.storage.disk import RealDisk
+from tests.replica.storage.fakes import entries, meta_at, state
+from tests.replica.storage.test_disk import opened
+
+
+class Shell:
+    """Types commands, and has what came of it."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.out = ""
+        self.err = ""
+
+    def path(self, name):
+        return str(self.folder / name)
+
+    def run(self, *arguments, **others):
+        (made,) = (each for each in PROGRAM.subcommands if each.name == "backup")
+        made = made._replace(run=partial(backup.run, **others))
+        out, err = io.StringIO(), io.StringIO()
+        status = run_alone(made, arguments, Streams(io.BytesIO(), out, err))
+        self.out, self.err = out.getvalue(), err.getvalue()
+        return status
+
+    def backup(self, *arguments, data="d", to="b", **others):
+        folders = ("--data-dir", self.path(data), "--backup-dir", self.path(to))
+        return self.run(*folders, *arguments, **others)
+
+
+@pytest.fixture
+def shell(tmp_path):
+    return Shell(tmp_path)
+
+
+@pytest.fixture
+def running(tmp_path):
+    """A member that is at work in d, with a lock on it."""
+    persistence, _, worker = opened(tmp_path)
+    worker.finish(persistence.save(state(commit=6), entries(1, 6), None))
+    writer = persistence.create_snapshot(meta_at(4))
+    worker.finish(writer.write(b"z" * 3000))
+    worker.finish(writer.commit())
+    yield persistence
+    worker.finish(persistence.close())
+
+
+def test_a_running_member_is_backed_up(shell, running):
+    os.umask(os.umask(0o022))
+    assert shell.backup() == 0
+    folder = shell.path("b")
+    lines = shell.out.splitlines()
+    assert lines[0] == (
+        "backup of member 8e9e05c52164694d of cluster cdf818194e3a8c32 in " + folder
+    )
+    assert lines[1:3] == [
+        "snapshot at index 4, 3000 bytes",
+        "2 log entries, 34 bytes, up to index 6 of term 1",
+    ]
+    assert lines[3].startswith("sha256 ")
+    assert lines[4] == (
+        "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
+    )
+    assert shell.err == "kvd: verifying the backup\n"
+    for found, _, files in os.walk(folder):
+        assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
+        assert {stat.S_IMODE(os.stat(f"{found}/{f}").st_mode) for f in files} <= {0o600}
+    assert sorted(os.listdir(shell.folder)) == ["b", "d"]
+    # Each has ids of its own, and all hold the same.
+    ids = {
+        DataDir(RealDisk(), StorageSettings(data_folder=folder)).identity_there(),
+    }
+    assert shell.backup(to="c") == 0
+    assert shell.out.splitlines()[1:4] == lines[1:4]
+    ids.add(
+        DataDir(
+            RealDisk(), StorageSettings(data_folder=shell.path("c"))
+        ).identity_there()
+    )
+    assert len({each.member_id for each in ids}) == 2
+    assert len({each.cluster_id for each in ids}) == 2
+
+
+def test_flags_are_etcdctls(shell, running):
+    status = shell.run(
+        f"-data-dir={shell.path('d')}",
+        "-backup-dir",
+        shell.path("b"),
+        f"--backup-wal-dir={shell.path('log/of/b')}",
+        "--wal-dir=",
+        "--with-v3",
+    )
+    assert status == 0
+    assert (
+        "with-v3 is not needed: a backup always includes both v2 and v3 data"
+        in shell.err
+    )
+    assert not os.path.exists(shell.path("b/member/wal"))
+    names = sorted(os.listdir(shell.path("log/of/b")))
+    assert [name.partition(".")[2] for name in names] == ["wal", "seal.tmp", ""]
+    assert shell.backup("--with-v3=false", to="c") == 0
+    assert "v3" not in shell.err
+
+
+def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
+    persistence, _, worker = opened(tmp_path, wal_folder=shell.path("w"))
+    worker.finish(persistence.save(state(), entries(1, 2), None))
+    assert shell.backup() == 1
+    assert shell.err == (
+        f"kvd: wal-dir: {shell.path('d/member/wal')}: No such file or directory; if "
+        "the member uses a separate WAL directory, pass it with --wal-dir\n"
+    ).replace("wal-dir: /", "data-dir: /", 1)
+    assert shell.backup("--wal-dir", shell.path("w")) == 0
+    assert shell.out.splitlines()[1] == "no snapshot"
+    worker.finish(persistence.close())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "lines"),
+    [
+        (
+            [],
+            [
+                "kvd: data-dir: this flag is required (--data-dir DIR)",
+                "kvd: backup-dir: this flag is required (--backup-dir DIR)",
+            ],
+        ),
+        (["--bogus", "x"], ["flag provided but not defined: -bogus"]),
+        (["--data-dir"], ["flag needs an argument: -data-dir"]),
+        (["one"], ["kvd: this command takes only flags, no positional arguments"]),
+    ],
+)
+def test_a_mistake_is_a_line(shell, arguments, lines):
+    assert shell.run(*arguments) == 1
+    assert shell.err.splitlines() == lines
+    assert os.listdir(shell.folder) == []
+
+
+def test_help_tells_every_flag(shell):
+    for flag in ("--help", "-h"):
+        assert shell.run("--data-dir", "x", flag) == 0
+        assert shell.err == ""
+        for name in ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir", "with-v3"):
+            assert f"--{name}" in shell.out
+
+
+def test_what_is_no_member_is_said(shell):
+    assert shell.backup() == 1
+    assert shell.err == (
+        f"kvd: data-dir: {shell.path('d')}: no member data found; expected a member's "
+        "data directory\n"
+    )
+    (shell.folder / "d").write_text("a file")
+    assert shell.backup() == 1
+    assert "identity: Not a directory" in shell.err
+    assert not os.path.exists(shell.path("b"))
+
+
+def test_a_folder_that_is_in_use_is_left_alone(shell, running):
+    os.mkdir(shell.path("b"))
+    (shell.folder / "b" / "precious").write_text("x")
+    assert shell.backup() == 1
+    assert shell.err == (
+        f"kvd: backup-dir: {shell.path('b')}: the directory is not empty; use a "
+        "directory that is empty or does not exist yet\n"
+    )
+    assert os.listdir(shell.path("b")) == ["precious"]
+    os.remove(shell.path("b/precious"))
+    assert shell.backup() == 0
+
+
+def test_a_backup_never_goes_into_what_it_copies_or_through_a_link(shell, running):
+    for place in ("d", "d/member/wal/b", "d/x"):
+        assert shell.backup(to=place) == 1
+        assert "is inside data-dir; choose a directory outside it" in shell.err
+    assert shell.backup("--backup-wal-dir", shell.path("b/wal")) == 1
+    assert "is inside backup-dir" in shell.err
+    os.mkdir(shell.path("elsewhere"))
+    for name in ("b", "b.unfinished"):
+        os.symlink(shell.path("elsewhere"), shell.path(name))
+        assert shell.backup() == 1
+        assert f"{shell.path(name)} is a symbolic link" in shell.err
+        os.remove(shell.path(name))
+    assert os.listdir(shell.path("elsewhere")) == []
+    assert sorted(os.listdir(shell.path("d/member/wal"))) == [f"{0:016x}-{1:016x}.wal"]
+
+
+def test_a_link_among_the_members_files_is_not_followed(shell, running):
+    (name,) = os.listdir(shell.path("d/member/wal"))
+    path = shell.path(f"d/member/wal/{name}")
+    os.rename(path, shell.path("moved"))
+    os.symlink(shell.path("moved"), path)
+    assert shell.backup() == 1
+    assert (
+        shell.err
+        == f"kvd: data-dir: {path}: expected a regular file, found a symbolic link\n"
+    )
+
+
+def test_damage_is_one_line_with_file_and_offset(shell, running):
+    (name,) = os.listdir(shell.path("d/member/wal"))
+    path = shell.path(f"d/member/wal/{name}")
+    with open(path, "r+b") as file:
+        file.seek(130)
+        file.write(b"\xff\xff")
+    assert shell.backup() == 1
+    (line,) = shell.err.splitlines()
+    assert line.startswith(f"kvd: data-dir: {path} at offset 88: corrupt WAL record")
+    assert "back up another member instead, and replace this one" in line
+    assert line.endswith("if no healthy member is left, use kvd salvage")
+    assert sorted(os.listdir(shell.folder)) == ["d"]
+
+
+def test_a_full_disk_leaves_nothing(shell, running, monkeypatch):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fdatasync", full)
+    assert shell.backup() == 1
+    assert shell.err.startswith(
+        f"kvd: backup-dir: {shell.path('b.unfinished')}/member/"
+    )
+    assert shell.err.endswith(": No space left on device\n")
+    monkeypatch.undo()
+    assert sorted(os.listdir(shell.folder)) == ["d"]
+
+
+def test_a_note_about_the_member_is_told(shell, tmp_path, running):
+    (name,) = os.listdir(shell.path("d/member/snap"))
+    path = shell.path(f"d/member/snap/{name}")
+    with open(path, "r+b") as file:
+        file.seek(500)
+        file.write(b"!")
+    assert shell.backup() == 0
+    assert f"kvd: {path}: checksum mismatch" in shell.err
+    assert "6 log entries" in shell.out
+
+
+def test_sigterm_removes_what_is_unfinished(shell, running):
+    before = signal.getsignal(signal.SIGTERM)
+    disk = RealDisk()
+
+    def terminated(path):
+        os.kill(os.getpid(), signal.SIGTERM)
+        RealDisk.sync_folder(disk, path)
+
+    disk.sync_folder = terminated
+    status = shell.run(
+        "--data-dir", shell.path("d"), "--backup-dir", shell.path("b"), disk=disk
+    )
+    assert status == 1
+    assert shell.err == "kvd: interrupted; the partial backup was removed\n"
+    assert sorted(os.listdir(shell.folder)) == ["d"]
+    assert signal.getsignal(signal.SIGTERM) is before
+
+
+def test_an_error_of_neither_folder_is_told_as_it_is():
+    folders = {"data-dir": "/d", "backup-dir": "/b"}
+    error = backup.StorageError("odd", path="/elsewhere")
+    assert backup.explain(error, folders) == "/elsewhere: odd"
+    assert backup.explain(backup.StorageError("odd"), folders) == "odd"
+
+
+def test_the_command_has_it(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["kvd", "backup", "--help"])
+    with pytest.raises(SystemExit) as ended:
+        command.main()
+    assert ended.value.code == 0
+    assert "kvd backup [flags]" in capsys.readouterr().out
+
+
+def test_the_module_is_a_program():
+    done = subprocess.run(
+        [sys.executable, "-m", "kvd.cli.backup"], capture_output=True, check=False
+    )
+    assert done.returncode == 1
+    assert done.stderr.startswith(b"kvd: data-dir: this flag is required")
+
+
+def test_dated_backups_are_kept_up_to_a_number(shell, running):
+    """As a timer makes them: all but the newest go, once the new one is whole."""
+    os.makedirs(shell.path("b/mine"))
+    for day in range(4):
+        status = shell.backup("--keep", "2", now=lambda day=day: 86_400.0 * day)
+        assert status == 0, shell.err
+    assert sorted(os.listdir(shell.path("b"))) == [
+        "19700103T000000Z",
+        "19700104T000000Z",
+        "mine",
+    ]
+    assert f"removed {shell.path('b/19700102T000000Z')}\n" in shell.err
+    assert f" in {shell.path('b/19700104T000000Z')}\n" in shell.out
+    # One that fails removes none.
+    assert shell.backup("--keep=1", data="nothing") == 1
+    assert len(os.listdir(shell.path("b"))) == 3
+
+
+def test_backups_of_a_clock_that_was_ahead_are_the_first_to_go(shell, running):
+    for day in (365, 366, 1, 2, 3):
+        assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
+    assert sorted(os.listdir(shell.path("b"))) == [
+        "19700103T000000Z",
+        "19700104T000000Z",
+    ]
+
+
+def test_what_a_killed_backup_has_left_goes_with_the_old_ones(shell, running):
+    for killed in ("19700102T000000Z.unfinished", "19700109T000000Z.unfinished"):
+        os.makedirs(shell.path(f"b/{killed}"))
+    for day in (2, 3, 4):
+        assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
+    assert sorted(os.listdir(shell.path("b"))) == [
+        "19700104T000000Z",
+        "19700105T000000Z",
+        "19700109T000000Z.unfinished",  # another one may be at work
+    ]
+
+
+@pytest.mark.parametrize("keep", ["-1", "many", "", "9" * 30])
+def test_a_number_of_backups_to_keep_is_a_number(shell, keep):
+    assert shell.backup(f"--keep={keep}") == 1
+    assert "keep: " in shell.err
+    assert not os.path.exists(shell.path("b"))
+
+
+def test_dated_backups_have_no_log_folder_of_their_own(shell, running):
+    assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
+    assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"

@@ -1,0 +1,418 @@
+"""``kvd restore``: a data folder out of a snapshot for etcd's tools."""
+
+import fcntl
+import hashlib
+import io
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+
+from kvd.cli import command, restore
+from kvd.cli.kvctl.streams import Streams
+from kvd.errors import StorageError
+from kvd.replica.storage.contents import read_contents
+from kvd.replica.storage.data_dir import StorageSettings
+from kvd.replica.storage.disk import RealDisk
+from kvd.store.bbolt import bolt_file
+from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.store.bbolt.bolt_reader import BoltReader
+from kvd.store.bbolt.restoring import REVISION_MAX, history_of
+from kvd.store.bbolt.saving import database_of
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.state_machine import at_once
+from tests.store.mvcc.conftest import Subject, finished
+
+
+def database(subject):
+    file = database_of(subject.v3, ClusterMachine(), index=7, term=2)
+    finished(file.measure())
+    return b"".join(file.pages())
+
+
+def filled():
+    """A store with a past, leases and users."""
+    subject = Subject()
+    subject.grant(-7, 60)
+    for round_ in range(3):
+        for number in range(40):
+            subject.put(
+                b"%02d" % number, b"%d" % round_ * number, lease=-7 * (number < 2)
+            )
+        puts = [
+            pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"z", b"b")
+        ]
+        subject.txn(success=puts)
+        subject.delete(b"%02d" % round_, b"1")
+    subject.ask(user_add=pb.AuthUserAddRequest(name="ann", hashedPassword="$2a$"))
+    subject.ask(user_add=pb.AuthUserAddRequest(name="nop"))
+    subject.ask(role_add=pb.AuthRoleAddRequest(name="web"))
+    permission = pb.Permission(key=b"a", range_end=b"b", permType=2)
+    grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
+    subject.ask(role_grant_permission=grant)
+    subject.ask(user_grant_role=pb.AuthUserGrantRoleRequest(user="ann", role="web"))
+    return subject
+
+
+def restored(data, **options):
+    other = Subject()
+    at_once(
+        other.v3.restoring(version=1, chunks=history_of(BoltReader(data), **options))
+    )()
+    return other
+
+
+def everything(subject, revision=0):
+    return subject.range(b"\0", b"\0", revision=revision)[0]
+
+
+@pytest.mark.parametrize("compacted", [0, 2, 42, 43, 60, 127])
+def test_a_store_comes_back_with_its_past(compacted):
+    subject = filled()
+    if compacted:
+        subject.compact(compacted)
+    other = restored(database(subject))
+    own = subject.v3
+    assert (other.v3.revision, other.v3.compacted_revision) == (own.revision, compacted)
+    for revision in range(max(compacted, 1), own.revision + 1):
+        assert everything(other, revision) == everything(subject, revision)
+        assert finished(other.v3.hash_kv(revision)) == finished(own.hash_kv(revision))
+    (lease,) = other.v3.leases.values()
+    assert (lease.ttl, len(lease.keys)) == (60, len(own.leases[-7].keys))
+    accounts = other.v3.accounts
+    assert accounts.revision == own.accounts.revision + 1
+    assert accounts.roles == own.accounts.roles
+    assert {name: user.roles for name, user in accounts.users.items()} == {
+        "ann": ("web",),
+        "nop": (),
+    }
+    assert not accounts.users["nop"].password_hash
+
+
+def test_an_empty_store_is_one():
+    other = restored(database(Subject()))
+    assert (other.v3.revision, everything(other)) == (1, [])
+    other.put(b"a")
+
+
+def test_skipped_revisions_count_as_compacted():
+    subject = filled()
+    other = restored(database(subject), bump=1000)
+    revision = subject.v3.revision + 1000
+    assert (other.v3.revision, other.v3.compacted_revision) == (revision, revision)
+    assert everything(other) == everything(subject)
+    assert other.put(b"new").revision == revision + 1
+
+
+def test_no_store_begins_near_the_end_of_all_revisions():
+    """Each later write would end its member, and each start after it."""
+    data = database(filled())
+    last = REVISION_MAX - filled().v3.revision
+    assert restored(data, bump=last).put(b"new").revision == REVISION_MAX + 1
+    with pytest.raises(StorageError, match="too high to allow further writes"):
+        restored(data, bump=last + 1)
+    raised = {(REVISION_MAX + 1).to_bytes(8, "big") + b"_" + bytes(8): b""}
+    with pytest.raises(StorageError, match="too high to allow further writes"):
+        restored(written(key=raised))
+
+
+def written(**buckets):
+    file = BoltFile(
+        {
+            name.encode(): lambda items=items: iter([sorted(items.items())])
+            for name, items in buckets.items()
+        }
+    )
+    finished(file.measure())
+    return b"".join(file.pages())
+
+
+def puts(*revisions, lease=0):
+    """The first put of a key in each of some revisions, by the names that etcd has for them."""
+    return {
+        revision.to_bytes(8, "big") + b"_" + bytes(8): pb.KeyValue(
+            key=b"%d" % revision,
+            create_revision=revision,
+            mod_revision=revision,
+            version=1,
+            lease=lease,
+        ).SerializeToString()
+        for revision in revisions
+    }
+
+
+def compaction(revision):
+    return {b"scheduledCompactRev": revision.to_bytes(8, "big") + b"_" + bytes(8)}
+
+
+def test_revisions_are_missing_only_where_they_were_compacted():
+    """Others were in a part of the file that is damaged."""
+    items = puts(2, 3, 700, 701)
+    other = restored(written(key=items, meta=compaction(699)))
+    assert (other.v3.revision, other.v3.compacted_revision) == (701, 699)
+    assert [kv.key for kv in everything(other)] == [b"2", b"3", b"700", b"701"]
+    for compacted, first in ((0, 4), (698, 699)):
+        with pytest.raises(StorageError, match=f"revisions {first} to 699"):
+            restored(written(key=items, meta=compaction(compacted)))
+
+
+def test_the_mark_of_a_raised_revision_is_no_key():
+    """``etcdutl snapshot restore --bump-revision`` leaves one, without a value."""
+    items = puts(2, 3) | {(900).to_bytes(8, "big") + b"_" + bytes(8): b""}
+    other = restored(written(key=items))
+    assert (other.v3.revision, other.v3.compacted_revision) == (900, 900)
+    assert [kv.key for kv in everything(other)] == [b"2", b"3"]
+    assert other.put(b"new").revision == 901
+
+
+@pytest.mark.parametrize("compacted", [0, 2])
+def test_a_lease_that_is_not_there_keeps_no_key(compacted):
+    """Or members would disagree on its keys once it was granted again."""
+    other = restored(written(key=puts(2, 3, lease=7), meta=compaction(compacted)))
+    assert [kv.lease for kv in everything(other)] == [0, 0]
+    other.grant(7, 60)
+    other.revoke(7)
+    assert len(everything(other)) == 2
+
+
+@pytest.mark.parametrize("puts_last", [True, False])
+def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
+    """etcd lets a transaction delete everything from a key on, and put the key."""
+    put, deletion = b"_" + bytes(8), b"_" + bytes(7) + b"\1t"
+    if puts_last:
+        put, deletion = b"_" + bytes(7) + b"\1", b"_" + bytes(8) + b"t"
+    third = (3).to_bytes(8, "big")
+    again = pb.KeyValue(key=b"2", create_revision=3, mod_revision=3, version=1)
+    items = puts(2, 4) | {
+        third + put: again.SerializeToString(),
+        third + deletion: pb.KeyValue(key=b"2").SerializeToString(),
+    }
+    other = restored(written(key=items))
+    assert (other.v3.revision, other.v3.compacted_revision) == (4, 3)
+    assert [kv.key for kv in everything(other, 3)] == [b"2"] * puts_last
+    section = other.v3.snapshot()
+    at_once(Subject().v3.restoring(version=section.version, chunks=section.chunks))()
+
+
+def test_proofs_of_a_name_end_with_a_restore():
+    """Also where a store has users, and never had an auth revision."""
+    user = pb.User(name=b"ann", password=b"$2a$").SerializeToString()
+    other = restored(written(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user}))
+    accounts = other.v3.accounts
+    assert not accounts.is_current(Principal("ann", 1))
+    assert accounts.is_current(Principal("ann", accounts.revision))
+    section = other.v3.snapshot()
+    again = Subject()
+    at_once(again.v3.restoring(version=section.version, chunks=section.chunks))()
+    assert again.v3.accounts.enabled
+    assert list(again.v3.accounts.users) == ["ann"]
+
+
+DATA = database(filled())
+
+
+@settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow])
+@given(
+    st.lists(st.tuples(st.integers(0, len(DATA) - 1), st.integers(0, 255)), max_size=5),
+    st.integers(0, len(DATA)),
+)
+@example([], 100)
+@example([(3 * 4096 + 8, 1)], len(DATA))
+def test_a_damaged_database_is_refused_or_read(changes, size):
+    damaged = bytearray(DATA[:size])
+    for at, byte in changes:
+        if at < size:
+            damaged[at] = byte
+    with suppress(StorageError):
+        restored(bytes(damaged))
+
+
+def test_a_page_that_is_below_itself_ends():
+    file = BoltFile(
+        {b"key": lambda: iter([[(b"%05d" % each, b"v") for each in range(999)]])}
+    )
+    finished(file.measure())
+    data = bytearray(b"".join(file.pages()))
+    top = len(data) // 4096 - 1
+    at = top * 4096
+    assert data[at + 8] == 1, "the last page is a branch"
+    leaf = data[at + 24 : at + 32]
+    data[at + 24 : at + 32] = top.to_bytes(8, "little")
+    with pytest.raises(StorageError):
+        list(BoltReader(bytes(data)).items(b"key"))
+    data[at + 24 : at + 32] = leaf
+    begin = int.from_bytes(leaf, "little") * 4096
+    data[begin] ^= 1
+    with pytest.raises(StorageError, match="wrong page ID"):
+        list(BoltReader(bytes(data)).items(b"key"))
+
+
+def test_pages_that_are_below_several_others_end():
+    file = BoltFile({b"key": lambda: iter([])})
+    finished(file.measure())
+    leaf = file._tops[b"key"]
+    top = file._tops[b"key"] = leaf + 40  # each leads to the one before it, twice
+    branches = (
+        bolt_file._branch(number, [(b"", number - 1)] * 2)
+        for number in range(leaf + 1, top + 1)
+    )
+    data = b"".join((*file.pages(), *branches))
+    with pytest.raises(StorageError, match="referenced more than once"):
+        list(BoltReader(data).items(b"key"))
+
+
+def test_items_that_share_their_bytes_are_damage():
+    data = bytearray(written(key={b"%04d" % each: b"" for each in range(99)}))
+    end = data.index(b"0000")
+    for at in range(end - 99 * 16, end, 16):
+        data[at + 12 : at + 16] = (end // 2).to_bytes(4, "little")  # bytes of a value
+    with pytest.raises(StorageError, match="items overlap"):
+        list(BoltReader(bytes(data) + bytes(end)).items(b"key"))
+
+
+def test_names_out_of_order_are_damage():
+    data = bytearray(written(key={b"first": b"", b"later": b""}))
+    at = data.index(b"first")
+    data[at : at + 5] = b"other"
+    with pytest.raises(StorageError, match="out of order"):
+        list(BoltReader(bytes(data)).items(b"key"))
+
+
+# -- the command ------------------------------------------------------------------------------
+
+
+class Shell:
+    def __init__(self, folder):
+        self.folder = folder
+        self.file = folder / "s.db"
+        self.file.write_bytes(DATA + hashlib.sha256(DATA).digest())
+
+    def run(self, *arguments):
+        out, err = io.StringIO(), io.StringIO()
+        status = restore.main([*map(str, arguments)], Streams(io.BytesIO(), out, err))
+        self.out, self.err = out.getvalue(), err.getvalue()
+        return status
+
+
+@pytest.fixture
+def shell(tmp_path):
+    return Shell(tmp_path)
+
+
+def test_a_folder_is_made_with_which_a_member_starts(shell):
+    target = shell.folder / "k"
+    assert shell.run(shell.file, "--data-dir", target) == 0
+    assert shell.out == (
+        "revision 127, 34 keys, 1 leases, 2 users\n"
+        f"start it with: kvd --force-new-cluster --data-dir {target}\n"
+    )
+    settings_ = StorageSettings(data_folder=str(target))
+    contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
+    assert contents.backup_of is not None
+    assert contents.snapshot.meta.index == 1
+    contents.close()
+    assert shell.run(shell.file, "--data-dir", target) == 1
+    assert shell.err == f"kvd: {target}: the directory is not empty\n"
+
+
+def test_the_database_of_an_etcd_that_does_not_run_is_taken(shell):
+    shell.file.write_bytes(DATA)
+    assert shell.run("--data-dir", shell.folder / "k", shell.file) == 0
+    assert (
+        shell.run(shell.file, "--bump-revision=5", f"--data-dir={shell.folder}/l") == 0
+    )
+    assert shell.out.startswith("revision 132, ")
+
+
+def test_the_database_of_an_etcd_that_runs_is_refused(shell):
+    with shell.file.open("rb") as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert shell.err.endswith(
+        "the database is in use by a running etcd; take a snapshot with etcdctl "
+        "snapshot save\n"
+    )
+
+
+@pytest.mark.parametrize(
+    ("arguments", "line"),
+    [
+        ((), "kvd: expected exactly one snapshot"),
+        (("a", "b", "--data-dir", "c"), "kvd: expected exactly one snapshot"),
+        (("a",), "kvd: data-dir: this flag is required (--data-dir DIR)"),
+        (
+            ("a", "--data-dir", "b", "--bump-revision", "-1"),
+            "kvd: bump-revision: the number of revisions is",
+        ),
+        (
+            ("a", "--data-dir", "b", "--skip-hash-check=maybe"),
+            'invalid value "maybe" for flag -skip-hash-check',
+        ),
+        (("a", "--data"), "flag provided but not defined: -data"),
+        (("--data-dir",), "flag needs an argument: -data-dir"),
+        (
+            ("a", "--data-dir", "/proc"),
+            "kvd: data-dir: /proc is a mount point",
+        ),
+        (("/nowhere", "--data-dir", "b"), "kvd: /nowhere: No such file or directory"),
+        (
+            (__file__, "--data-dir", "b"),
+            f"kvd: {__file__}: the file is not an etcd database",
+        ),
+    ],
+)
+def test_a_mistake_is_a_line(shell, arguments, line):
+    assert shell.run(*arguments) == 1
+    assert shell.err.startswith(line)
+    assert shell.err.count("\n") == 1
+
+
+def test_a_file_that_was_cut_or_changed_is_refused(shell):
+    data = bytearray(shell.file.read_bytes())
+    data[5000] ^= 1
+    shell.file.write_bytes(data)
+    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert (
+        shell.err
+        == f"kvd: {shell.file}: the snapshot's checksum does not match its contents\n"
+    )
+    asked = (shell.file, "--data-dir", shell.folder / "k")
+    assert shell.run("--skip-hash-check=false", *asked) == 1
+    assert shell.run("--skip-hash-check", "--mark-compacted", *asked) == 0
+    shell.file.write_bytes(data[:-1])
+    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert (
+        shell.err
+        == f"kvd: {shell.file}: the file is truncated or is not an etcd snapshot\n"
+    )
+    shell.file.write_bytes(b"")
+    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert shell.err == f"kvd: {shell.file}: the snapshot file is empty\n"
+
+
+def test_help_is_printed(shell):
+    assert shell.run("--help") == 0
+    assert "--bump-revision number" in shell.out
+
+
+def test_the_command_has_it(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["kvd", "restore", "--help"])
+    monkeypatch.setattr(command, "_end_by_signal", lambda status: None)
+    with pytest.raises(SystemExit) as ended:
+        command.main()
+    assert ended.value.code == 0
+    assert "kvd restore [flags] <snapshot>" in capsys.readouterr().out
+
+
+def test_the_module_is_a_program():
+    done = subprocess.run(
+        [sys.executable, "-m", "kvd.cli.restore", "--help"],
+        capture_output=True,
+        check=True,
+    )
+    assert b"kvd restore [flags] <snapshot>" in done.stdout

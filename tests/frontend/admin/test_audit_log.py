@@ -1,0 +1,297 @@
+"""The file of the audit log, on disks that are full, slow and renamed."""
+
+import errno
+import json
+import os
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from kvd.errors import ConfigError
+from kvd.frontend.admin.audit_log import (
+    CLIENT_CHARACTERS_MAX,
+    CLIENTS_MIN,
+    CLOSE_SECONDS,
+    ERROR_BYTES_MAX,
+    ERROR_BYTES_PER_SECOND,
+    ERROR_CLIENTS_MAX,
+    LINE_BYTES_MAX,
+    RETRY_SECONDS,
+    SUMMARY_SECONDS,
+    TEXT_MAX,
+    WRITE_SECONDS,
+    AuditLog,
+    names,
+    quoted,
+)
+from tests.audit_lines import AuditLines, Worker
+
+
+@pytest.fixture
+def lines(tmp_path):
+    return AuditLines(tmp_path, waiting_bytes_max=1000)
+
+
+def audit_log(output):
+    return AuditLog(output, worker=Worker(), clock=Clock(), wall_time_ns=lambda: 0)
+
+
+def write(lines, what):
+    lines.log.write(f'"what":{quoted(what)}', "ann", "::1", "ok")
+
+
+def written(lines):
+    return [each["what"] for each in lines.take()]
+
+
+def test_no_request_makes_a_line_longer_than_it_may_be(lines):
+    worst = "\x00" * 10_000
+    assert json.loads(quoted(worst)) == worst[:TEXT_MAX] + "..."
+    assert (
+        json.loads(quoted(b"\xff" * 10_000)) == ("\\xff" * TEXT_MAX)[:TEXT_MAX] + "..."
+    )
+    wide = AuditLines(lines.path.parent)
+    both = names("put", [worst] * 1000) + names("deleted", [worst] * 1000)
+    wide.log.write(f'"what":{quoted(worst)}{both}', worst, worst, "unknown")
+    (line,) = wide.text.encode().splitlines()
+    assert 30_000 < len(line) < LINE_BYTES_MAX
+    assert len(json.loads(line)["put"]) == 2
+
+
+def test_names_say_that_there_are_more():
+    shown = json.loads(f"{{{names('put', [b'key'] * 10_000)[1:]}}}")
+    assert 1000 < len(shown["put"]) < 10_000
+    assert shown["more"] is True
+    assert not names("put", [])
+
+
+def test_bytes_that_are_no_text_are_shown_as_such(lines):
+    write(lines, "/a\udcff")
+    assert lines.text.endswith(
+        '"what":"/a\\udcff","user":"ann","address":"::1","result":"ok"}\n'
+    )
+
+
+@pytest.mark.parametrize("sign", "\n\x85\u2028\x9b\u202e")
+def test_no_key_ends_a_line_or_commands_the_readers_terminal(lines, sign):
+    key = f"é{sign}forged"
+    write(lines, key)
+    assert sign not in lines.text[:-1]
+    assert "é" in lines.text
+    assert written(lines) == [key]
+
+
+def test_a_hanging_disk_costs_lines_and_no_request(lines, log_lines):
+    lines.worker.hangs = True
+    write(lines, "0")
+    lines.take()
+    for number in range(1, 20):
+        write(lines, str(number))
+    assert lines.log.lost == 13
+    assert [each.split()[0] for each in log_lines] == ["error"]
+    lines.worker.go_on()
+    assert written(lines) == [str(number) for number in range(7)]
+    assert log_lines[1].endswith("13 lines have been lost since startup")
+    write(lines, "later")
+    assert written(lines) == ["later"]
+
+
+def test_a_full_disk_gets_whole_lines_once_it_has_room(lines, log_lines, monkeypatch):
+    write(lines, "0")
+    assert written(lines) == ["0"]
+    write(lines, "1")
+    real = os.write
+
+    def full(descriptor, data):
+        if len(data) < 80:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return real(descriptor, data[:30])
+
+    monkeypatch.setattr(os, "write", full)
+    assert written(lines) == []
+    write(lines, "2")
+    monkeypatch.undo()
+    lines.clock.advance(RETRY_SECONDS)
+    assert written(lines) == ["1", "2"]
+    assert lines.log.lost == 0
+    assert "No space left on device" in log_lines[0]
+
+
+def test_a_stream_that_takes_a_part_gets_the_rest_later(monkeypatch, log_lines):
+    log, taken = audit_log("stdout"), []
+
+    def slow(_descriptor, data):
+        if len(taken) % 3 == 2:
+            taken.append(b"")
+            raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
+        taken.append(bytes(data[:100]))
+        return len(taken[-1])
+
+    monkeypatch.setattr(os, "write", slow)
+    for number in range(20):
+        log.write(f'"what":{number}', "", "", "ok")
+    log._clock.pump([RETRY_SECONDS] * 20)
+    lines = b"".join(taken).splitlines()
+    assert [json.loads(line)["what"] for line in lines] == list(range(20))
+    assert "temporarily unavailable" in log_lines[0]
+
+
+def test_logrotate_may_rename_the_file(lines, log_lines):
+    write(lines, "1")
+    assert written(lines) == ["1"]
+    os.rename(lines.path, f"{lines.path}.1")
+    write(lines, "2")
+    lines.log.reopen()
+    assert '"what":"2"' in lines.text
+    os.unlink(lines.path)
+    os.mkdir(lines.path)
+    lines.log.reopen()
+    assert "cannot reopen" in log_lines[0]
+
+
+def test_a_file_that_cannot_be_written_is_a_bad_option(tmp_path):
+    with pytest.raises(ConfigError, match=r"^audit-log: cannot write to .*: Is a dir"):
+        audit_log(str(tmp_path)).open()
+
+
+def test_a_stream_of_the_process_is_an_output_too(capfd):
+    log = audit_log("stderr")
+    log.open()
+    log.reopen()
+    log.write('"what":"1"', "", "", "ok")
+    Deferred.fromCoroutine(log.close())
+    assert json.loads(capfd.readouterr().err)["what"] == "1"
+
+
+def test_a_member_that_stops_writes_the_last_lines_unless_the_disk_hangs(lines):
+    write(lines, "1")
+    lines.worker.hangs = True
+    lines.clock.advance(WRITE_SECONDS)
+    write(lines, "2")
+    closing = Deferred.fromCoroutine(lines.log.close())
+    lines.clock.advance(CLOSE_SECONDS / 2)
+    assert not closing.called
+    lines.clock.advance(CLOSE_SECONDS / 2)
+    assert closing.called
+    lines.worker.go_on()
+    assert written(lines) == ["1", "2"]
+    assert not lines.clock.getDelayedCalls()
+
+
+def test_the_clients_behind_the_last_revisions_are_remembered(lines):
+    log = lines.log
+    for revision in range(1, 2 * CLIENTS_MIN + 2):
+        log.remember(revision, "ann", "::1")
+    assert log.client_of(CLIENTS_MIN) == ""
+    assert log.client_of(CLIENTS_MIN + 1) == log.client_of(revision) == "ann from ::1"
+    log.remember(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
+    assert log.client_of(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
+
+
+def reject(lines, count, address="::2", result="refused"):
+    for _ in range(count):
+        lines.log.write(f'"what":{quoted("x" * 900)}', "", address, result)
+
+
+def requests_in(records):
+    return sum(record.get("count", 1) for record in records)
+
+
+@pytest.mark.parametrize("result", ["refused", "failed", "unknown"])
+def test_a_flood_of_errors_is_summarized_and_displaces_no_change(lines, result):
+    reject(lines, 5000, result=result)
+    write(lines, "change")
+    reject(lines, 1, "::3", result)
+    lines.clock.advance(SUMMARY_SECONDS)
+    *flood, change, other_client, summary = lines.take()
+    assert (change["what"], other_client["address"]) == ("change", "::3")
+    assert summary == {
+        "what": "suppressed",
+        "count": 5000 - len(flood),
+        "user": "",
+        "address": "::2",
+        "result": result,
+    }
+    assert len(lines.text) < 2 * ERROR_BYTES_PER_SECOND
+    assert lines.log.lost == 0
+    reject(lines, 1, result=result)
+    assert written(lines) == ["x" * 900]
+
+
+def test_errors_from_many_addresses_share_a_limit(lines):
+    for number in range(5000):
+        reject(lines, 1, f"::{number}")
+    lines.clock.advance(SUMMARY_SECONDS)
+    records = lines.take()
+    assert len(records) < 2 * ERROR_CLIENTS_MAX
+    assert requests_in(records) == 5000
+
+
+def test_errors_are_only_counted_while_the_disk_hangs(lines):
+    lines.worker.hangs = True
+    for _ in range(10):
+        for number in range(50):
+            reject(lines, 10, f"::{number}")
+        lines.clock.advance(SUMMARY_SECONDS)
+    write(lines, "change")
+    lines.worker.go_on()
+    lines.clock.pump([SUMMARY_SECONDS] * 2)
+    records = lines.take()
+    assert requests_in(records) == 5001
+    assert "change" in [record["what"] for record in records]
+    assert len(lines.text) < 1.1 * ERROR_BYTES_MAX
+
+
+def test_a_burst_of_changes_is_written_without_the_usual_delay(tmp_path):
+    lines = AuditLines(tmp_path, waiting_bytes_max=2 << 20)
+    for _ in range(40):
+        for _ in range(100):
+            write(lines, "x" * 900)
+        lines.clock.advance(0)
+    assert len(lines.take()) == 4000
+
+
+def write_large_change(lines, count, size=1):
+    facts = (f'"what":"{number}"' for number in range(count))
+    lines.log.write_remaining(facts, size, "ann", "::1")
+
+
+def test_a_change_larger_than_the_buffer_is_complete_and_displaces_no_other(lines):
+    write_large_change(lines, 50)
+    write(lines, "other")
+    lines.clock.pump([WRITE_SECONDS] * 50)
+    found = written(lines)
+    found.remove("other")
+    assert found == [str(number) for number in range(50)]
+
+
+def test_a_large_change_is_written_over_several_reactor_iterations(tmp_path):
+    lines, made = AuditLines(tmp_path), []
+
+    def slow_lines():
+        for number in range(100):
+            lines.clock.rightNow += 0.001
+            made.append(number)
+            yield f'"what":"{number}"'
+
+    lines.log.write_remaining(slow_lines(), 1, "ann", "::1")
+    assert len(made) < 10
+    lines.clock.advance(0)
+    assert len(lines.take()) == 100
+
+
+def test_large_changes_take_bounded_memory_while_the_disk_hangs(lines, log_lines):
+    lines.worker.hangs = True
+    for _ in range(3):
+        write_large_change(lines, 50, size=100 << 20)
+    assert lines.log.lost == 1
+    assert len(log_lines) == 1
+
+
+def test_closing_writes_the_summaries_and_the_rest_of_large_changes(lines):
+    reject(lines, 100)
+    write_large_change(lines, 50)
+    Deferred.fromCoroutine(lines.log.close())
+    assert not lines.clock.getDelayedCalls()
+    assert requests_in(lines.take()) == 150

@@ -1,0 +1,158 @@
+"""Figures of a member from its answers, of kvd and of etcd."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.cli.kvctl.errors import BadAnswer
+from kvd.cli.kvctl.member_survey import FoundCluster
+from kvd.frontend.checks.member_figures import metrics_of, unreachable
+from tests.cli.kvctl.looks import member, said, survey
+
+URL = "http://m1"
+METRICS = b"""\
+# HELP etcd_http_received_total Counter
+# TYPE etcd_http_received_total counter
+etcd_http_received_total{method="GET"} 5
+etcd_http_received_total{method="PUT"} 7
+# TYPE kvd_version gauge
+kvd_version{version="1.0.0"} 1.0
+# TYPE kvd_follower_lag_entries gauge
+kvd_follower_lag_entries{To="b"} 4
+# TYPE process_resident_memory_bytes gauge
+process_resident_memory_bytes 6.9e+07
+"""
+ANSWERS = {
+    (URL, "/health"): said({"health": "true"}),
+    (URL, "/debug/vars"): said(
+        {
+            "raft.status": {
+                "id": "a1",
+                "term": 2,
+                "lead": "a1",
+                "raftState": "StateLeader",
+                "commit": 12,
+                "applied": 11,
+                "progress": {"b": {"match": 10}, "a1": {"match": 12}, "c": 1},
+            }
+        }
+    ),
+    (URL, "/metrics"): said(METRICS),
+    (URL, "/version"): said({"etcdserver": "3.4.23", "etcdcluster": "3.4.0"}),
+    (URL, "/v2/members"): said({"members": []}, **{"x-etcd-cluster-id": "cafe"}),
+}
+
+
+def observed(changes=None, without=()):
+    answers = {**ANSWERS, **{(URL, target): a for target, a in (changes or {}).items()}}
+    for target in without:
+        del answers[URL, target]
+    who = member("m1")
+    found = FoundCluster([who], {who.member_id: URL}, {})
+    (seen,) = survey(answers).observe(found)
+    return seen
+
+
+def test_a_member_that_tells_all_is_seen_whole():
+    seen = observed()
+    assert (seen.healthy, seen.state, seen.leader) == (True, "leader", "a1")
+    assert (seen.term, seen.commit, seen.applied) == (2, 12, 11)
+    assert seen.lags == {"b": 2, "a1": 0}
+    assert (seen.version, seen.own_version, seen.cluster_id) == (
+        "3.4.23",
+        "1.0.0",
+        "cafe",
+    )
+    assert (seen.endpoint, seen.trouble, seen.at_seconds) == (URL, "", 7.0)
+    assert seen.answers
+
+
+def test_metrics_are_found_by_name_and_labels():
+    seen = observed()
+    assert seen.metric("etcd_http_received_total", method="PUT") == 7
+    assert seen.total("etcd_http_received_total", method=("GET", "PUT", "POST")) == 12
+    assert seen.total("etcd_http_received_total", method=("POST",)) == 0
+    assert seen.labelled("kvd_follower_lag_entries", "To") == {"b": 4}
+    assert seen.whole("process_resident_memory_bytes") == 69_000_000
+    assert seen.whole("kvd_store_index") is None
+
+
+def test_without_metrics_there_are_no_sums():
+    seen = observed({"/metrics": said(b"", 404)})
+    assert seen.total("etcd_http_received_total", method=("GET",)) is None
+    assert seen.trouble == "http://m1/metrics returned HTTP status 404"
+    assert seen.answers
+    assert seen.version == "3.4.23"
+
+
+def test_a_member_without_any_answer_does_not_answer():
+    seen = observed(without=[target for _, target in ANSWERS])
+    assert not seen.answers
+    assert seen.trouble == "http://m1/health: connection refused"
+
+
+@pytest.mark.parametrize(
+    ("answer", "healthy"),
+    [
+        (said({"health": "true"}), True),
+        (said(b'{"health": "true"}'), True),
+        (said({"health": True}), True),
+        (said(b'{"health":"false"}\n', 503), False),
+        (said(b"", 503), False),
+        (said([]), False),
+    ],
+)
+def test_health_is_what_any_version_of_etcd_calls_so(answer, healthy):
+    assert observed({"/health": answer}).healthy is healthy
+
+
+@pytest.mark.parametrize("otherwise", [True, False])
+def test_a_full_v3_store_does_not_hide_the_rest_of_the_health(otherwise):
+    full = {"health": "false", "reason": "ALARM NOSPACE"}
+    rest = said({"health": str(otherwise).lower()}, 200 if otherwise else 503)
+    seen = observed({"/health": said(full, 503), "/health?exclude=NOSPACE": rest})
+    assert (seen.healthy, seen.store_is_full) == (otherwise, True)
+    assert not observed().store_is_full
+
+
+def test_what_a_member_does_not_tell_is_none():
+    seen = observed({"/debug/vars": said({}), "/health": said(b"", 404)})
+    assert (seen.healthy, seen.state, seen.leader, seen.term) == (None,) * 4
+    assert seen.lags == {}
+
+
+def test_no_leader_is_told_from_an_unknown_leader():
+    status = {"raft.status": {"lead": "0", "raftState": "StateCandidate", "term": "x"}}
+    seen = observed({"/debug/vars": said(status)})
+    assert (seen.leader, seen.state, seen.term) == ("", "candidate", None)
+
+
+@pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
+def test_an_answer_of_something_else_is_trouble(body):
+    assert "JSON" in observed({"/version": said(body)}).trouble
+
+
+def test_text_that_is_no_metrics_is_none():
+    assert metrics_of("<html>{") == {}
+
+
+def test_an_endpoint_says_which_member_it_is():
+    assert survey(ANSWERS)._identified(URL) == "a1"
+    for other in (said({}), said({"raft.status": {"id": 5}}), said(b"", 500)):
+        answers = {(URL, "/debug/vars"): other}
+        with pytest.raises(BadAnswer):
+            survey(answers)._identified(URL)
+
+
+@pytest.mark.parametrize(
+    ("who", "trouble"),
+    [
+        (member("m1"), "refused; timed out"),
+        (member("", member_id="a"), "the member has not been started yet"),
+        (member("m1", client_urls=()), "the member has not published any client URLs"),
+    ],
+)
+def test_why_a_member_cannot_be_asked_is_told(who, trouble):
+    seen = unreachable(who, ["refused", "timed out"], at_seconds=1.0)
+    assert (seen.trouble, seen.answers) == (trouble, False)
+    assert unreachable(member("m1"), [], at_seconds=0).trouble == "no response"

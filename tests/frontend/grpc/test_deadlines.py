@@ -1,0 +1,96 @@
+"""Deadlines of many calls with few timers."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from twisted.internet.task import Clock
+
+from kvd.frontend.grpc.deadlines import ENDED_MAX, TICK_SECONDS, Deadlines
+
+
+class Call:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.expired_at: float | None = None
+
+    def expire(self) -> None:
+        assert self.expired_at is None
+        self.expired_at = self._clock.seconds()
+
+
+def move(clock: Clock, seconds: float) -> None:
+    """Let time pass, from one timer to the next."""
+    end = clock.seconds() + seconds
+    while clock.calls and clock.calls[0].getTime() <= end:
+        clock.advance(max(clock.calls[0].getTime() - clock.seconds(), 0))
+    clock.advance(max(end - clock.seconds(), 0))
+
+
+@settings(max_examples=60, deadline=None)
+@given(
+    st.lists(st.tuples(st.floats(0, 3), st.floats(0, 9000), st.booleans()), max_size=20)
+)
+def test_each_call_ends_in_its_time_unless_it_was_removed(calls):
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    made = []
+    for pause, seconds, is_removed in calls:
+        move(clock, pause)
+        call = Call(clock)
+        deadlines.add(call, seconds)
+        if is_removed:
+            deadlines.remove(call)
+        else:
+            made.append((call, clock.seconds() + seconds))
+        assert len(clock.getDelayedCalls()) <= 1
+    move(clock, 9001)
+    assert not clock.calls
+    for call, deadline in made:
+        assert deadline <= call.expired_at <= deadline + TICK_SECONDS + 0.001
+
+
+def test_calls_that_were_answered_do_not_wake_the_process_one_by_one():
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    for seconds in range(1, 10):
+        deadlines.add(answered := Call(clock), seconds)
+        deadlines.remove(answered)
+    deadlines.add(Call(clock), 20)
+    move(clock, 1.5)
+    assert [call.getTime() >= 20 for call in clock.calls] == [True]
+
+
+def test_very_many_calls_end_in_several_turns(monkeypatch):
+    clock = Clock()
+    deadlines = Deadlines(clock)
+    calls = [Call(clock) for _ in range(3 * ENDED_MAX)]
+    for call in calls:
+        deadlines.add(call, 1.0)
+    ended = []
+    call_later = clock.callLater
+
+    def count(*arguments):
+        ended.append(sum(each.expired_at is not None for each in calls))
+        return call_later(*arguments)
+
+    monkeypatch.setattr(clock, "callLater", count)
+    clock.advance(2)
+    assert ended == [ENDED_MAX, 2 * ENDED_MAX]
+    assert all(each.expired_at is not None for each in calls)
+
+
+def test_a_call_may_be_removed_by_another_that_expires():
+    clock = Clock()
+    deadlines = Deadlines(clock)
+
+    class Killer(Call):
+        def expire(self) -> None:
+            super().expire()
+            deadlines.remove(victim)
+
+    victim = Call(clock)
+    deadlines.add(Killer(clock), 1.0)
+    deadlines.add(victim, 1.0)
+    clock.advance(2)
+    assert victim.expired_at is None

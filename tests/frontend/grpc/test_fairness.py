@@ -1,0 +1,127 @@
+"""Long answers beside short ones on the same connection."""
+
+from __future__ import annotations
+
+import inspect
+
+from kvd.frontend.v3.calls import LongMessage
+from kvd.net.http2 import frames
+from kvd.net.http2.frame_sender import BATCH_BYTES
+from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings, window_update
+from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
+from tests.net.http2.wire import RawClient, headers
+
+LONG = 100 << 20
+FIELDS = [
+    (":method", "POST"),
+    (":scheme", "http"),
+    ("content-type", "application/grpc"),
+]
+
+
+def call(stream_id: int, path: str, *, last: bool = True) -> bytes:
+    fields = [*FIELDS[:2], (":path", path), *FIELDS[2:]]
+    body = frame(frames.DATA, END_STREAM if last else 0, stream_id, bytes(5))
+    return headers(stream_id, fields, flags=END_HEADERS) + body
+
+
+def wide(port: GrpcPort) -> RawClient:
+    """A client with windows for everything."""
+    client = RawClient(port)
+    client.client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
+    client.client.send(window_update(0, 1 << 30))
+    return client
+
+
+def test_an_event_waits_for_one_write_at_most():
+    port = GrpcPort()
+    port.range_answer = LongMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    client = wide(port)
+    client.client.send(call(1, WATCH, last=False) + call(3, RANGE))
+    (watch,) = port.watches
+    total = 0
+    for number in range(50):
+        event = b"event %d" % number
+        watch.outlet.send(event)
+        port.next_turn()
+        said = client.said
+        total += sum(len(each.content) for each in said)
+        before = 0
+        for each in said:
+            if each.stream_id == 1 and event in each.content:
+                break
+            before += len(each.content)
+        else:
+            raise AssertionError("the event did not leave in this turn")
+        assert before <= BATCH_BYTES + 1000
+    assert total > 1 << 20  # the long answer goes on meanwhile
+
+
+def test_streams_take_turns_of_a_frame():
+    port = GrpcPort()
+    port.put_answer = b"y" * 200_000
+    client = wide(port)
+    writes = client.client.wire.writes
+    client.client.send(b"".join([call(stream_id, PUT) for stream_id in (1, 3, 5)]))
+    assert client.client.wire.writes == writes + 1
+    port.settle()
+    data = [each for each in client.said if each.kind == frames.DATA]
+    assert [each.stream_id for each in data[:9]] == [1, 3, 5] * 3
+    assert {len(each.content) for each in data[:9]} == {16_384}
+
+
+def test_a_blocked_transport_gets_nothing_more():
+    port = GrpcPort()
+    port.range_answer = LongMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    client = wide(port)
+    wire = client.client.wire
+    wire.room = 100_000
+    client.client.send(call(1, RANGE))
+    port.settle()
+    assert len(wire.written) <= 100_000 + BATCH_BYTES + 1000
+    wire.written.clear()
+    wire.room = 100_000
+    wire.producer.resumeProducing()
+    port.settle()
+    assert len(wire.written) > 100_000
+
+
+def test_an_answer_that_fails_while_it_is_made_resets_its_stream(logged_failures):
+    def pieces():
+        yield b"x" * 1000
+        raise RuntimeError("a bug")
+
+    port = GrpcPort()
+    port.range_answer = LongMessage(LONG, pieces())
+    client = wide(port)
+    said = client.send(call(1, RANGE))
+    assert said[-1].kind == frames.RST_STREAM
+    port.range_answer = LongMessage(LONG, iter([b"x" * 1000]))  # shorter than it says
+    assert client.send(call(3, RANGE))[-1].kind == frames.RST_STREAM
+    assert client.end == "open"
+    assert [each.type for each in logged_failures] == [RuntimeError, ValueError]
+    logged_failures.clear()
+
+
+def test_a_service_that_always_has_more_is_not_called_within_itself():
+    port = GrpcPort()
+    client = wide(port)
+    client.client.send(call(1, WATCH, last=False))
+    (watch,) = port.watches
+    depths = []
+
+    def send_until_blocked():
+        depths.append(len(inspect.stack(0)))
+        for _ in range(20):
+            if watch.outlet.blocked:
+                break
+            watch.outlet.send(b"x" * 10_000)
+
+    watch.resume = send_until_blocked
+    client.client.wire.producer.pauseProducing()
+    send_until_blocked()
+    client.client.wire.producer.resumeProducing()
+    for _ in range(50):
+        port.next_turn()
+    assert len(depths) > 20
+    assert max(depths) < min(depths) + 20

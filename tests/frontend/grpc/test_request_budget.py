@@ -1,0 +1,144 @@
+"""However requests are framed, one reactor iteration runs a bounded amount of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.config import Config
+from kvd.net.http2 import frames
+from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings
+from kvd.store.mvcc import messages as pb
+from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort, framed
+from tests.net.http2.wire import RawClient, headers
+
+REQUEST_SECONDS = 0.004
+STREAM_IDS = range(1, 401, 2)
+MESSAGE = framed(pb.PutRequest(key=b"a").SerializeToString())
+
+# What is sent in advance, and the frame that completes the request.
+COMPLETIONS = {
+    "empty data": (MESSAGE, lambda id_: frame(frames.DATA, END_STREAM, id_)),
+    "last byte": (
+        MESSAGE[:-1],
+        lambda id_: frame(frames.DATA, END_STREAM, id_, MESSAGE[-1:]),
+    ),
+    "whole body": (b"", lambda id_: frame(frames.DATA, END_STREAM, id_, MESSAGE)),
+    "trailers": (MESSAGE, lambda id_: headers(id_, [])),
+}
+
+
+class SlowPort(GrpcPort):
+    """A port on whose clock every unary request takes a few milliseconds."""
+
+    def _answer(self, caller, request, answer):
+        self.clock.rightNow += REQUEST_SECONDS
+        return super()._answer(caller, request, answer)
+
+
+def opened(stream_id, path, body):
+    fields = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", path),
+        ("content-type", "application/grpc"),
+    ]
+    data = frame(frames.DATA, 0, stream_id, body) if body else b""
+    return headers(stream_id, fields, flags=END_HEADERS) + data
+
+
+def prepared(port, completion, stream_ids=STREAM_IDS):
+    """Open streams; returns a function that completes all of them in one write."""
+    body, complete = COMPLETIONS[completion]
+    client = RawClient(port)
+    client.send(*[opened(stream_id, PUT, body) for stream_id in stream_ids])
+    return lambda: client.client.send(b"".join(map(complete, stream_ids)))
+
+
+def requests_per_iteration(port):
+    """Run the reactor until it is idle."""
+    counts = []
+    while port.is_due:
+        before = len(port.requests)
+        port.clock.calls.sort(key=lambda call: call.getTime())
+        for _ in [
+            call for call in port.clock.calls if call.time <= port.clock.rightNow
+        ]:
+            port.next_turn()
+        counts.append(len(port.requests) - before)
+    return counts
+
+
+@pytest.mark.parametrize("completion", COMPLETIONS)
+def test_prepared_requests_count_when_they_are_completed(completion):
+    port = GrpcPort()
+    prepared(port, completion)()
+    counts = [len(port.requests), *requests_per_iteration(port)]
+    assert max(counts) == Config().pipelined_max
+    assert sum(counts) == len(STREAM_IDS)
+
+
+def test_a_request_in_one_write_counts_once():
+    port = GrpcPort()
+    _, complete = COMPLETIONS["whole body"]
+    # Repeated headers are short, because they come from the HPACK table.
+    block = b"\x83\x86\xbf\xbe"
+    first = b"\x83\x86\x44%c%b\x5f\x10application/grpc" % (len(PUT), PUT.encode())
+    calls = [
+        frame(frames.HEADERS, END_HEADERS, id_, first if id_ == 1 else block)
+        + complete(id_)
+        for id_ in STREAM_IDS
+    ]
+    RawClient(port).client.send(b"".join(calls))
+    assert len(port.requests) >= Config().pipelined_max - 1
+
+
+@pytest.mark.parametrize("completion", COMPLETIONS)
+def test_a_connection_with_expensive_requests_yields_by_time(completion):
+    port = SlowPort()
+    prepared(port, completion)()
+    counts = [len(port.requests), *requests_per_iteration(port)]
+    assert max(counts) == 3
+    assert sum(counts) == len(STREAM_IDS)
+
+
+def test_connections_that_yielded_share_one_time_limit():
+    port = SlowPort()
+    for complete in [prepared(port, "empty data", range(1, 21, 2)) for _ in range(20)]:
+        complete()
+    assert max(requests_per_iteration(port)) <= 6
+    assert len(port.requests) == 200
+
+
+def test_messages_of_streaming_calls_yield_by_time():
+    port = GrpcPort()
+    client = RawClient(port)
+    client.send(opened(1, WATCH, b""))
+    (watch,) = port.watches
+
+    def received(request):
+        watch.requests.append(request)
+        port.clock.rightNow += REQUEST_SECONDS
+
+    watch.received = received
+    client.client.send(frame(frames.DATA, 0, 1, framed(b"")) * 100)
+    assert len(watch.requests) == 3
+    port.settle()
+    assert len(watch.requests) == 100
+
+
+def test_large_parked_requests_start_one_at_a_time():
+    port = GrpcPort()
+    port.range_answer = bytes(40 << 20)
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
+    client.send(opened(1, RANGE, MESSAGE), frame(frames.DATA, END_STREAM, 1))
+    large = framed(pb.PutRequest(key=b"a", value=bytes(16_300)).SerializeToString())
+    for stream_id in range(3, 23, 2):
+        client.send(
+            opened(stream_id, PUT, large), frame(frames.DATA, END_STREAM, stream_id)
+        )
+    assert len(port.requests) == 1
+    client.client.send(frames.reset(1, frames.CANCEL))
+    assert len(port.requests) == 2
+    port.settle()
+    assert len(port.requests) == 11

@@ -1,0 +1,256 @@
+"""Streaming calls: requests one by one, responses at any time."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.grpc.messages import MISSING, SEVERAL
+from kvd.frontend.v3.calls import LongMessage
+from kvd.net.http2 import frames
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import NO_LEADER, Refused
+from tests.frontend.grpc.calls import (
+    OBSERVE,
+    PUT,
+    WATCH,
+    GrpcPort,
+    framed,
+    messages,
+    refusal,
+)
+from tests.net.http2.wire import headers, read_frames
+
+CREATE = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
+REQUEST = framed(CREATE.SerializeToString())
+
+
+def test_requests_and_responses_pass_each_other(client, port):
+    stream = client.open(WATCH)
+    (watch,) = port.watches
+    client.send(stream, REQUEST + REQUEST + REQUEST[:3])
+    assert watch.requests == [CREATE, CREATE]
+    client.send(stream, REQUEST[3:])
+    assert len(watch.requests) == 3
+    watch.outlet.send(b"one")
+    watch.outlet.send(b"two")
+    client.turn()
+    assert messages(client.answers[stream]) == [b"one", b"two"]
+    client.send(stream, b"", last=True)
+    assert watch.told == ["half closed"]
+    watch.outlet.send(b"three")
+    watch.outlet.end()
+    client.turn()
+    assert messages(client.answers[stream]) == [b"one", b"two", b"three"]
+    assert refusal(client.answers[stream]) == (0, "")
+
+
+def test_what_a_call_says_in_one_turn_leaves_together(client, port, monkeypatch):
+    """It may have thousands of watchers that hear of one event."""
+    stream = client.open(WATCH)
+    (watch,) = port.watches
+    wire, written = client.client.wire, []
+    write = wire.write
+    monkeypatch.setattr(wire, "write", lambda data: written.append(write(data)))
+    for _ in range(100):
+        watch.outlet.send(b"event")
+    client.turn()
+    assert messages(client.answers[stream]) == [b"event"] * 100
+    assert len(written) == 1
+
+
+def test_messages_of_one_turn_share_frames(client, port):
+    """But none is longer than a client takes, and those of two calls keep their order."""
+    streams = [client.open(WATCH), client.open(WATCH)]
+    one, other = [watch.outlet for watch in port.watches]
+    other.send(b"")
+    for outlet, size in (one, 9000), (one, 7000), (one, 7000), (other, 1), (one, 1):
+        outlet.send(bytes(size))
+    port.clock.advance(0)
+    said = read_frames(client.client.said)
+    data = [(each.stream_id, len(each.content)) for each in said if not each.kind]
+    assert data == [
+        (streams[1], 5),
+        (streams[0], 16_010),
+        (streams[0], 7005),
+        (streams[1], 6),
+        (streams[0], 6),
+    ]
+
+
+def test_a_busy_service_gets_one_request_at_a_time(client, port):
+    stream = client.open(WATCH)
+    (watch,) = port.watches
+    watch.busy = first = Deferred()
+    client.send(stream, REQUEST * 3, last=True)
+    assert len(watch.requests) == 1
+    watch.busy = None
+    first.callback(None)
+    assert len(watch.requests) == 3
+    assert watch.told == ["half closed"]
+
+
+def test_a_method_with_one_request_gets_no_other(client, port):
+    """Each request for an observation would begin one more, and only the last would end."""
+    stream = client.open(OBSERVE)
+    client.send(stream, framed(b""))
+    (observation,) = port.watches
+    assert not client.answers[stream].ended
+    client.send(stream, framed(b""))
+    assert len(observation.requests) == 1
+    assert observation.told == ["stop"]
+    assert refusal(client.answers[stream]) == (13, SEVERAL.text)
+
+
+def test_a_method_with_one_request_does_not_wait_for_it_in_vain(client, port):
+    stream = client.open(OBSERVE)
+    client.send(stream, b"", last=True)
+    assert port.watches[0].told == ["stop"]
+    assert refusal(client.answers[stream]) == (13, MISSING.text)
+
+
+def test_a_cancelled_call_is_stopped(client, port):
+    stream = client.open(WATCH)
+    client.h2.reset_stream(stream, 8)
+    client.turn()
+    (watch,) = port.watches
+    assert watch.told == ["stop"]
+    watch.outlet.send(b"unheard")
+    watch.outlet.end()
+
+
+def test_a_call_may_be_refused_at_once_or_later(client, port):
+    def refuse(_outlet):
+        raise Refused(NO_LEADER)
+
+    port.opening = refuse
+    assert refusal(client.answers[client.open(WATCH)]) == (14, NO_LEADER.text)
+    port.opening = None
+    stream = client.open(WATCH)
+    port.watches[0].outlet.send(b"one")
+    port.watches[0].outlet.end(NO_LEADER)
+    client.turn()
+    assert refusal(client.answers[stream]) == (14, NO_LEADER.text)
+
+
+def test_a_client_that_reads_slowly_blocks_its_service(port):
+    client = port.client(takes=False)
+    stream = client.open(WATCH)
+    (watch,) = port.watches
+    sent = 0
+    while not watch.outlet.blocked:
+        watch.outlet.send(b"x" * 10_000)
+        sent += 1
+        client.turn()
+    assert 10 < sent < 20
+    assert watch.told == []
+    client.takes = True
+    client.h2.increment_flow_control_window(1 << 24)
+    client.h2.increment_flow_control_window(1 << 24, stream)
+    client.settle()
+    assert watch.told == ["resume"]
+    assert len(messages(client.answers[stream])) == sent
+
+
+def test_a_draining_port_ends_streams_and_says_goodbye(client, port):
+    stream = client.open(WATCH)
+    client.open(PUT)  # whose request is still to come
+    port.site.drain(5)
+    ended, _, ping, goodbye = sorted(read_frames(client.client.said))
+    assert (ended.kind, ended.stream_id) == (frames.HEADERS, stream)
+    assert b"etcdserver: server stopped" in ended.content
+    assert goodbye.content == (2**31 - 1).to_bytes(4) + bytes(4)
+    client.client.send(frames.frame(frames.PING, frames.ACK, 0, ping.content))
+    (last,) = read_frames(client.client.said)
+    assert last.content == (3).to_bytes(4) + bytes(4)
+    assert client.client.end == "open"
+    body = frames.frame(frames.DATA, frames.END_STREAM, 3, bytes(5))
+    client.client.send(headers(5) + body)
+    refused, *answer = read_frames(client.client.said)
+    assert refused.stream_id == 5
+    assert int.from_bytes(refused.content) == frames.REFUSED_STREAM
+    assert {each.stream_id for each in answer} == {3}
+    assert client.client.end == "closed"
+
+
+def test_a_bug_of_a_service_ends_its_call_only(client, port, logged_failures):
+    def fail(*_):
+        raise RuntimeError("a bug")
+
+    port.opening = fail
+    assert refusal(client.answers[client.open(WATCH)])[0] == 13
+    port.opening = None
+    stream = client.open(WATCH)
+    port.watches[-1].received = fail
+    client.send(stream, REQUEST)
+    assert refusal(client.answers[stream])[0] == 13
+    assert port.watches[-1].told == ["stop"]
+    stream = client.open(WATCH)
+    port.watches[-1].busy = busy = Deferred()
+    client.send(stream, REQUEST)
+    busy.errback(RuntimeError("another"))
+    client.turn()
+    assert refusal(client.answers[stream])[0] == 13
+    assert len(logged_failures) == 3
+    logged_failures.clear()
+    assert refusal(client.call(PUT, b"")) == (0, "")
+
+
+def test_a_busy_service_may_refuse(client, port):
+    stream = client.open(WATCH)
+    port.watches[0].busy = busy = Deferred()
+    client.send(stream, REQUEST)
+    busy.errback(Refused(NO_LEADER))
+    client.turn()
+    assert refusal(client.answers[stream]) == (14, NO_LEADER.text)
+    late = client.open(WATCH)
+    port.watches[1].busy = busy = Deferred()
+    client.send(late, REQUEST)
+    client.h2.reset_stream(late)
+    client.turn()
+    busy.errback(Refused(NO_LEADER))  # nobody listens any more
+    assert port.watches[1].told == ["stop"]
+
+
+def test_wrong_messages_end_the_call(client, port):
+    for data in (b"\1\0\0\0\0", b"\0\xff\0\0\0", framed(b"\xff")):
+        stream = client.open(WATCH)
+        client.send(stream, data)
+        assert refusal(client.answers[stream])[0] in {8, 13}
+        assert port.watches[-1].told == ["stop"]
+    stream = client.open(WATCH)
+    client.send(stream, REQUEST[:7], last=True)
+    assert refusal(client.answers[stream])[0] == 13
+
+
+def test_a_long_response_stands_among_others(client, port):
+    stream = client.open(WATCH)
+    outlet = port.watches[0].outlet
+    outlet.send(b"first")
+    outlet.send(LongMessage(90_000, iter([b"x" * 30_000] * 3)))
+    outlet.send(b"last")
+    outlet.end()
+    client.settle()
+    answer = client.answers[stream]
+    assert [len(each) for each in messages(answer)] == [5, 90_000, 4]
+    assert refusal(answer) == (0, "")
+
+
+def test_a_deadline_ends_a_streaming_call_too(client, port):
+    stream = client.open(WATCH, ("grpc-timeout", "1S"))
+    port.clock.advance(1.2)
+    client.turn()
+    assert refusal(client.answers[stream])[0] == 4
+    assert port.watches[0].told == ["stop"]
+
+
+def test_half_a_message_has_a_time_limit():
+    port = GrpcPort(body_timeout=10_000)
+    client = port.client()
+    whole, half = client.open(WATCH), client.open(WATCH)
+    client.send(whole, REQUEST)
+    client.send(half, REQUEST[:7])
+    for _ in range(25):
+        port.clock.advance(1)
+    client.turn()
+    assert refusal(client.answers[half])[0] == 4
+    assert not client.answers[whole].ended

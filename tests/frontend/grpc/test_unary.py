@@ -1,0 +1,292 @@
+"""Unary calls: messages, refusals, deadlines, cancellation."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import LongMessage, PendingResponse, Rpc
+from kvd.net.http2.frame_sender import FrameSender
+from kvd.net.http2.header_decoder import HeaderDecoder
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import COMPACTED, Refusal, Refused
+from tests.client_port import Port
+from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, framed, messages, refusal
+from tests.net.http2.wire import read_frames
+
+
+def test_a_call_is_answered_with_a_message_and_its_status(client, port):
+    answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"1"))
+    assert answer.head == {":status": "200", "content-type": "application/grpc"}
+    assert messages(answer) == [b""]
+    assert answer.trailers == {"grpc-status": "0"}
+    assert answer.ended
+    assert port.requests == [pb.PutRequest(key=b"a", value=b"1")]
+
+
+def test_the_usual_answer_is_one_write(client):
+    client.call(PUT, pb.PutRequest(key=b"a"))
+    writes = client.client.wire.writes
+    client.call(PUT, pb.PutRequest(key=b"a"))
+    assert client.client.wire.writes == writes + 1
+
+
+@pytest.mark.parametrize("size", [1, 3, 5, 6])
+def test_a_message_may_span_frames(client, port, size):
+    body = framed(pb.PutRequest(key=b"abc").SerializeToString())
+    stream = client.open(PUT)
+    for at in range(0, len(body), size):
+        client.send(stream, body[at : at + size])
+    client.send(stream, b"", last=True)
+    assert refusal(client.answers[stream]) == (0, "")
+    assert port.requests == [pb.PutRequest(key=b"abc")]
+
+
+def test_a_large_request_and_a_large_response_pass_the_windows(client, port):
+    port.put_answer = b"x" * 1_000_000
+    answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"y" * 1_500_000))
+    client.settle()
+    assert messages(answer) == [port.put_answer]
+    assert len(port.requests[0].value) == 1_500_000
+    assert max(size for _, size in client.frames) <= 16384
+
+
+def test_a_message_above_the_limit_is_refused_by_its_length(client):
+    stream = client.open(PUT)
+    client.send(stream, b"\0" + (3 << 20).to_bytes(4) + b"x")
+    assert refusal(client.answers[stream]) == (
+        8,
+        "grpc: received message larger than max (3145728 vs. 2097152)",
+    )
+
+
+def test_bytes_that_are_no_message_are_refused(client):
+    status, text = refusal(client.call(PUT, b"\xff\xff"))
+    assert status == 13
+    assert text.startswith("grpc: error unmarshalling request: ")
+
+
+@pytest.mark.parametrize(
+    ("path", "text"),
+    [
+        (
+            "/etcdserverpb.KV/Compact",
+            "unknown method Compact for service etcdserverpb.KV",
+        ),
+        ("/a.B/C", "unknown service a.B"),
+        ("/a", 'malformed method name: "/a"'),
+    ],
+)
+def test_a_method_that_is_not_there_is_unimplemented(client, path, text):
+    assert refusal(client.call(path, b"")) == (12, text)
+
+
+def test_compressed_messages_are_unimplemented(client):
+    assert refusal(client.call(PUT, b"", ("grpc-encoding", "gzip"))) == (
+        12,
+        'grpc: Decompressor is not installed for grpc-encoding "gzip"',
+    )
+    assert refusal(client.call(PUT, b"", ("grpc-encoding", "identity"))) == (0, "")
+    stream = client.open(PUT)
+    client.send(stream, b"\1\0\0\0\0", last=True)
+    assert refusal(client.answers[stream])[0] == 13
+
+
+def test_a_call_without_a_request_is_refused(client):
+    for body in (b"", b"\0\0", framed(b"") + b"\0"):
+        stream = client.open(PUT)
+        client.send(stream, body, last=True)
+        assert refusal(client.answers[stream])[0] == 13
+
+
+def test_a_refusal_has_its_text_escaped(client, port):
+    port.put_answer = Refused(Refusal(2, "100 % \n ü"))
+    answer = client.call(PUT, pb.PutRequest())
+    assert refusal(answer) == (2, "100 %25 %0A %C3%BC")
+    assert not answer.trailers  # it is all in the head
+
+
+def test_a_refusal_may_come_later(client, port):
+    port.put_answer = Deferred()
+    answer = client.call(PUT, pb.PutRequest())
+    assert not answer.heads
+    port.put_answer.errback(Refused(COMPACTED))
+    client.turn()
+    assert refusal(answer) == (COMPACTED.status, COMPACTED.text)
+
+
+@pytest.mark.parametrize("end", ["answer", "refusal", "reset", "deadline"])
+def test_a_pending_response_is_listened_to_as_a_deferred_is(client, port, end):
+    pending = port.put_answer = PendingResponse()
+    answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
+    answered, failed = pending.listener
+    if end == "answer":
+        answered(b"")
+    elif end == "refusal":
+        failed(Failure(Refused(COMPACTED)))
+    elif end == "reset":
+        client.h2.reset_stream(1, 8)
+        client.turn()
+    port.clock.advance(1.2)
+    client.turn()
+    assert (pending.listener is None) == (end in {"reset", "deadline"})
+    if end == "answer":
+        assert answer.trailers
+    elif end != "reset":
+        assert refusal(answer)[0] == (4 if end == "deadline" else COMPACTED.status)
+
+
+def test_a_call_that_is_cancelled_frees_what_waits(client, port):
+    cancelled = []
+    port.put_answer = Deferred(cancelled.append)
+    client.call(PUT, pb.PutRequest())
+    client.h2.reset_stream(1, 8)
+    client.turn()
+    assert len(cancelled) == 1
+
+
+def test_a_lost_connection_frees_what_waits(client, port):
+    cancelled = []
+    port.put_answer = Deferred(cancelled.append)
+    client.call(PUT, pb.PutRequest())
+    client.client.lose()
+    assert len(cancelled) == 1
+    assert not port.site.connections
+
+
+def test_a_deadline_ends_the_call(client, port):
+    cancelled = []
+    port.put_answer = Deferred(cancelled.append)
+    answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
+    port.clock.advance(0.4)
+    client.turn()
+    assert not answer.heads
+    port.clock.advance(0.2)
+    client.turn()
+    assert refusal(answer)[0] == 4
+    assert len(cancelled) == 1
+
+
+def test_calls_that_differ_in_their_deadline_only_keep_their_own(client, port):
+    cancelled = []
+    port.put_answer = Deferred(cancelled.append)
+    port.range_answer = Deferred(cancelled.append)
+    patient = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "9S"))
+    port.put_answer = Deferred(cancelled.append)
+    hasty = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1S"))
+    wrong = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1x"))
+    assert refusal(wrong) == (13, "malformed grpc-timeout")
+    port.clock.advance(1.2)
+    client.turn()
+    assert refusal(hasty)[0] == 4
+    assert not patient.heads
+    assert [caller.metadata for caller in port.callers] == [{"a": b"b"}] * 2
+    client.client.lose()
+
+
+def test_a_head_that_comes_again_has_its_deadline_again(client, port, monkeypatch):
+    """Once the client's table has all fields, a head is the same few bytes, and is not decoded."""
+    answers = {"1S": [], "9S": [], None: []}
+    for number, timeout in enumerate(list(answers) * 4):
+        if number == 2 * len(answers):
+            monkeypatch.delattr(HeaderDecoder, "decode")
+        port.put_answer = Deferred()
+        fields = [("grpc-timeout", timeout)] if timeout else []
+        answers[timeout].append(client.call(PUT, pb.PutRequest(), *fields))
+    port.clock.advance(1.2)
+    client.turn()
+    assert [refusal(each)[0] for each in answers["1S"]] == [4] * 4
+    assert not any(each.heads for each in answers["9S"] + answers[None])
+    client.client.lose()
+
+
+def test_a_call_that_waits_for_others_does_not_delay_the_end():
+    cancelled = []
+    path = "/v3lockpb.Lock/Lock"
+    rpcs = {path: Rpc(path, answer=lambda *_: Deferred(cancelled.append))}
+    port = Port(rpcs=rpcs)
+    client = GrpcClient(port)
+    stream = client.open(path)
+    client.send(stream, bytes(5), last=True)
+    port.site.drain(5)
+    said = read_frames(client.client.said)
+    assert any(b"etcdserver: server stopped" in each.content for each in said)
+    assert len(cancelled) == 1
+
+
+def test_a_response_of_pieces_is_made_as_the_client_takes_it(port):
+    made = []
+
+    def pieces():
+        for number in range(100):
+            made.append(number)
+            yield b"x" * 10_000
+
+    port.range_answer = LongMessage(1_000_000, pieces())
+    client = port.client(takes=False)
+    answer = client.call(RANGE, pb.RangeRequest())
+    client.settle()
+    assert len(answer.body) == 65535
+    assert len(made) <= 8
+    client.takes = True
+    client.h2.increment_flow_control_window(1 << 24)
+    client.h2.increment_flow_control_window(1 << 24, 1)
+    client.settle()
+    assert [len(each) for each in messages(answer)] == [1_000_000]
+    assert refusal(answer) == (0, "")
+
+
+def test_metadata_come_with_the_call(client, port):
+    client.call(
+        PUT,
+        pb.PutRequest(),
+        ("token", "abc.1"),
+        ("token", "second"),
+        ("a-bin", "AAE"),
+        ("grpc-accept-encoding", "gzip"),
+    )
+    assert port.callers[0].metadata == {"token": b"abc.1", "a-bin": b"\0\1"}
+    assert refusal(client.call(PUT, b"", ("a-bin", "?")))[0] == 13
+
+
+def test_other_ports_refuse_all_calls():
+    client = GrpcClient(Port())
+    assert refusal(client.call(PUT, b"")) == (12, "unknown service etcdserverpb.KV")
+
+
+def test_a_bug_of_a_service_is_an_internal_error(client, port, logged_failures):
+    port.put_answer = RuntimeError("a bug")
+    assert refusal(client.call(PUT, b""))[0] == 13
+    port.put_answer = Deferred()
+    answer = client.call(PUT, b"")
+    port.put_answer.errback(RuntimeError("another"))
+    client.turn()
+    assert refusal(answer)[0] == 13
+    port.put_answer = Deferred(lambda waiting: waiting.errback(RuntimeError("third")))
+    client.call(PUT, b"")
+    client.client.lose()
+    assert len(logged_failures) == 3
+    logged_failures.clear()
+
+
+def test_the_listener_of_a_response_raises_nothing_into_the_members_turn(
+    client, port, logged_failures, monkeypatch
+):
+    pending = port.put_answer = PendingResponse()
+    client.call(PUT, b"")
+    for name in ("answer", "reset"):
+        monkeypatch.setattr(FrameSender, name, lambda *_: 1 / 0)
+    pending.listener[0](b"")
+    assert len(logged_failures) == 2
+    logged_failures.clear()
+
+
+def test_an_answer_that_is_none_gives_the_call_up(client, port, logged_failures):
+    port.put_answer = Deferred()
+    answer = client.call(PUT, b"")
+    port.put_answer.callback("no bytes")
+    client.turn()
+    assert answer.reset is not None
+    assert logged_failures
+    logged_failures.clear()

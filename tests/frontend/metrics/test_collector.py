@@ -1,0 +1,181 @@
+"""A member's metrics: its surroundings, calls, limits, and the v3 store."""
+
+import base64
+import json
+
+import attrs
+from prometheus_client.parser import text_string_to_metric_families
+from twisted.internet.task import Clock
+
+from kvd.base.histogram import Histogram
+from kvd.config import Config
+from kvd.frontend.metrics.collector import MemberCollector, Surroundings, call_samples
+from kvd.frontend.metrics.exposition import Exposition
+from kvd.frontend.metrics.table import ETCD
+from kvd.server.options.table import OPTIONS
+from kvd.store.mvcc import messages as pb
+from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
+from tests.server.test_service import House
+
+
+def test_certificates_and_pauses_are_told_where_there_are_any():
+    house = House()
+    service = house.start()
+    house.run()
+    parts = service._parts
+    pages = []
+    paused = Histogram((1.0,))
+    paused.observe(0.5)
+    for surroundings in (
+        Surroundings(loop=service._watchdog),
+        Surroundings(
+            loop=service._watchdog,
+            pauses=(paused,),
+            turns=paused,
+            certificates=lambda: [("/etc/kvd.pem", 12.5)],
+        ),
+    ):
+        exposition = Exposition(Clock())
+        exposition.add(
+            MemberCollector(
+                node=parts.node,
+                lease_clock=parts.v3_api.leases.clock,
+                quota=parts.v3_api.quota,
+                watches=parts.v3_api.watches,
+                checks=[],
+                transport=parts.transport,
+                storage=service._opened.persistence,
+                site=parts.site,
+                surroundings=surroundings,
+            )
+        )
+        pages.append(exposition.page().decode())
+    house.stop()
+    for name in (
+        "kvd_certificate_days_left",
+        "kvd_event_loop_iteration_seconds",
+        "kvd_gc_pause_seconds",
+    ):
+        assert name not in pages[0]
+    assert "\nkvd_event_loop_iteration_seconds_sum 0.5\n" in pages[1]
+    assert '\nkvd_certificate_days_left{file="/etc/kvd.pem"} 12.5\n' in pages[1]
+    assert '\nkvd_gc_pause_seconds_sum{generation="0"} 0.5\n' in pages[1]
+
+
+# What one request or one client runs into, and is told in its answer; or nothing is lost.
+OF_EACH_CLIENT = {
+    "max-request-bytes",
+    "max-concurrent-streams",
+    "tls-handshake-timeout",
+    "request-bytes-max",
+    "header-bytes-max",
+    "header-count-max",
+    "request-line-bytes-max",
+    "path-depth-max",
+    "path-bytes-max",
+    "header-timeout",
+    "body-timeout",
+    "idle-timeout",
+    "pipelined-max",
+    "stream-backlog-max",
+    "json-depth-max",
+    "auth-cache-max",
+    "auth-checks-running-max",
+    "ui-changes-bytes-max",
+    "ui-streams-max",
+}
+# By names of their own: kvd_history_first_index, kvd_event_loop_longest_stall_seconds.
+OTHERWISE = {"event-history", "hang-timeout"}
+
+
+def metrics_of(house):
+    page = house.ask(b"GET /metrics HTTP/1.0\r\n\r\n").decode()
+    return {
+        (sample.name, *sample.labels.values()): sample.value
+        for family in text_string_to_metric_families(page.partition("\r\n\r\n")[2])
+        for sample in family.samples
+    }
+
+
+def call(house, method, **fields):
+    body = json.dumps(
+        {
+            name: base64.b64encode(each).decode() if isinstance(each, bytes) else each
+            for name, each in fields.items()
+        }
+    ).encode()
+    head = b"POST /v3/kv/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+    answer = house.ask(head % (method, len(body)) + body)
+    assert answer.startswith(b"HTTP/1.1 200 "), answer
+
+
+def test_each_limit_that_all_clients_share_is_told_with_how_much_is_taken():
+    house = House()
+    house.start()
+    house.run()
+    found = metrics_of(house)
+    house.stop()
+    told = {
+        option for name, *labels in found if name == "kvd_limit" for option in labels
+    }
+    limits = {option.name for option in OPTIONS if option.reached}
+    assert limits == told | OF_EACH_CLIENT | OTHERWISE | {"quota-backend-bytes"}
+    for option in told:
+        assert 0 <= found["kvd_limit_used", option] < found["kvd_limit", option]
+    assert found["kvd_limit_used", "connections-max"] == 1
+    assert found["kvd_limit", "connections-max"] == Config().connections_max
+
+
+def test_the_v3_store_and_its_quota_have_etcds_names():
+    def told():
+        found = metrics_of(house)
+        return [
+            found[(name,)]
+            for name in (
+                "etcd_mvcc_db_total_size_in_bytes",
+                "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "etcd_server_quota_backend_bytes",
+            )
+        ]
+
+    house = House()
+    house.start()
+    house.run()
+    assert told() == [0, 0, 2 << 30]
+    house.stop()
+    house.start(attrs.evolve(house.config, quota_backend_bytes=1 << 20))
+    house.run()
+    for _ in range(2):
+        call(house, b"put", key=b"a", value=b"x" * 300_000)
+    size, in_use, quota = told()
+    assert (600_000 < size < 601_000, 300_000 < in_use < 301_000) == (True, True)
+    assert size / quota > 0.5
+    call(house, b"compaction", revision=3)
+    house.run()
+    assert told() == [in_use, in_use, quota]
+    house.stop()
+
+
+def test_grpc_calls_are_counted_by_method_and_status():
+    port = GrpcPort()
+    client = port.client()
+    client.call(PUT, pb.PutRequest(key=b"abc"))
+    client.call(PUT, b"\xff")
+    client.open(WATCH)
+    client.h2.reset_stream(5, 8)
+    client.turn()
+    page = {
+        (each.name, *each.labels): each.value
+        for each in call_samples(port.site.services.counts)
+    }
+    put = ("unary", "etcdserverpb.KV", "Put")
+    watch = ("bidi_stream", "etcdserverpb.Watch", "Watch")
+    assert page["grpc_server_started_total", *put] == 2
+    assert page["grpc_server_handled_total", *put, "OK"] == 1
+    assert page["grpc_server_handled_total", *put, "Internal"] == 1
+    assert page["grpc_server_msg_received_total", *put] == 1
+    assert page["grpc_server_handled_total", *watch, "OK"] == 0
+    assert page["grpc_server_handled_total", *watch, "Canceled"] == 1
+    assert page[("etcd_network_client_grpc_received_bytes_total",)] == 5
+    names = {name for name, *_ in page}
+    assert names <= {each.name for each in ETCD}

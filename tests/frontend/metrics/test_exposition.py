@@ -1,0 +1,142 @@
+"""Samples to the text of Prometheus."""
+
+import re
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+from twisted.internet.task import Clock
+
+from kvd.base.histogram import Histogram
+from kvd.errors import InvariantViolated
+from kvd.frontend.metrics.exposition import Exposition, ProcessFigures, Sample, families
+from kvd.frontend.metrics.table import (
+    DEPRECATED_NAMES,
+    ETCD,
+    OWN,
+    PROCESS,
+    MetricDescription,
+)
+
+TABLE = (
+    MetricDescription("a_total", "counter", "what a is", ("x", "y")),
+    MetricDescription("b_total", "gauge", "b"),
+    MetricDescription("c_seconds", "histogram", "c", ("z",)),
+    MetricDescription("d", "gauge", "never told"),
+)
+
+
+class Collected:
+    def __init__(self, *samples):
+        self.samples = samples
+
+    def collect(self):
+        return families(TABLE, self.samples)
+
+
+def page(*samples):
+    exposition = Exposition(Clock())
+    exposition.add(Collected(*samples))
+    return exposition.page().decode()
+
+
+def test_families_come_in_the_order_of_the_table_and_without_samples_not_at_all():
+    assert page(
+        Sample("b_total", True),
+        Sample("a_total", 2, ('p"', "q\n")),
+        Sample("a_total", 3, ("", "r")),
+    ) == (
+        "# HELP a_total what a is.\n"
+        "# TYPE a_total counter\n"
+        'a_total{x="p\\"",y="q\\n"} 2.0\n'
+        'a_total{x="",y="r"} 3.0\n'
+        "# HELP b_total b.\n"
+        "# TYPE b_total gauge\n"
+        "b_total 1.0\n"
+    )
+
+
+def test_a_histogram_is_told_in_sums_from_below():
+    histogram = Histogram((0.0005, 1.0))
+    for value in (0.0001, 0.5, 0.75, 3.0):
+        histogram.observe(value)
+    assert page(Sample("c_seconds", histogram, ("k",))) == (
+        "# HELP c_seconds c.\n"
+        "# TYPE c_seconds histogram\n"
+        'c_seconds_bucket{le="0.0005",z="k"} 1.0\n'
+        'c_seconds_bucket{le="1.0",z="k"} 3.0\n'
+        'c_seconds_bucket{le="+Inf",z="k"} 4.0\n'
+        'c_seconds_sum{z="k"} 4.2501\n'
+        'c_seconds_count{z="k"} 4.0\n'
+    )
+
+
+def test_an_undescribed_metric_is_a_bug():
+    with pytest.raises(InvariantViolated, match="metrics without a description"):
+        page(Sample("e", 1))
+    with pytest.raises(ValueError, match="argument"):
+        page(Sample("a_total", 1, ("x",)))
+
+
+def test_two_members_of_one_process_share_nothing():
+    one, other = Exposition(Clock()), Exposition(Clock())
+    one.add(Collected(Sample("b_total", 1)))
+    other.add(Collected(Sample("b_total", 2)))
+    assert b"b_total 1.0" in one.page()
+    assert b"b_total 2.0" in other.page()
+
+
+def test_requests_of_one_turn_get_the_same_page_and_later_ones_a_new_one():
+    clock, collected = Clock(), Collected(Sample("b_total", 1))
+    exposition = Exposition(clock)
+    exposition.add(collected)
+    page = exposition.page()
+    collected.samples = (Sample("b_total", 2),)
+    assert exposition.page() is page
+    clock.advance(0)
+    assert b"b_total 2.0" in exposition.page()
+
+
+def test_the_figures_of_the_process_have_etcds_names_too():
+    exposition = Exposition(Clock())
+    exposition.add(ProcessFigures())
+    found = {
+        family.name: family.samples[0].value
+        for family in text_string_to_metric_families(exposition.page().decode())
+    }
+    assert set(found) == {each.name.removesuffix("_total") for each in PROCESS}
+    assert found["os_fd_used"] == found["process_open_fds"] > 0
+    assert found["os_fd_limit"] == found["process_max_fds"] > 0
+
+
+def test_the_table_is_sound():
+    every = (*ETCD, *OWN, *PROCESS)
+    names = [each.name for each in every]
+    assert len(set(names)) == len(names)
+    for each in every:
+        assert re.fullmatch("[a-z_]+", each.name)
+        # The library would write another name than the table has.
+        assert each.kind != "counter" or each.name.endswith("_total")
+        assert not each.meaning.endswith(".")
+    assert all(each.name.startswith(("etcd_", "grpc_server_")) for each in ETCD)
+    assert all(each.name.startswith("kvd_") for each in OWN)
+
+
+def test_some_values_by_name_and_labels():
+    exposition = Exposition(Clock())
+    exposition.add(Collected(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1)))
+    assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
+
+
+@pytest.mark.parametrize(("current", "old"), DEPRECATED_NAMES.items())
+def test_renamed_metric_is_also_exported_under_its_deprecated_name(current, old):
+    (kind,) = (metric.kind for metric in OWN if metric.name == current)
+    histogram = Histogram((1.0,))
+    histogram.observe(0.5)
+    sample = Sample(current, histogram if kind == "histogram" else 7)
+    family, alias = families(OWN, [sample])
+    assert (alias.name, alias.type) == (old, kind)
+    assert alias.documentation == f"Deprecated: use {current} instead."
+    assert alias.samples == [
+        sample._replace(name=sample.name.replace(current, old))
+        for sample in family.samples
+    ]

@@ -1,0 +1,107 @@
+"""Members with figures and pages, on one clock, without sockets and disks."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred
+
+from kvd.base.histogram import Peak
+from kvd.config import Config
+from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.ui.endpoints import Query
+from kvd.server.web_page import WebPage
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.commands import Command, Op, encode_command
+from tests.client_port import FakeImports
+from tests.replica.node.fakes import World
+
+START_SECONDS = 1_700_000_000
+
+
+class Pages:
+    """
+    A cluster whose members share their figures, unless they are of an older release.
+
+    :ivar pages: what each member shows, by its id.
+    :ivar ahead_seconds: of each member's clock.
+    :ivar more_metrics: of each member, beside those of its node.
+    """
+
+    def __init__(self, count=3, *, older=(), ahead_seconds=None, **settings):
+        self.ahead_seconds = ahead_seconds or {}
+        self.more_metrics = {}
+        self.world = World(count, **settings).start()
+        self.pages, self.syncs, self.lags, self.figures = {}, {}, {}, {}
+        for one in self.world.all():
+            if one.member_id not in older:
+                self.open(one.member_id)
+        self.world.run(3)
+
+    def open(self, member_id):
+        """Give a member that has started its figures."""
+        one = self.world[member_id]
+        self.syncs[member_id], self.lags[member_id] = Peak(), Peak()
+        member = ServedMember(
+            config=Config(),
+            node=one.node,
+            v2=one.v2,
+            v3=V3(),
+            auth=None,
+            cluster=one.cluster,
+            diagnosis=None,
+            late_imports=FakeImports(()).late_imports,
+            clock=self.world.clock,
+            wall_time_ns=lambda: self.now_ns(member_id),
+        )
+        self.figures[member_id] = figures = WebPage(
+            member=member,
+            port=None,
+            lease_seconds=None,
+            client_of=None,
+            metrics=lambda: metrics(one.node) | self.more_metrics.get(member_id, {}),
+            sync=lambda: self.syncs[member_id],
+            loop_lag=self.lags[member_id],
+        )
+        figures.start()
+        self.pages[member_id] = figures.cluster
+
+    def now_ns(self, member_id=0):
+        ahead = self.ahead_seconds.get(member_id, 0)
+        return int((START_SECONDS + ahead + self.world.clock.seconds()) * 1e9)
+
+    def stop(self, member_id):
+        self.world[member_id].stop()
+        self.figures[member_id].stop()
+
+    def restart(self, member_id):
+        self.world[member_id].start()
+        self.open(member_id)
+
+    def write(self, count=1):
+        leader = self.world.leader.node
+        for number in range(count):
+            command = Command(Op.SET, f"/{number}", value="x")
+            leader.propose("v2", encode_command(command)).addErrback(lambda _: None)
+
+    def ask(self, member_id, **params):
+        """The answer of the endpoint ``cluster``."""
+        texts = {name.rstrip("_"): str(value) for name, value in params.items()}
+        page = self.pages[member_id]
+        asked = page.cluster(Query("v2", texts, None, None))
+        return self.world.result(Deferred.fromCoroutine(asked))
+
+
+def metrics(node):
+    """The metrics that tests need, out of a node."""
+    status = node.status()
+    found = {
+        ("kvd_out_of_space", ()): float(status.out_of_space),
+        ("kvd_disk_free_bytes", ()): float(node.room.free_bytes or 0),
+        ("kvd_watches", ()): 4.0,
+    }
+    for each in status.raft.progress:
+        to = (("To", f"{each.member_id:x}"),)
+        trips = "etcd_network_peer_round_trip_time_seconds"
+        found[f"{trips}_sum", to], found[f"{trips}_count", to] = 0.5, 1000.0
+        lag = status.raft.last_index - each.match
+        found["kvd_follower_lag_entries", to] = float(lag)
+    return found

@@ -1,0 +1,63 @@
+"""Both stores with a memory of their changes, and a clock that is moved by hand."""
+
+from __future__ import annotations
+
+from twisted.internet.task import Clock
+
+from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.store.mvcc import machine as v3_machine
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.state_machine import Applying, at_once
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
+
+SECOND = 10**9
+NOW_MS = 1_700_000_000_000
+
+
+class Stores:
+    """The machines; each write takes a millisecond of the log's time."""
+
+    def __init__(self, bytes_max: int = 1 << 20) -> None:
+        self.clock = Clock()
+        self.memory = ChangeMemory(clock=self.clock, bytes_max=bytes_max)
+        self.v2, self.v3 = V2(), V3()
+        self.time_ms = NOW_MS
+        self.index = 0
+        self.attach()
+
+    def attach(self) -> None:
+        self.v2.note_changes(self.memory.feed.append)
+        self.v3.note_changes(self.memory.feed.append)
+
+    def _apply(self, machine, body: bytes) -> object:
+        self.index += 1
+        self.time_ms += 1
+        value = machine.apply(
+            index=self.index, time_ns=self.time_ms * 1_000_000, body=body
+        )
+        if isinstance(value, Applying):
+            return v3_machine.at_once(value.steps)
+        return value
+
+    def do(self, op: Op, path: str, **fields: object) -> object:
+        return self._apply(self.v2, encode_command(Command(op, path, **fields)))
+
+    def set(self, path: str, value: str | bytes = "", **fields: object) -> object:
+        return self.do(Op.SET, path, value=value, **fields)
+
+    def delete(self, path: str, **fields: object) -> object:
+        return self.do(Op.DELETE, path, **fields)
+
+    def put(self, key: bytes, value: bytes = b"") -> object:
+        return self.ask(put=pb.PutRequest(key=key, value=value))
+
+    def ask(self, **request: object) -> object:
+        return self._apply(self.v3, pb.Request(**request).SerializeToString())
+
+    def restore_from(self, other: Stores) -> None:
+        """Take the other one's snapshot, as a member that was away does."""
+        for into, of in ((self.v2, other.v2), (self.v3, other.v3)):
+            section = of.snapshot()
+            at_once(into.restoring(version=section.version, chunks=section.chunks))()

@@ -1,0 +1,105 @@
+"""The web page of a member, on a client port without sockets."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from urllib.parse import quote, urlencode
+
+from twisted.internet.defer import fail, succeed
+
+from kvd.base.histogram import Peak
+from kvd.errors import PeerError
+from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.server.web_page import WebPage
+from kvd.store.mvcc.messages import PutRequest, Request
+from kvd.store.mvcc.results import Done
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.events import Event
+from tests.client_port import NOW_NS, Port, Said
+
+
+def messages(body: bytes) -> list[tuple[str, object]]:
+    """Events of a stream with their values."""
+    told = []
+    for message in body.decode().split("\n\n")[:-1]:
+        fields = dict(line.split(": ", 1) for line in message.split("\n"))
+        told.append((fields["event"], json.loads(fields["data"])))
+    return told
+
+
+def add_page(port: Port) -> ChangeMemory:
+    """Have a port serve the page; for the cluster's no figures are sampled."""
+    member = port.member
+    member.driver = SimpleNamespace(is_restoring=False)
+    member.room = SimpleNamespace(free_bytes=1 << 30)
+    member.ask_member = lambda *_: fail(PeerError("this is the only member"))
+    page = WebPage(
+        member=port.site.member,
+        port=lambda: port.site,
+        lease_seconds=lambda _lease_id: port.lease,
+        client_of=lambda revision: port.clients.get(revision, ""),
+        metrics=dict,
+        sync=Peak,
+        loop_lag=Peak(),
+    )
+    port.ui = page
+    return page.changes
+
+
+class Page(Port):
+    """A client port with its page; every option of Config may be given."""
+
+    def __init__(self, *, is_open: bool = True, **options: object) -> None:
+        super().__init__(is_open=is_open, **options)
+        self.lease = succeed(30)  # the seconds that each lease has left
+        self.clients = {}  # the client behind each revision of v3
+        self.changes = add_page(self)
+
+    def get(self, target: str, headers: str = "") -> Said:
+        return self.request("GET", target, headers=headers)
+
+    def put(self, path: str, value: str | bytes, ttl: int | None = None) -> None:
+        """Write a key as a client does."""
+        fields = {"value": value} | ({} if ttl is None else {"ttl": ttl})
+        said = self.request(
+            "PUT", f"/v2/keys{quote(path, errors='surrogateescape')}", urlencode(fields)
+        )
+        assert said.status in {200, 201}, said
+
+    def put_v3(self, key: str, value: str | bytes, lease: int = 0) -> None:
+        """Write a key of the v3 store."""
+        put = PutRequest(
+            key=key.encode("utf-8", "surrogateescape"),
+            value=value.encode() if isinstance(value, str) else value,
+            lease=lease,
+        )
+        body = Request(put=put).SerializeToString()
+        assert isinstance(self.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+
+    def put_now(self, path: str, value: str) -> None:
+        """Write a key past all requests: there may be thousands."""
+        self._apply(Command(Op.SET, path, value.encode()))
+
+    def delete_now(self, path: str) -> None:
+        self._apply(Command(Op.DELETE, path))
+
+    def _apply(self, command: Command) -> None:
+        body = encode_command(command)
+        event = self.v2.apply(index=1, time_ns=self.wall_time_ns(), body=body)
+        assert isinstance(event, Event)
+
+    def ask_api(self, name: str, *, headers: str = "", **params: object) -> Said:
+        """Ask an endpoint; a parameter ``for_`` stands for ``for``."""
+        query = urlencode(
+            {key.rstrip("_"): value for key, value in params.items()},
+            errors="surrogateescape",
+            quote_via=quote,
+        )
+        return self.get(f"/ui/api/{name}?{query}", headers)
+
+    def api(self, name: str, *, headers: str = "", **params: object) -> object:
+        """The value that an endpoint answers."""
+        said = self.ask_api(name, headers=headers, **params)
+        assert said.status == 200, said
+        return json.loads(said.body)

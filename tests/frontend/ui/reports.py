@@ -1,0 +1,41 @@
+"""Reports of members for tests."""
+
+from kvd.frontend.ui.member_history import Span, View
+from kvd.frontend.ui.member_report import MemberReport
+
+NOW = 1_766_188_800_000
+
+
+def ago(seconds):
+    return NOW - round(seconds * 1000)
+
+
+def report(*spans, began=3600, **other):
+    """
+    The report of a member that follows member 1, unless more is given.
+
+    :param spans: view, member, term, and how many seconds ago it began and ended.
+    """
+    known = {
+        "now": NOW,
+        "began": ago(began),
+        "role": "follower",
+        "leader": 1,
+        "term": 7,
+        "commit": 1000,
+        "applied": 1000,
+        "restoring": False,
+        "healthy": True,
+        "store_is_full": False,
+        "version": "3.5.21",
+        "release": "1.0",
+        "memory": 1 << 20,
+        "spans": [
+            Span(view, member, term, ago(begin), None if end is None else ago(end))
+            for view, member, term, begin, end in spans
+        ],
+    }
+    return MemberReport(**(known | other))
+
+
+LEADS, HEARD, MISSED = View.LEADS, View.HEARD, View.MISSED

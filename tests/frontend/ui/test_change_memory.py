@@ -1,0 +1,354 @@
+"""Changes that a member remembers, and those that it forgets."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvd.frontend.ui import change_memory
+from kvd.frontend.ui.change_rates import DIRECTORIES_MAX
+from kvd.frontend.ui.changes import LONG_BYTES
+from kvd.store.mvcc import messages as pb
+from kvd.store.v2.commands import Op
+from kvd.store.v2.events import Event
+from tests.frontend.ui.memory import NOW_MS, Stores
+
+
+@pytest.fixture
+def stores():
+    return Stores()
+
+
+def seen(memory, root="v2", **asked):
+    """Indexes and paths of changes, newest first."""
+    asked.setdefault("below", "/" if root == "v2" else "")
+    return [
+        (change[0], change[3])
+        for step in memory.newest(root, **asked)
+        for change in step
+    ]
+
+
+def test_a_key_has_its_changes_with_what_was_there_before(stores):
+    stores.set("/config/a", "1", expiration_ns=(NOW_MS + 30_001) * 1_000_000)
+    stores.set("/config/b", "x")
+    stores.set("/config/a", "2")
+    stores.delete("/config/a")
+    deleted, changed, created = stores.memory.changes_of("v2", "/config/a")
+    assert created == {
+        "index": 1,
+        "root": "v2",
+        "time": NOW_MS + 1,
+        "action": "set",
+        "kind": "created",
+        "path": "/config/a",
+        "dir": False,
+        "text": True,
+        "new": "1",
+        "new_size": 1,
+        "ttl": 30,
+    }
+    assert (changed["kind"], changed["old"], changed["new"]) == ("set", "1", "2")
+    assert (deleted["kind"], deleted["old"]) == ("deleted", "2")
+    assert "new" not in deleted
+
+
+def test_a_key_remembers_that_a_directory_above_it_was_removed(stores):
+    stores.set("/a/b/c", "1")
+    stores.set("/a/b/d", "1")
+    stores.delete("/a/b", recursive=True)
+    stores.set("/a/b", "now a file")
+    removed, created = stores.memory.changes_of("v2", "/a/b/c")
+    assert (removed["path"], removed["dir"], removed["action"]) == (
+        "/a/b",
+        True,
+        "delete",
+    )
+    assert created["index"] == 1
+
+
+def test_the_newest_changes_of_a_busy_key_are_enough(stores):
+    for value in range(300):
+        stores.set("/a/b", str(value))
+    changes = stores.memory.changes_of("v2", "/a/b", most=3)
+    assert [change["new"] for change in changes] == ["299", "298", "297"]
+
+
+def test_v3_has_its_own_changes(stores):
+    stores.put(b"a/b", b"1")
+    stores.put(b"a/b", b"2")
+    stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a/b"))
+    told = [
+        (change["index"], change["action"], change.get("old"), change.get("new"))
+        for change in stores.memory.changes_of("v3", "a/b")
+    ]
+    assert told == [
+        (4, "delete", "2", None),
+        (3, "put", "1", "2"),
+        (2, "put", None, "1"),
+    ]
+    assert stores.memory.changes_of("v2", "/a/b") == []
+
+
+def test_values_that_are_no_text_or_long_have_a_size(stores):
+    stores.set("/a", b"\xff\xfe")
+    stores.set("/a", b"\0")
+    stores.set("/a", "x" * LONG_BYTES)
+    stores.put(b"a", b"x" * LONG_BYTES)
+    long, control, binary = stores.memory.changes_of("v2", "/a")
+    assert (binary["text"], binary["new_size"], "new" in binary) == (False, 2, False)
+    assert (control["text"], control["old_size"]) == (False, 2)
+    assert (long["new_size"], "new" in long) == (LONG_BYTES, False)
+    assert stores.memory.changes_of("v3", "a")[0]["new_size"] == LONG_BYTES
+
+
+def test_a_refresh_is_no_change(stores):
+    stores.set("/a", "1")
+    stores.do(Op.UPDATE, "/a", refresh=True)
+    assert [each["index"] for each in stores.memory.changes_of("v2", "/a")] == [1]
+    past = stores.memory.past("v2")
+    assert past.index == 2
+    assert past.rates.by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
+    stores.do(Op.UPDATE, "/a", refresh=True)
+    assert stores.memory.past("v2").index == 3
+
+
+def test_changes_are_counted_by_directories_two_names_deep(stores):
+    for path in ("/queue/1", "/a/b/c/d", "/a/b/e", "/a/x", "/top", f"/{'x' * 5000}/a"):
+        stores.set(path)
+    counted = stores.memory.past("v2").rates.busiest(NOW_MS // 1000)
+    assert dict(counted) == {"/queue": 1, "/a/b": 2, "/a": 1, "/": 2}
+
+
+def test_directories_that_are_counted_are_limited(stores):
+    for number in range(DIRECTORIES_MAX + 10):
+        stores.set(f"/{number}/a")
+    rates = stores.memory.past("v2").rates
+    assert len(rates.busiest(NOW_MS // 1000)) == DIRECTORIES_MAX
+
+
+def test_changes_below_a_path_newest_first(stores):
+    for path in ("/a/1", "/b/1", "/top", "/a/b/2", "/ab/3", "/b/1"):
+        stores.set(path)
+    stores.do(Op.SET, "/dir", dir=True)
+    memory = stores.memory
+    assert [index for index, _ in seen(memory)] == [7, 6, 5, 4, 3, 2, 1]
+    assert seen(memory, below="/a") == [(4, "/a/b/2"), (1, "/a/1")]
+    assert seen(memory, below="/a/b") == [(4, "/a/b/2")]
+    assert seen(memory, below="/top") == [(3, "/top")]
+    assert seen(memory, below="/dir") == [(7, "/dir")]
+    assert seen(memory, below="/none") == []
+    assert [index for index, _ in seen(memory, before=5, after=2)] == [4, 3]
+
+
+def test_prefixes_of_v3_end_with_a_slash(stores):
+    for key in (b"a", b"a/b", b"a/b/c", b"/r/s", b"\xff/x"):
+        stores.put(key)
+    memory = stores.memory
+    assert len(seen(memory, "v3")) == 5
+    assert seen(memory, "v3", below="a") == [(2, "a")]
+    assert seen(memory, "v3", below="a/") == [(4, "a/b/c"), (3, "a/b")]
+    assert seen(memory, "v3", below="a/b") == [(3, "a/b")]
+    assert seen(memory, "v3", below="/") == [(5, "/r/s")]
+    assert seen(memory, "v3", below="\udcff/") == [(6, "\udcff/x")]
+
+
+def test_changes_of_many_directories_are_one_row(stores):
+    for number in range(1000):
+        stores.set(f"/{'abcdefg'[number * number % 7]}/{number}")
+    assert [index for index, _ in seen(stores.memory)] == list(range(1000, 0, -1))
+
+
+def paths_of(random):
+    names = ["a", "b", "ab", "\u00e9", "n" * 250]
+    return "/".join(random.choices(names, k=random.randint(1, 4)))
+
+
+def brute(changes, root, below, before, after):
+    """The same question, asked of a plain list."""
+    prefix = below if root == "v3" else f"{below.rstrip('/')}/"
+    is_key = root == "v3" and below and not below.endswith("/")
+    return [
+        (index, path)
+        for index, path in reversed(changes)
+        if after < index < before
+        and (path == below or (not is_key and path.startswith(prefix)))
+    ]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_any_question_has_the_answer_of_a_plain_list(seed):
+    random = Random(seed)
+    stores = Stores()
+    v2, v3 = [], []
+    for _ in range(random.choice([10, 300, 1000])):
+        path = paths_of(random)
+        if isinstance(stores.set(f"/{path}"), Event):  # it may be a directory
+            v2.append((stores.v2.index, f"/{path}"))
+        stores.put(path.encode())
+        v3.append((stores.v3.revision, path))
+    for _ in range(100):
+        below = paths_of(random)
+        after, before = sorted(random.choices(range(len(v2) + 9), k=2))
+        asked = {"before": before, "after": after}
+        for root, changes, path in (
+            ("v2", v2, random.choice(["/", f"/{below}"])),
+            ("v3", v3, random.choice(["", below, f"{below}/"])),
+        ):
+            found = seen(stores.memory, root, below=path, **asked)
+            assert found == brute(changes, root, path, before, after), path
+
+
+def test_a_busy_directory_loses_its_past_and_others_do_not():
+    stores = Stores(bytes_max=100_000)
+    stores.set("/config/a", "1")
+    for number in range(5000):
+        stores.set(f"/queue/{number}", "x" * 20)
+        if not number % 1000:
+            stores.set(f"/service/{number}", "x")
+    memory = stores.memory
+    queue = seen(memory, below="/queue")
+    assert memory.bytes <= 100_000
+    assert 150 < len(queue) < 300
+    assert queue[0][1] == "/queue/4999"
+    assert len(seen(memory, below="/service")) == 5
+    assert seen(memory, below="/config") == [(1, "/config/a")]
+    assert memory.since("v2", "/config/a") is None
+    assert memory.since("v2", "/queue/1") > NOW_MS + 4500
+
+
+def test_many_directories_are_limited_too():
+    stores = Stores(bytes_max=100_000)
+    for number in range(1000):
+        stores.set(f"/{number}/a")
+    memory = stores.memory
+    found = seen(memory)
+    assert 30 < len(found) < 130
+    assert found[0][1] == "/999/a"
+    assert memory.bytes <= 200_000  # what came last may be too much for a moment
+    assert memory.since("v2", "/1/a") is not None
+
+
+def test_reading_the_log_again_remembers_the_same():
+    def run(take):
+        stores = Stores(bytes_max=50_000)
+        for number in range(500):
+            stores.set(f"/{'ab'[number % 2]}/{number}", "x" * (number % 90))
+            stores.put(b"c/%d" % number)
+            if not number % 50:
+                everything = pb.DeleteRangeRequest(key=b"c", range_end=b"d")
+                stores.ask(delete_range=everything)
+            if number % 7 < take:
+                stores.memory.past("v2")
+        return seen(stores.memory), seen(stores.memory, "v3")
+
+    assert run(0) == run(5)
+
+
+def test_the_time_of_any_index(stores):
+    stores.set("/a")
+    stores.time_ms += 3_600_000
+    stores.set("/a")
+    stores.set("/a")
+    times = stores.memory.past("v2").times
+    assert times.time_of(0) is None
+    assert times.time_of(1) == times.since == NOW_MS + 1
+    assert times.time_of(3) == NOW_MS + 3_600_002
+    assert stores.memory.past("v3").times.time_of(3) is None
+
+
+def test_the_past_of_a_key(stores):
+    for path in ("/a/b", "/a/c"):
+        stores.set(path)
+    memory = stores.memory
+    past = memory.of_key("v2", "/a/b", 1)
+    assert past["changed"] == {"time": NOW_MS + 1, "action": "set"}
+    assert [change["index"] for change in past["changes"]] == [1]
+    assert past["changes_since"] is None
+    # Refreshed, or forgotten: about when that was.
+    assert memory.of_key("v2", "/a/b", 2)["changed"] == {"time": NOW_MS + 1}
+    assert memory.of_key("v2", "/a", 0)["changed"] == {}
+    assert memory.of_key("v3", "a", 7)["changed"] == {"before": None}
+
+
+def test_a_snapshot_of_the_leader_leaves_a_gap():
+    stores, leader = Stores(), Stores()
+    for each in (stores, leader):
+        each.set("/a/1")
+        each.put(b"a")
+    for number in range(1100):
+        leader.set(f"/b/{number}")
+        leader.put(b"b/%d" % number)
+    stores.restore_from(leader)
+    memory = stores.memory
+    assert memory.past("v2").missed == memory.past("v3").missed == 100
+    assert seen(memory)[-2:] == [(102, "/b/100"), (1, "/a/1")]
+    assert memory.since("v2", "/a/1") == leader.time_ms - 1999
+    assert memory.changes_of("v3", "b/1099")[0]["time"] is None
+
+
+def test_what_was_before_the_start_is_unknown():
+    stores, before = Stores(), Stores()
+    for number in range(1100):
+        before.set(f"/a/{number}")
+    stores.restore_from(before)
+    assert stores.memory.since("v2", "/b") == before.time_ms - 999
+
+
+def test_of_a_huge_revision_a_part_is_remembered(stores, monkeypatch):
+    for key in (b"a", b"b", b"c"):
+        stores.put(key)
+    monkeypatch.setattr("kvd.store.mvcc.transaction.NOTED_MAX", 2)
+    stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
+    past = stores.memory.past("v3")
+    assert (past.index, past.missed) == (5, 1)
+
+
+def test_many_changes_of_few_revisions_take_several_turns(stores):
+    for directory in b"abcde":
+        for number in range(900):
+            stores.put(b"%c/%d" % (directory, number))
+    memory = stores.memory
+    memory.past("v3")
+    for directory in b"abcde":
+        prefix = pb.DeleteRangeRequest(
+            key=b"%c" % directory, range_end=b"%c" % (directory + 1)
+        )
+        stores.ask(delete_range=prefix)
+    memory._turn()
+    assert len(memory.feed) == 2
+
+
+def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
+    told = []
+    memory = stores.memory
+    memory.start()
+    stores.set("/unheard")
+    stores.clock.advance(0.1)
+    memory.listen(lambda root, changes, _: told.append((root, len(changes))))
+    stores.clock.advance(0.1)
+    assert told == []
+    monkeypatch.setattr(change_memory, "TAKEN_MAX", 2)
+    for _ in range(3):
+        stores.set("/a")
+    stores.put(b"a")
+    stores.clock.advance(0.1)
+    assert told == [("v2", 3), ("v3", 1)]
+    memory.stop()
+    memory.stop()
+    assert not stores.clock.getDelayedCalls()
+
+
+def test_a_fault_of_a_listener_is_logged_and_the_feed_is_still_taken(
+    stores, logged_failures
+):
+    memory = stores.memory
+    memory.start()
+    memory.listen(lambda *_: 1 / 0)
+    for _ in range(2):
+        stores.set("/a")
+        stores.clock.advance(0.1)
+        assert not memory.feed
+        assert logged_failures.pop().type is ZeroDivisionError
+    memory.stop()

@@ -1,0 +1,299 @@
+"""The cluster as its page shows it, in each state that it may be in."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.ui.cluster_survey import SurveyAnswer
+from kvd.frontend.ui.overview import Overview, address_of, name_of
+from kvd.frontend.ui.verdict import judge
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
+from tests.frontend.ui.figures import Pages
+from tests.frontend.ui.reports import NOW, report
+
+
+def states(shown):
+    return {row["name"]: row["state"] for row in shown["members"]}
+
+
+def whats(shown, name):
+    (lane,) = (each for each in shown["lanes"] if each["name"] == name)
+    return [each["what"] for each in lane["spans"]]
+
+
+def verdict(shown):
+    return f"{shown['verdict']['state']}: {shown['verdict']['title']}"
+
+
+def titles(shown):
+    return [each["title"] for each in shown["findings"]]
+
+
+def texts(shown):
+    return [each["text"] for each in shown["happened"]]
+
+
+def test_a_cluster_that_is_well():
+    pages = Pages()
+    leader = pages.world.leader.member_id
+    pages.syncs[2].observe(0.0034)
+    pages.write(30)
+    pages.world.run(2)
+    for member_id in pages.pages:
+        shown = pages.ask(member_id)
+        json.dumps(shown, allow_nan=False)
+        assert verdict(shown) == ("well: All 3 members are healthy.")
+        assert shown["leader"]["name"] == f"m{leader}"
+        assert sorted(states(shown).values()) == ["follows", "follows", "leads"]
+        assert titles(shown) == []
+        rows = {int(row["id"], 16): row for row in shown["members"]}
+        assert rows[2]["sync_ms"] == 3.4
+        assert rows[leader]["round_trip_ms"] is None
+        (follower,) = {1, 2, 3} - {leader, 2} or {3}
+        assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
+        series = shown["series"]
+        assert sum(each or 0 for each in series["writes"]) * 10 >= 30
+        assert series["peaks"]["sync_ms"]["member"] == "m2"
+        assert whats(shown, f"m{leader}")[-1] == "leads"
+
+
+def test_one_member_is_gone_and_comes_back():
+    pages = Pages()
+    gone, one = (each.member_id for each in pages.world.followers)
+    pages.stop(gone)
+    pages.write(50)
+    pages.world.run(10)
+    shown = pages.ask(one)
+    assert verdict(shown) == f"watch: m{gone} is unreachable."
+    assert states(shown)[f"m{gone}"] == "silent"
+    assert whats(shown, f"m{gone}")[-2:] == ["follows", "silent"]
+    assert titles(shown) == [
+        "2 of 3 voting members are healthy; another failure would lose the quorum"
+    ]
+    pages.restart(gone)
+    pages.world.run(5)
+    shown = pages.ask(gone)
+    assert shown["verdict"]["state"] == "well"
+    assert whats(shown, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
+    assert f"m{gone} became unreachable." in texts(shown)
+    assert any(each.startswith(f"m{gone} is reachable again") for each in texts(shown))
+
+
+def test_the_majority_is_lost():
+    pages = Pages()
+    leader = pages.world.leader.member_id
+    other, one = (each.member_id for each in pages.world.followers)
+    before = pages.ask(one)
+    pages.stop(other)
+    pages.stop(leader)
+    pages.world.run(10)
+    shown = pages.ask(one)
+    assert verdict(shown) == "broken: Quorum lost: 2 of 3 members are unreachable."
+    assert shown["leader"] is None
+    assert 8_000 < shown["now"] - shown["verdict"]["since"] <= 10_100
+    assert states(shown) == {
+        f"m{one}": "waits",
+        f"m{leader}": "silent",
+        f"m{other}": "silent",
+    }
+    rows = {row["name"]: row for row in shown["members"]}
+    assert rows[f"m{leader}"]["applied"] == before["members"][0]["applied"]
+    assert titles(shown) == [
+        f"Check m{leader} first",
+        "If the missing members' data is permanently lost",
+    ]
+    assert f"m{one} is campaigning but receives no votes." in texts(shown)
+    assert pages.pages[one].brief()["verdict"]["state"] == "broken"
+
+
+def test_a_member_alone():
+    shown = Pages(1).ask(1)
+    assert verdict(shown) == "well: The only member is healthy."
+    assert titles(shown) == [
+        "The cluster has 1 voting member and cannot tolerate a failure"
+    ]
+    assert whats(shown, "m1")[-1] == "leads"
+
+
+def test_a_member_of_an_older_release_is_hatched():
+    pages = Pages(older={3})
+    shown = pages.ask(1)
+    assert shown["verdict"]["state"] == "well"
+    assert set(whats(shown, "m3")) <= {"unknown", "leads"}
+    assert states(shown)["m3"] in {"follows", "leads"}
+    assert titles(shown) == [
+        "m3 returned an incomplete status: its kvd version is too old for this web UI"
+    ]
+
+
+def test_a_member_that_hangs_holds_nobody_up():
+    pages = Pages()
+    hanging, one = (each.member_id for each in pages.world.followers)
+    pages.world[hanging].node.answer_members("page-report", lambda _: Deferred())
+    began = pages.world.clock.seconds()
+    assert states(pages.ask(one))[f"m{hanging}"] == "silent"
+    assert pages.world.clock.seconds() - began < 2.1
+    pages.world.run(2)
+    began = pages.world.clock.seconds()
+    assert states(pages.ask(one))[f"m{hanging}"] == "silent"
+    assert pages.world.clock.seconds() - began < 0.1
+
+
+def test_a_full_disk():
+    pages = Pages(1, disk_floor_bytes=64_000_000, disk_check_seconds=1)
+    pages.world[1].disk.free = 61_000_000
+    pages.world.run(5)
+    shown = pages.ask(1)
+    assert shown["verdict"]["title"].startswith(
+        "Out of disk space, rejecting writes: 61 MB free"
+    )
+    assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(shown)
+
+
+def test_a_clock_that_is_ahead_is_set_right():
+    pages = Pages(ahead_seconds={2: 7200})
+    pages.syncs[2].observe(0.5)
+    pages.world.run(2)
+    shown = pages.ask(1)
+    peak = shown["series"]["peaks"]["sync_ms"]
+    assert (peak["member"], peak["value"]) == ("m2", 500)
+    assert abs(shown["now"] - peak["time"]) < 20_000
+    assert all(each["time"] <= shown["now"] for each in shown["happened"])
+
+
+@pytest.mark.parametrize(
+    ("minutes", "step"), [(10, 1), (60, 10), (360, 60), (1440, 60), (14400, 60)]
+)
+def test_wider_windows_have_samples_further_apart(minutes, step):
+    pages = Pages(1)
+    end = pages.now_ns() // 1_000_000
+    shown = pages.ask(1, from_=end - minutes * 60_000, to=end)
+    times = shown["series"]["times"]
+    assert times[1] - times[0] == step * 1000
+    assert len(times) <= 1440
+    assert shown["from"] == end - minutes * 60_000
+
+
+def test_the_brief_once_a_second_asks_members_now_and_then():
+    pages = Pages()
+    leader = pages.world.leader
+    one = pages.world.followers[0].member_id
+    asked = []
+    ask = pages.world[one].link.ask
+    pages.world[one].link.ask = lambda *each: asked.append(each) or ask(*each)
+    page = pages.pages[one]
+    for _ in range(12):
+        brief = page.brief()
+        pages.world.run(1)
+    assert len(asked) == 2 * 2  # both others, after five seconds again
+    assert brief["leader"] == f"m{leader.member_id}"
+    assert (brief["members"], brief["well"]) == (3, 3)
+    assert brief["verdict"] == {
+        "state": "well",
+        "title": "All 3 members are healthy.",
+        "since": None,
+    }
+
+
+def test_what_happened_is_told_once():
+    pages = Pages()
+    leader = pages.world.leader
+    one = pages.world.followers[0].member_id
+    page = pages.pages[one]
+    before = page.happened(0)
+    assert before[-1]["text"].startswith(f"m{leader.member_id} became leader in term")
+    last = before[-1]["time"]
+    assert page.happened(last) == []
+    pages.stop(leader.member_id)
+    pages.world.run(4)
+    new = [each["text"] for each in page.happened(last)]
+    assert f"m{leader.member_id} became unreachable." in new
+    assert any(" became leader in term " in each for each in new)
+
+
+def test_a_learner_learns_and_does_not_count():
+    pages = Pages(2)
+    world = pages.world
+    change = ConfigChange(
+        ChangeKind.ADD_LEARNER,
+        9,
+        encode_record(MemberRecord(9, "", ("http://p9:1",), ())),
+    )
+    world.result(world.leader.node.reconfigure(change))
+    shown = pages.ask(1)
+    assert verdict(shown) == "watch: p9:1 has never been started."
+    assert states(shown)["p9:1"] == "silent"
+    assert shown["verdict"]["spare"] == 0
+    assert titles(shown) == [
+        "9 was added and has never been started (http://p9:1)",
+        "2 voting members tolerate no more failures than 1",
+    ]
+
+
+def overview(*rows, leader=1, **known):
+    """The page's rows of members that have sent these reports, seen by the first."""
+    reports = dict(enumerate(rows, 1))
+    status = SimpleNamespace(
+        leader=leader,
+        connected=frozenset(reports),
+        raft=SimpleNamespace(member_id=1, commit=900_000, term=7),
+    )
+    return Overview(
+        status=status,
+        records=[
+            MemberRecord(each, f"m{each}", (), (f"http://10.0.0.{each}:1",), each == 3)
+            for each in reports
+        ],
+        told={each: SurveyAnswer(row) for each, row in reports.items()},
+        before={},
+        known={},
+        now=NOW,
+        **known,
+    )
+
+
+def test_members_that_start_learn_or_lack_much():
+    lag = {("kvd_follower_lag_entries", (("To", "2"),)): 3.0}
+    seen = overview(
+        report(applied=900_000, metrics=lag),
+        report(applied=899_960, restoring=True),
+        report(applied=412_000),
+    )
+    first, second, third = seen.rows()
+    assert [each["state"] for each in (first, second, third)] == [
+        "leads",
+        "starts",
+        "learns",
+    ]
+    assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
+    assert second["behind"] == 3  # its report is older
+    assert third["catching_up"] == {"done": 412_000, "of": 900_000}
+    title = judge(seen.situation(0)).title
+    assert title == "m3 is catching up: 412,000 of 900,000 entries."
+
+
+def test_a_problem_that_only_the_checks_find_is_the_verdict():
+    pages = Pages()
+    full = ("kvd_snapshot_lacks_room", ())
+    pages.more_metrics[2] = {full: 1.0}
+    shown = pages.ask(1)
+    assert verdict(shown) == (
+        "watch: m2 lacks the disk space for a snapshot, which it may need to catch "
+        "up with the leader."
+    )
+    del pages.more_metrics[2]
+    for _ in range(8):
+        brief = pages.pages[1].brief()
+        pages.world.run(1)
+    assert brief["verdict"]["state"] == "well"
+
+
+def test_addresses_and_names_of_members():
+    new = MemberRecord(0x1F, "", ("http://10.0.0.3:2380",), ())
+    assert (name_of(new), address_of(new)) == ("10.0.0.3:2380", "10.0.0.3")
+    bare = MemberRecord(0x1F, "", (), ())
+    assert (name_of(bare), address_of(bare)) == ("1f", "")

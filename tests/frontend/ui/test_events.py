@@ -1,0 +1,135 @@
+"""Endpoint ``events``."""
+
+from __future__ import annotations
+
+from kvd.frontend.ui.changes import LONG_BYTES
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.permissions import Permissions
+from tests.client_port import NOW_NS
+from tests.frontend.v2.accounts import HASH, basic, change
+
+NOW_MS = NOW_NS // 10**6
+
+
+def seen(answer):
+    return [
+        (change["path"], change["count"]) if "folded" in change else change["path"]
+        for change in answer["changes"]
+    ]
+
+
+def test_a_member_without_a_past(page):
+    assert page.api("events", below="/") == {
+        "index": 0,
+        "changes": [],
+        "more": False,
+        "rate": [],
+        "busiest": [],
+        "back": [],
+    }
+
+
+def test_changes_newest_first_with_their_values(page):
+    page.put("/a/b", "1")
+    page.put("/a/b", "2")
+    page.delete_now("/a/b")
+    answer = page.api("events", below="/a")
+    assert answer["index"] == 3
+    assert [
+        (change["index"], change["kind"], change.get("old"), change.get("new"))
+        for change in answer["changes"]
+    ] == [(3, "deleted", "2", None), (2, "set", "1", "2"), (1, "created", None, "1")]
+    assert answer["rate"] == [[NOW_MS, 3]]
+    assert answer["busiest"] == [{"path": "/a", "count": 3}]
+    assert answer["back"] == [{"path": "/a", "since": NOW_MS}]
+
+
+def test_kinds_and_paths(page):
+    for path in ("/a/1", "/b/1", "/a/1", "/a/2"):
+        page.put_now(path, "x")
+    page.delete_now("/a/1")
+    assert seen(page.api("events", below="/a", kinds="created")) == ["/a/2", "/a/1"]
+    assert seen(page.api("events", kinds="deleted,set")) == ["/a/1", "/a/1"]
+    assert page.api("events", below="/a")["rate"] == [[NOW_MS, 4]]
+    assert page.api("events", below="/b")["busiest"] == [{"path": "/b", "count": 1}]
+
+
+def test_much_of_one_second_is_folded_and_opened_by_its_indexes(page):
+    page.put_now("/config/a", "x")
+    for number in range(300):
+        page.put_now(f"/queue/{number}", "x")
+    answer = page.api("events", below="/")
+    assert seen(answer) == [("/queue", 300), "/config/a"]
+    fold = answer["changes"][0]
+    inner = {"below": fold["path"], "from_": fold["from"], "to": fold["to"]}
+    opened = page.api("events", limit=100, **inner)
+    assert opened["more"]
+    assert seen(opened) == [f"/queue/{number}" for number in range(299, 199, -1)]
+    rest = page.api("events", before=opened["changes"][-1]["index"], **inner)
+    assert (len(rest["changes"]), rest["more"]) == (200, False)
+
+
+def test_a_long_past_comes_in_pieces_that_end_with_a_second(page):
+    for number in range(30):
+        for key in range(4):
+            page.put_now(f"/a/{number}-{key}", "x")
+        page.clock.advance(1)
+    found, before = [], {}
+    while True:
+        answer = page.api("events", limit=15, **before)
+        found += answer["changes"]
+        if not answer["more"]:
+            break
+        assert len(answer["changes"]) == 16
+        before = {"before": found[-1]["index"]}
+    assert [change["index"] for change in found] == list(range(120, 0, -1))
+
+
+def test_the_busiest_directories_are_a_few(page):
+    for number in range(20):
+        for key in range(number):
+            page.put_now(f"/{number}/{key}", "x")
+    answer = page.api("events", limit=1)
+    assert answer["busiest"][0] == {"path": "/19", "count": 19}
+    assert len(answer["busiest"]) == len(answer["back"]) == 8
+
+
+def test_all_values_of_an_answer_are_limited(page):
+    for number in range(10):
+        page.put_now(f"/a/{number}", "x" * (LONG_BYTES - 100))
+    sizes = {len(each["new"]) for each in page.api("events")["changes"]}
+    assert sizes == {LONG_BYTES - 100}
+
+
+def test_v3(page):
+    for key in ("a", "a/b", "a/b/c", "/r/s/t"):
+        page.put_v3(key, "x")
+    answer = page.api("events", root="v3", below="a/")
+    assert seen(answer) == ["a/b/c", "a/b"]
+    assert answer["busiest"] == [
+        {"path": "a/", "count": 1},
+        {"path": "a/b/", "count": 1},
+    ]
+    answer = page.api("events", root="v3", below="")
+    assert len(answer["changes"]) == 4
+    assert {each["path"] for each in answer["back"]} == {"", "a/", "/r/"}
+
+
+def test_a_viewer_hears_what_it_may_read(page):
+    change(page, PutUser("root", HASH))
+    change(page, PutRole("web", Permissions(("/web/*", "/one"), None)))
+    change(page, PutUser("ann", HASH, roles=("web",)))
+    change(page, Switch(True))
+    for path in ("/web/a", "/no/a", "/one", "/one-more", "/web/b"):
+        page.put_now(path, "x")
+    ann = {"headers": f"{basic('ann')}\r\n"}
+    answer = page.api("events", **ann)
+    assert seen(answer) == ["/web/b", "/one", "/web/a"]
+    assert answer["rate"] == [[NOW_MS, 3]]
+    assert [each["path"] for each in answer["busiest"]] == ["/web"]
+    assert [each["path"] for each in answer["back"]] == ["/", "/web"]
+    assert page.ask_api("events", below="/no", **ann).status == 403
+    assert page.ask_api("events", root="v3", **ann).status == 403
+    root = {"headers": f"{basic('root')}\r\n"}
+    assert len(page.api("events", **root)["changes"]) == 5

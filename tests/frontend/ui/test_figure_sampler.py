@@ -1,0 +1,182 @@
+"""Samples of a member, once a second, and notes of what happens to it."""
+
+from math import isnan
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.task import Clock
+
+from kvd.base.histogram import Peak
+from kvd.frontend.ui.figure_rings import Figure, Window
+from kvd.frontend.ui.figure_sampler import FigureSampler
+from kvd.raft.messages import Configuration, Role
+
+NOON = 1_766_188_800
+
+
+class Sampled:
+    """A leader of two followers, whose state is set by hand."""
+
+    member_id = 1
+
+    def __init__(self):
+        self.clock = Clock()
+        self.written, self.sync, self.lag = 0, Peak(), Peak()
+        self.lags = {2: 0, 3: 0}
+        self.connected = frozenset({2, 3})
+        self.role, self.leader = Role.LEADER, 1
+        self.room = SimpleNamespace(free_bytes=9)
+        self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
+        self.learners = frozenset({3})
+        self.callbacks = []
+        self.v2, self.v3 = self, SimpleNamespace(revision=0)
+        self.sampler = FigureSampler(self, lambda: self.sync, self.lag)
+        self.sampler.start()
+
+    @property
+    def node(self):
+        return self
+
+    @property
+    def index(self):
+        return self.written
+
+    @property
+    def now_ms(self):
+        return int((NOON + self.clock.seconds()) * 1000)
+
+    def on_leader_changed(self, callback):
+        self.callbacks.append(callback)
+
+    def status(self):
+        progress = [
+            SimpleNamespace(member_id=each, match=1000 - lag, state="replicate")
+            for each, lag in self.lags.items()
+        ]
+        return SimpleNamespace(
+            leader=self.leader,
+            is_leader=self.role is Role.LEADER,
+            connected=self.connected,
+            out_of_space=False,
+            raft=SimpleNamespace(
+                role=self.role,
+                term=7,
+                last_index=1000,
+                configuration=Configuration(frozenset({1, 2}), self.learners),
+                progress=progress,
+            ),
+        )
+
+    def run(self, seconds=1):
+        for _ in range(seconds):
+            self.clock.advance(1)
+
+    def sample(self, figure):
+        """The newest value of a figure."""
+        second = NOON + int(self.clock.seconds())
+        read = self.sampler.rings.read(Window(1, second, 1))
+        return read.of(figure)[0]
+
+    def notes(self):
+        return [
+            (each.incident.value, each.member_id, each.number)
+            for each in self.sampler.history.notes
+        ]
+
+
+@pytest.fixture
+def sampled():
+    return Sampled()
+
+
+def test_what_a_sample_has(sampled):
+    sampled.run()
+    assert isnan(sampled.sample(Figure.WRITES))  # nothing to compare with
+    assert isnan(sampled.sample(Figure.SYNC_MS))
+    sampled.written, sampled.lags[3] = 34, 5
+    sampled.sync.observe(0.25)
+    sampled.lag.observe(0.5)
+    sampled.run()
+    assert [sampled.sample(each) for each in Figure] == [34, 250, 500, 5, 3, 1]
+
+
+def test_a_store_that_a_snapshot_set_back_has_no_writes(sampled):
+    sampled.written = 100
+    sampled.run()
+    sampled.written = 50
+    sampled.run()
+    assert isnan(sampled.sample(Figure.WRITES))
+
+
+def test_a_timer_that_is_not_exact_leaves_no_gap(sampled):
+    sampled.clock.advance(1.999)
+    sampled.run(3)  # at 2.999, 3.999, 4.999 by the clock
+    sampled.clock.advance(0.002)
+    sampled.run(2)
+    read = sampled.sampler.rings.read(Window(1, NOON + 2, 4))
+    assert list(read.of(Figure.LEADS)) == [1] * 4
+
+
+def test_a_follower_that_comes_back_behind_and_catches_up(sampled):
+    sampled.run()
+    sampled.connected = frozenset({2})
+    sampled.lags[3] = 412
+    sampled.run(5)
+    sampled.connected = frozenset({2, 3})
+    sampled.run()
+    assert sampled.notes() == [("back", 3, 412)]
+    sampled.lags[3] = 2
+    sampled.run(3)
+    assert sampled.notes()[1:] == [("caught-up", 3, 0)]
+
+
+def test_what_a_new_leader_does_not_know_is_no_lag(sampled):
+    sampled.lags = {2: 3, 3: 1000}
+    sampled.run()
+    assert sampled.sample(Figure.BEHIND) == 3
+
+
+def test_a_silent_follower_is_not_the_last_one(sampled):
+    sampled.lags = {2: 3, 3: 500}
+    sampled.connected = frozenset({2})
+    sampled.run()
+    assert sampled.sample(Figure.BEHIND) == 3
+
+
+def test_a_removal_is_noted_but_not_one_of_long_ago(sampled):
+    sampled.run()
+    sampled.learners = frozenset()
+    sampled.run(2)
+    assert sampled.notes() == [("removed", 3, 0)]
+    sampled.learners = frozenset({4})
+    sampled.run()
+    sampled.leader, sampled.learners = 0, frozenset()  # a log that is read again
+    sampled.run()
+    assert len(sampled.notes()) == 1
+
+
+def test_snapshots_are_noted_once(sampled):
+    sampled.run()
+    for index in (10, 10, 20):
+        sampled.snapshots.newest = SimpleNamespace(index=index)
+        sampled.run()
+    assert sampled.notes() == [("snapshot", 1, 14)] * 2
+
+
+def test_a_change_of_the_leader_is_seen_at_once(sampled):
+    sampled.run()
+    sampled.clock.advance(0.4)
+    sampled.role, sampled.leader = Role.FOLLOWER, 2
+    sampled.callbacks[0](2)
+    (span,) = (
+        each
+        for each in sampled.sampler.history.spans
+        if each.member_id == 2 and each.term
+    )
+    assert span.begin == NOON * 1000 + 1400
+
+
+def test_a_member_that_was_stopped_samples_no_more(sampled):
+    sampled.sampler.stop()
+    sampled.sampler.stop()
+    assert not sampled.clock.getDelayedCalls()

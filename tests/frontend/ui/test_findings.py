@@ -1,0 +1,19 @@
+"""The findings of ``kvctl check`` on the page."""
+
+from types import SimpleNamespace
+
+from kvd.frontend.ui.findings import findings
+from kvd.store.membership.members import MemberRecord
+from tests.frontend.ui.reports import report
+
+
+def test_certificates_are_checked_where_there_are_any():
+    expiring = {("kvd_certificate_days_left", (("file", "peer.pem"),)): 12.0}
+    cluster = SimpleNamespace(
+        records=[MemberRecord(each, f"m{each}", (), ()) for each in (1, 2, 3)],
+        reports={1: report(), 2: report(), 3: report(metrics=expiring)},
+        declined=frozenset(),
+        has_lost_majority=False,
+    )
+    (found,) = findings(cluster, cluster_id=0xC)
+    assert found.seen == "m3: peer.pem expires in 12 days"

@@ -1,0 +1,111 @@
+"""Happenings of the cluster, in sentences."""
+
+from math import nan
+
+from kvd.frontend.ui.figure_rings import Figure, Samples
+from kvd.frontend.ui.happenings import happenings, lost_leads
+from kvd.frontend.ui.lanes import lanes, leaderships
+from kvd.frontend.ui.member_history import Incident, Note
+from tests.frontend.ui.reports import HEARD, LEADS, MISSED, ago, report
+
+NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
+
+
+def texts(*reports, notes=()):
+    known = dict(enumerate(reports, 1))
+    led = leaderships(reports)
+    found = happenings(
+        names=NAMES,
+        former={8: "etcd-8"},
+        led=led,
+        lanes=lanes(dict.fromkeys(NAMES, False), known, led),
+        notes=notes,
+    )
+    assert found == sorted(found, key=lambda each: each.time)
+    return [each.text for each in found]
+
+
+def test_elections():
+    seen = report(
+        (LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 58.6, 30), (LEADS, 9, 8, 30, None)
+    )
+    assert texts(seen) == [
+        "etcd-1 became leader in term 6.",
+        "etcd-2 became leader in term 7, after 1.4 s without a leader.",
+        "9 became leader in term 8.",  # removed since
+    ]
+
+
+def test_a_removed_member_keeps_its_name():
+    seen = report((LEADS, 8, 6, 900, 60), (LEADS, 1, 7, 60, None))
+    notes = [Note(ago(at), Incident.REMOVED, 8) for at in (58, 60, 59)]
+    notes.append(Note(ago(50), Incident.REMOVED, 9))  # before this process began
+    assert texts(seen, notes=notes) == [
+        "etcd-8 became leader in term 6.",
+        "etcd-1 became leader in term 7.",
+        "etcd-8 was removed from the cluster.",
+        "9 was removed from the cluster.",
+    ]
+
+
+def test_a_member_is_lost_and_comes_back():
+    seen = report(
+        (HEARD, 3, 0, 900, 60), (MISSED, 3, 0, 60, 48), (HEARD, 3, 0, 48, None)
+    )
+    notes = [
+        Note(ago(47), Incident.BACK, 3, 412),
+        Note(ago(40), Incident.CAUGHT_UP, 3),
+        Note(ago(40), Incident.CAUGHT_UP, 9),  # removed since
+    ]
+    assert texts(seen, notes=notes) == [
+        "etcd-3 became unreachable.",
+        "etcd-3 is reachable again, 412 entries behind.",
+        "etcd-3 has caught up.",
+    ]
+
+
+def test_snapshots_written_together_are_one_happening():
+    def wrote(*members, at):
+        return [
+            Note(ago(at - each), Incident.SNAPSHOT, each, 14_000_000)
+            for each in members
+        ]
+
+    notes = [*wrote(1, 2, 3, at=900), *wrote(2, at=300), *wrote(1, 3, at=90)]
+    assert texts(report(), notes=notes) == [
+        "All members wrote a snapshot of 14 MB.",
+        "etcd-2 wrote a snapshot of 14 MB.",
+        "etcd-1 and etcd-3 wrote a snapshot of 14 MB.",
+    ]
+
+
+def test_notes_of_a_member():
+    notes = [
+        Note(ago(30), Incident.NO_ROOM, 1, 61_000_000),
+        Note(ago(20), Incident.ROOM, 1, 900_000_000),
+        Note(ago(10), Incident.NO_VOTES, 2, 8),
+    ]
+    assert texts(report(), notes=notes) == [
+        "etcd-1 is rejecting writes: only 61 MB of disk space is free.",
+        "etcd-1 has enough disk space again.",
+        "etcd-2 is campaigning but receives no votes.",
+    ]
+
+
+def test_why_a_member_lost_the_lead():
+    led = leaderships([report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))])
+
+    def texts_with(*, sync_ms=3.0, loop_ms=1.0, at=60, names=NAMES):
+        sample = [nan] * len(Figure)
+        sample[Figure.SYNC_MS], sample[Figure.LOOP_MS] = sync_ms, loop_ms
+        one = Samples(1, ago(at) // 1000, tuple((each,) for each in sample))
+        return [each.text for each in lost_leads(names, led, {1: one})]
+
+    assert texts_with() == []
+    slow = ["etcd-1 lost leadership: an fsync took 1.9 s."]
+    assert texts_with(sync_ms=1900, loop_ms=600) == slow
+    assert texts_with(loop_ms=9000, at=52) == [
+        "etcd-1 lost leadership: its event loop stalled for 9.0 s."
+    ]
+    assert texts_with(sync_ms=1900, at=300) == []
+    assert texts_with(sync_ms=1900, names={2: "etcd-2"}) == []

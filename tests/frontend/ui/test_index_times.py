@@ -1,0 +1,30 @@
+"""The table that tells when an index was made."""
+
+from __future__ import annotations
+
+from kvd.frontend.ui.index_times import PAIRS_MAX, IndexTimes
+
+MINUTE = 60_000
+
+
+def test_times_are_right_to_a_minute_and_later_to_a_part_of_their_age():
+    table = IndexTimes()
+    minutes = 400 * 24 * 60
+    for minute in range(minutes):
+        table.add(10 * minute, minute * MINUTE)
+        assert len(table._times) < PAIRS_MAX
+    assert table.since == 0
+    now = (minutes - 1) * MINUTE
+    for minute in range(0, minutes, 997):
+        found = table.time_of(10 * minute + 5)
+        assert 0 <= minute * MINUTE - found <= max(MINUTE, (now - found) * 3 // 100)
+
+
+def test_hours_without_a_change_do_not_make_times_wrong():
+    table = IndexTimes()
+    table.add(5, 0)
+    table.add(9, 300 * MINUTE)
+    assert table.time_of(4) is None
+    assert table.time_of(8) == 0
+    assert table.time_of(10) == 300 * MINUTE
+    assert IndexTimes().since is None

@@ -1,0 +1,40 @@
+"""The number of keys, counted beside the work."""
+
+from types import SimpleNamespace
+
+from twisted.internet.task import Clock
+
+from kvd.frontend.ui.key_count import KEPT_SECONDS, SLICE_NAMES, KeyCount
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
+
+
+def write(v2, *paths, **more):
+    for path in paths:
+        command = Command(Op.SET, path, **({"value": "x"} | more))
+        v2.apply(index=v2.index + 5, time_ns=10**18, body=encode_command(command))
+
+
+def test_a_few_keys_are_counted_at_each_look():
+    v2 = V2()
+    keys = KeyCount(SimpleNamespace(v2=v2, v3=V3(), clock=Clock()))
+    assert keys.count() == 0
+    write(v2, "/a", "/b/c")
+    assert keys.count() == 2
+
+
+def test_many_keys_are_counted_once_a_minute_in_slices():
+    clock, v2 = Clock(), V2()
+    keys = KeyCount(SimpleNamespace(v2=v2, v3=V3(), clock=clock))
+    write(v2, *(f"/many/{number}" for number in range(SLICE_NAMES)), "/a", "/b/c/d/e")
+    write(v2, "/empty", value="", dir=True)
+    write(v2, "/short", expiration_ns=2 * 10**18)
+    assert keys.count() is None
+    clock.advance(0)
+    write(v2, "/later")
+    assert keys.count() == SLICE_NAMES + 3
+    clock.advance(KEPT_SECONDS)
+    keys.count()
+    clock.pump([0] * 20)
+    assert keys.count() == SLICE_NAMES + 4

@@ -1,0 +1,40 @@
+"""The memory of who led and who was heard."""
+
+from kvd.frontend.ui.member_history import (
+    NOTES_MAX,
+    SPANS_MAX,
+    Incident,
+    MemberHistory,
+    Note,
+    Span,
+    View,
+)
+
+
+def observe(history, now, *, leader=0, term=1, heard=()):
+    history.observe(
+        now, leader=leader, term=term, others=frozenset({2, 3}), heard=frozenset(heard)
+    )
+
+
+def test_spans_end_when_a_view_changes():
+    history = MemberHistory(100)
+    observe(history, 100, leader=2, term=7, heard={2, 3})
+    observe(history, 200, leader=2, term=7, heard={2, 3})
+    observe(history, 300, term=7, heard={3})
+    assert set(history.spans) == {
+        Span(View.LEADS, 2, 7, 100, 300),
+        Span(View.HEARD, 2, 0, 100, 300),
+        Span(View.MISSED, 2, 0, 300),
+        Span(View.HEARD, 3, 0, 100),
+    }
+
+
+def test_what_is_remembered_is_limited():
+    history = MemberHistory(0)
+    for now in range(SPANS_MAX + 10):
+        observe(history, now, leader=2, term=now, heard={2, 3})
+        history.note(Note(now, Incident.SNAPSHOT, 1, now))
+    assert len(history.spans) == SPANS_MAX + 3
+    assert len(history.notes) == NOTES_MAX
+    assert history.notes[-1].time == now

@@ -1,0 +1,68 @@
+"""Reports on their way from one member to another."""
+
+import json
+
+import attrs
+import pytest
+
+from kvd.errors import PeerError
+from kvd.frontend.ui.member_history import Incident, Note, Span
+from kvd.frontend.ui.member_report import decode_report, encode_report
+from tests.frontend.ui.reports import LEADS, MISSED, NOW, ago, report
+
+NOTE = Note(ago(5), Incident.SNAPSHOT, 1, 14)
+
+
+def known():
+    return report(
+        (LEADS, 1, 7, 60, None),
+        (MISSED, 3, 0, 60, 50),
+        metrics={("a", (("To", "1f"),)): 1.5},
+        notes=[NOTE],
+    )
+
+
+def test_a_report_arrives_as_it_was_sent():
+    assert decode_report(encode_report(known())) == known()
+
+
+def test_views_and_incidents_of_a_later_release_are_left_out():
+    document = json.loads(encode_report(known()))
+    document["spans"].append(["dreams", 1, 0, 0, None])
+    document["notes"].append([0, "fell-asleep", 1, 0])
+    document["more"] = 1
+    assert decode_report(json.dumps(document).encode()) == known()
+
+
+@pytest.mark.parametrize(
+    "wrong", [b"{", b"[]", b"{}", json.dumps({"now": None}).encode()]
+)
+def test_what_is_no_report_is_refused(wrong):
+    with pytest.raises(PeerError):
+        decode_report(wrong)
+
+
+@pytest.mark.parametrize("number", ["1e999", "1" + "0" * 300, "[" * 99_999])
+def test_a_number_that_is_none_is_refused(number):
+    document = encode_report(known()).replace(b'"term":7', b'"term":' + number.encode())
+    assert document != encode_report(known())
+    with pytest.raises(PeerError):
+        decode_report(document)
+
+
+def test_figures_without_an_end_are_left_out():
+    document = encode_report(known()).replace(b"1.5", b"NaN")
+    document = document.replace(b'"sync_ms":null', b'"sync_ms":-Infinity')
+    told = decode_report(document)
+    assert (told.metrics, told.sync_ms) == ({}, None)
+
+
+def test_another_clock():
+    moved = known().by_clock(2000)
+    assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
+    assert moved.spans == [
+        Span(LEADS, 1, 7, ago(62)),
+        Span(MISSED, 3, 0, ago(62), ago(52)),
+    ]
+    assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
+    assert known().by_clock(0) == known()

@@ -1,0 +1,384 @@
+"""Rights on the page: it tells a viewer as much as ``/v2/keys``."""
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.frontend.ui.events import Scope
+from kvd.frontend.ui.viewer import EVERYWHERE, Sight, is_visible
+from kvd.frontend.v2.audit import Audit
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.messages import (
+    AuthDisableRequest,
+    AuthEnableRequest,
+    AuthRoleAddRequest,
+    AuthRoleGrantPermissionRequest,
+    AuthUserAddRequest,
+    AuthUserGrantRoleRequest,
+    DeleteRangeRequest,
+    Permission,
+    PutRequest,
+    Request,
+)
+from kvd.store.mvcc.results import Done
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.permissions import Permissions
+from tests.audit_lines import AuditLines
+from tests.client_port import NOW_NS
+from tests.frontend.ui.page import Page, messages
+from tests.frontend.ui.test_site import with_endpoint
+from tests.frontend.v2.accounts import HASH, basic, change, guard
+from tests.turns import TURN_MAX_MS, turn_ms
+
+PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
+
+
+@pytest.fixture
+def guarded(page):
+    for path in ("/web/a", "/web/b/c", "/one", "/deep/er/key", "/deep/er/no", "/no"):
+        page.put(path, "v")
+    for path in ("/beginning", "/beg", "/sl/x", "/web/_h"):
+        page.put(path, "v")
+    page.put_v3("k", "v")
+    change(page, PutUser("root", HASH))
+    change(page, PutRole("reader", Permissions(PATTERNS, ("/web/*",))))
+    change(page, PutRole("guest", Permissions(("/one",), None)))
+    change(page, PutUser("ann", HASH, roles=("reader", "none")))
+    change(page, Switch(True))
+    return page
+
+
+def as_user(user):
+    return {"headers": f"{basic(user)}\r\n"}
+
+
+def names(listing):
+    return [child["name"] for child in listing["children"]]
+
+
+def test_the_tree_shows_what_may_be_read_and_the_way_there(guarded):
+    ann = as_user("ann")
+    top = guarded.api("children", **ann)
+    assert names(top) == ["beginning", "deep", "one", "sl", "web"]
+    assert top["count"] == 5
+    assert guarded.api("key", **ann)["count"] == 5
+    assert top["children"][1] == {"name": "deep", "dir": True}
+    assert top["children"][4] == {"name": "web", "dir": True, "count": 3}
+    assert names(guarded.api("children", of="/deep/er", **ann)) == ["key"]
+    assert names(guarded.api("children", of="/web", **ann)) == ["a", "b"]
+    assert names(guarded.api("children", **as_user("root")))[:2] == ["beg", "beginning"]
+
+
+def test_a_file_on_the_way_to_nothing_is_not_told(guarded):
+    change(guarded, PutRole("reader", grant=Permissions(("/no/below",), None)))
+    ann = as_user("ann")
+    top = guarded.api("children", **ann)
+    assert {"name": "no"} in top["children"]
+    for name in ("key", "value"):
+        assert guarded.ask_api(name, path="/no", **ann).status == 403
+
+
+def test_a_directory_on_the_way_does_not_tell_what_it_was_as_a_key(guarded):
+    change(guarded, Switch(False))
+    guarded.put_now("/was", "secret")
+    guarded.delete_now("/was")
+    guarded.put_now("/was/not", "v")
+    change(guarded, Switch(True))
+    change(guarded, PutRole("reader", grant=Permissions(("/was/not",), None)))
+    assert guarded.api("key", path="/was", **as_user("ann"))["changes"] == []
+    assert guarded.api("key", path="/was", **as_user("root"))["changes"] != []
+
+
+def test_changes_are_counted_where_all_of_them_may_be_read(guarded):
+    def busiest(user):
+        told = guarded.api("events", **as_user(user))["busiest"]
+        return {each["path"] for each in told}
+
+    assert busiest("root") == {"/", "/web", "/web/b", "/deep/er", "/sl"}
+    assert busiest("ann") == {"/web", "/web/b"}
+
+
+def test_what_is_outside_is_refused_with_what_may_be_read(guarded):
+    for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
+        said = guarded.ask_api(name, **{parameter: "/beg"}, **as_user("ann"))
+        assert said.status == 403
+        assert json.loads(said.body) == {
+            "code": "forbidden",
+            "error": "ann does not have permission to read /beg.",
+            "user": "ann",
+            "read": sorted(PATTERNS),
+        }
+
+
+def test_a_guest_is_asked_to_sign_in(guarded):
+    assert names(guarded.api("children")) == ["one"]
+    said = guarded.ask_api("key", path="/web/a")
+    assert said.status == 401
+    assert json.loads(said.body)["code"] == "sign-in"
+    assert said["WWW-Authenticate"] is None
+
+
+def test_a_wrong_password(guarded):
+    said = guarded.ask_api("me", headers=f"{basic('ann', 'wrong')}\r\n")
+    assert said.status == 401
+    assert json.loads(said.body)["code"] == "sign-in"
+
+
+def test_a_password_that_is_guessed_on_the_page_is_in_the_audit_log(tmp_path):
+    lines = AuditLines(tmp_path)
+    page = Page(audit=Audit(lines.log))
+    guard(page)
+    assert page.ask_api("me", **as_user("ann")).status == 200
+    assert page.ask_api("me", **as_user("ann:wrong")).status == 401
+    (refused,) = lines.take()
+    told = [refused[name] for name in ("what", "name", "user", "result")]
+    assert told == ["GET /ui/api/me", "ann", "", "refused"]
+
+
+def test_without_authentication_no_password_is_wrong(guarded):
+    change(guarded, Switch(False))
+    who = guarded.api("me", headers=f"{basic('a-proxy-knows-me')}\r\n")
+    assert (who["user"], who["root"], who["authentication"]) == ("", True, False)
+
+
+def test_the_page_is_told_who_looks(guarded):
+    ann = guarded.api("me", **as_user("ann"))
+    assert (ann["user"], ann["by"], ann["root"]) == ("ann", "password", False)
+    assert ann["authentication"] is True
+    assert ann["read"] == sorted(PATTERNS)
+    assert ann["writes"] is True
+    assert ann["roots"] == ["v2"]
+    root = guarded.api("me", **as_user("root"))
+    assert (root["root"], root["read"], root["roots"]) == (True, ["/*"], ["v2", "v3"])
+
+
+def test_the_keys_of_v3_are_for_root(guarded):
+    assert guarded.api("key", root="v3", path="k", **as_user("root"))["value"] == "v"
+    for name in ("children", "key", "value", "search"):
+        said = guarded.ask_api(name, root="v3", for_="k", **as_user("ann"))
+        assert said.status == 403
+
+
+def test_a_search_finds_what_may_be_read(guarded):
+    said = guarded.ask_api("search", for_="e", **as_user("ann"))
+    paths = [value["path"] for event, value in messages(said.body) if event == "hit"]
+    assert sorted(paths) == [
+        "/beginning",
+        "/deep",
+        "/deep/er",
+        "/deep/er/key",
+        "/one",
+        "/web",
+    ]
+
+
+def test_a_search_does_not_count_what_may_not_be_read(guarded):
+    said = guarded.ask_api("search", for_="x", below="/deep", **as_user("ann"))
+    assert messages(said.body) == [("end", {"searched": 2, "found": 0, "more": False})]
+    said = guarded.ask_api("search", for_="x", below="/no", **as_user("ann"))
+    assert said.status == 403
+
+
+@pytest.fixture
+def users(page):
+    """Users of v3: bob reads some keys, cat all, and dan may do nothing."""
+
+    def do(**request):
+        body = Request(**request).SerializeToString()
+        assert isinstance(page.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+
+    for key in ("a", "b/1", "b/2", "b/x/1", "b/x/2", "c/1", "gone"):
+        page.put_v3(key, f"of {key}")
+    do(delete_range=DeleteRangeRequest(key=b"gone"))
+    roles = {"root": (), "some": ((b"a", b""), (b"b/2", b"b/x/2")), "none": ()}
+    for role, ranges in roles.items():
+        do(role_add=AuthRoleAddRequest(name=role))
+        for key, end in ranges:
+            grant = Permission(key=key, range_end=end, permType=Permission.READ)
+            change = AuthRoleGrantPermissionRequest(name=role, perm=grant)
+            do(role_grant_permission=change)
+    for user, role in {
+        "bob": "some",
+        "cat": "root",
+        "dan": "none",
+        "root": "root",
+    }.items():
+        do(user_add=AuthUserAddRequest(name=user, hashedPassword=HASH))
+        do(user_grant_role=AuthUserGrantRoleRequest(user=user, role=role))
+    do(auth_enable=AuthEnableRequest())
+    page.put_now("/v2", "1")
+    return page
+
+
+def test_a_user_of_v3_sees_the_keys_that_its_roles_may_read(users):
+    bob = as_user("bob") | {"root": "v3"}
+    top = users.api("children", **bob)
+    assert top["children"][1:] == [{"name": "b", "dir": True, "count": 2}]
+    assert (names(top), top["count"]) == (["a", "b"], 2)
+    assert names(users.api("children", of="b/", **bob)) == ["2", "x"]
+    assert users.api("key", path="b/x/1", **bob)["value"] == "of b/x/1"
+    for path in ("b/1", "b/x/2", "c/", "gone"):
+        for name in ("key", "value"):
+            said = users.ask_api(name, path=path, **bob)
+            assert said.status == 403
+            assert b"bob does not have permission to read" in said.body
+            assert b"of gone" not in said.body
+    paths = [each["path"] for each in users.api("events", **bob)["changes"]]
+    assert paths == ["b/x/1", "b/2", "a"]
+    found = messages(users.ask_api("search", for_="1", **bob).body)
+    assert found == [
+        ("hit", {"path": "b/x/1", "dir": False}),
+        ("end", {"searched": 3, "found": 1, "more": False}),
+    ]
+    assert names(users.api("children", root="v3", **as_user("cat"))) == ["a", "b", "c"]
+    assert (
+        users.api("key", root="v3", path="c/1", **as_user("cat"))["value"] == "of c/1"
+    )
+
+
+def test_the_clients_behind_changes_are_for_those_who_may_do_everything(users):
+    users.clients[2] = "ann from ::1"
+
+    def told(**more):
+        return users.api("key", root="v3", path="a", **more)["changes"][0].get("by")
+
+    assert told(**as_user("cat")) == "ann from ::1"
+    assert told(**as_user("bob")) is None
+    root = Principal("root", users.v3.accounts.revision).entry_field()
+    off = Request(auth_disable=AuthDisableRequest()).SerializeToString() + root
+    users.v3.apply(index=1, time_ns=NOW_NS, body=off)
+    assert told() == "ann from ::1"
+
+
+def test_a_guests_open_page_ends_when_v3_turns_authentication_on(users):
+    def do(**request):
+        root = Principal("root", users.v3.accounts.revision).entry_field()
+        body = Request(**request).SerializeToString() + root
+        assert isinstance(users.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+        users.clock.pump([0.1] * 3)
+
+    do(auth_disable=AuthDisableRequest())
+    users.changes.start()
+    guest = users.connect()
+    guest.send("GET /ui/api/stream?root=v3&below=&key=a HTTP/1.1\r\nHost: k\r\n\r\n")
+    users.settle()
+    do(put=PutRequest(key=b"a", value=b"open"))
+    assert b'"open"' in guest.said
+    do(auth_enable=AuthEnableRequest())
+    do(put=PutRequest(key=b"a", value=b"secret"))
+    assert guest.said == b"0\r\n\r\n"
+
+
+def test_a_page_says_that_there_are_keys_of_v3_and_why_it_does_not_show_them(users):
+    def told(**more):
+        me = users.api("me", **more)
+        return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
+
+    assert told() == ("", ["v2"], False, "sign in as a v3 user to see them.")
+    assert told(**as_user("dan")) == (
+        "dan",
+        ["v2"],
+        False,
+        "dan does not have permission to read them.",
+    )
+    assert told(**as_user("bob")) == ("bob", ["v2", "v3"], False, "")
+    assert told(**as_user("cat")) == ("cat", ["v2", "v3"], True, "")
+    assert users.ask_api("me", **as_user("bob:wrong")).status == 401
+    assert users.ask_api("key", root="v3", path="a").status == 401
+    assert users.api("key", path="/v2")["value"] == "1"  # as /v2/keys answers anybody
+
+
+def test_one_sign_in_is_for_the_users_of_both_apis(users):
+    change(users, PutUser("root", HASH))
+    change(users, PutRole("reader", Permissions(("/v2",), None)))
+    change(users, PutRole("guest", Permissions(("/one",), None)))
+    change(users, PutUser("ann", HASH, roles=("reader",)))
+    change(users, Switch(True))
+    told = {name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")}
+    assert [each["roots"] for each in told.values()] == [["v2"], *[["v2", "v3"]] * 2]
+    assert [each["read"] for each in told.values()] == [["/v2"], ["/one"], ["/*"]]
+    assert users.api("key", root="v3", path="a", **as_user("bob"))["value"] == "of a"
+    assert users.ask_api("key", path="/v2", **as_user("bob")).status == 403
+
+
+def test_while_only_v2_has_users_the_page_says_who_sees_the_keys_of_v3(guarded):
+    hidden = guarded.api("me", **as_user("ann"))["hidden"]
+    assert hidden.endswith(
+        "only the v2 root user can see them until v3 authentication is enabled."
+    )
+
+
+def test_rights_are_those_of_the_moment_at_which_a_majority_agreed(guarded):
+    client = guarded.connect()
+    client.send(
+        "GET /ui/api/key?path=/web/a&quorum=1 HTTP/1.1\r\nHost: k\r\n"
+        f"{basic('ann')}\r\n\r\n"
+    )
+    guarded.threads.turn()
+    change(guarded, PutUser("ann", revoke=("reader",)))
+    guarded.settle()
+    (said,) = guarded.read(client.said)
+    assert said.status == 403
+
+
+def test_counters_of_etcd_are_left_alone(guarded):
+    before = guarded.v2.stats.values()
+    guarded.api("children", **as_user("ann"))
+    guarded.api("key", path="/one", **as_user("ann"))
+    assert guarded.v2.stats.values() == before
+
+
+def test_the_names_in_a_directory_are_those_that_are_seen():
+    sight = Sight(
+        Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
+    )
+    names = ["a", "b", "ba", "begin", "beg", "deep", "er", "one", "sl", "web", "*"]
+    for path in ("/", "/deep", "/deep/er", "/web", "/begin", "/x", "/sl", "/none"):
+        seen = sight.names_in(path)
+        for name in names:
+            whole = f"{path.rstrip('/')}/{name}"
+            assert is_visible(name, seen) == sight.sees(whole), whole
+    assert EVERYWHERE.names_in("/") is None
+
+
+paths = st.text("/a*", max_size=6)
+
+
+@given(st.lists(paths, max_size=4), paths)
+def test_a_path_is_read_if_its_get_is_answered(patterns, path):
+    permissions = Permissions(tuple(patterns), None)
+    asked = {path, f"{path}/"} if path != "/" else {"", "/", "//"}
+    allowed = any(
+        permissions.allow(each, write=False, recursive=False) for each in asked
+    )
+    assert Sight(permissions).reads(path) == allowed
+
+
+def test_rights_of_many_patterns_are_looked_up_quickly():
+    sight = Sight(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
+    changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
+    scope = Scope("v2", "/", sight)
+    assert turn_ms(lambda: scope.visible(changes)) < TURN_MAX_MS
+
+
+def test_a_certificate_signs_in(guarded):
+    guarded.site._names_of = lambda _transport: ("nobody", "ann")
+    told = guarded.api("me")
+    assert (told["user"], told["by"]) == ("ann", "certificate")
+
+
+def test_rights_end_with_the_password_that_proved_them(guarded):
+    seen = []
+
+    def answer(query):
+        seen.append(query.viewer)
+
+    with_endpoint(guarded, answer)
+    guarded.api("events", **as_user("ann"))
+    (viewer,) = seen
+    assert viewer.sight.reads("/one")
+    change(guarded, PutUser("ann", HASH))
+    assert not viewer.sight.reads("/one")

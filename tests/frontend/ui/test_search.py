@@ -1,0 +1,121 @@
+"""Search for names in both stores."""
+
+import json
+
+import pytest
+
+from kvd.frontend.v2.key_responses import FROZEN_BYTES
+from tests.frontend.ui.page import messages
+
+
+def search(page, **params):
+    """Hits, and the last message."""
+    said = page.ask_api("search", **params)
+    assert said["Content-Type"] == "text/event-stream"
+    told = messages(said.body)
+    hits = [value for event, value in told if event == "hit"]
+    assert told[-1][0] == "end"
+    paths = [hit["path"] + ("/" if hit["dir"] else "") for hit in hits]
+    return paths, told[-1][1]
+
+
+@pytest.fixture
+def tree(page):
+    for path in ("/web/config", "/web/a/b/WEB-1", "/api/web", "/_web/web", "/x/y"):
+        page.put(path, "v")
+    return page
+
+
+def test_names_are_found_near_the_top_first(tree):
+    paths, end = search(tree, for_="web")
+    assert paths == ["/web/", "/api/web", "/web/a/b/WEB-1"]
+    assert end == {"searched": 10, "found": 3, "more": False}
+
+
+@pytest.mark.parametrize(
+    ("wanted", "found"),
+    [
+        ("web/con", ["/web/config"]),
+        ("/web", ["/web/", "/api/web", "/web/a/b/WEB-1"]),
+        ("eb/a/", ["/web/a/"]),
+        ("b/b", []),
+        ("_web", []),
+    ],
+)
+def test_what_is_before_a_slash_has_to_be_above(tree, wanted, found):
+    assert search(tree, for_=wanted)[0] == found
+
+
+def test_below_a_path(tree):
+    assert search(tree, for_="web", below="/web")[0] == ["/web/a/b/WEB-1"]
+    assert search(tree, for_="web", below="/none")[0] == []
+    assert search(tree, for_="web", below="/x/y")[0] == []
+
+
+def test_a_search_that_is_not_read_counts_as_the_tree_that_it_keeps(page):
+    for number in range(3000):
+        page.put_now(f"/{number}", "v")
+    client = page.connect()
+    client.wire.room = 0
+    client.send("GET /ui/api/search?for=0 HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert client.protocol.held_bytes > FROZEN_BYTES
+
+
+def test_nothing_to_search_for(tree):
+    assert tree.ask_api("search").status == 400
+    assert tree.ask_api("search", for_="/").status == 400
+
+
+def test_two_hundred_hits_at_most(page):
+    for number in range(201):
+        page.put_now(f"/d/{number}-x", "v")
+    paths, end = search(page, for_="-x")
+    assert (len(paths), end["found"], end["more"]) == (200, 200, True)
+    page.delete_now("/d/7-x")
+    paths, end = search(page, for_="-x")
+    assert (len(paths), end["more"]) == (200, False)
+
+
+def test_progress_is_told(page):
+    for number in range(60_000):
+        page.put_now(f"/d/{number}", "v")
+    told = messages(page.ask_api("search", for_="none").body)
+    (progress,) = [value for event, value in told if event == "progress"]
+    assert 50_000 <= progress["searched"] < 60_000
+
+
+def test_many_directories_are_searched_in_depth(page, monkeypatch):
+    monkeypatch.setattr("kvd.frontend.ui.search._BREADTH_MAX", 3)
+    for first in range(5):
+        for second in range(5):
+            page.put_now(f"/{first}/{second}/x", "v")
+    paths, end = search(page, for_="x")
+    assert len(set(paths)) == len(paths) == 25
+    assert end["searched"] == 5 + 25 + 25
+
+
+def test_keys_of_v3(page):
+    for key in ("/reg/pods/pod-1", "/reg/pods/pod-2", "/reg/x", "podium", "POD/"):
+        page.put_v3(key, "v")
+    paths, end = search(page, root="v3", for_="pod")
+    assert paths == [
+        "/reg/pods//",
+        "/reg/pods/pod-1",
+        "/reg/pods/pod-2",
+        "POD/",
+        "podium",
+    ]
+    assert end == {"searched": 5, "found": 5, "more": False}
+    assert search(page, root="v3", for_="pod", below="/reg/pods/p")[0] == []
+    assert search(page, root="v3", for_="reg/x")[0] == ["/reg/x"]
+
+
+def test_a_search_ends_with_its_client(page):
+    for number in range(20_000):
+        page.put_now(f"/d/{number}", "v")
+    client = page.connect()
+    client.send("GET /ui/api/search?for=none HTTP/1.1\r\nHost: k\r\n\r\n")
+    client.lose()
+    page.settle()
+    assert b"end" not in client.said
+    assert json.loads(page.ask_api("me").body)

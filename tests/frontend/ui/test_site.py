@@ -1,0 +1,230 @@
+"""Routes, headers and files of the web page."""
+
+import gzip
+import json
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import Deferred, fail
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.ui.endpoints import Attachment, EventStream, QueryError, event_bytes
+from kvd.server.web_page import EARLY
+from tests.frontend.ui.page import Page
+
+BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    "img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'; trusted-types 'none'"
+)
+
+
+def with_endpoint(page, answer):
+    page.ui.api._events = SimpleNamespace(answer=answer)
+    return page
+
+
+def test_a_browser_is_sent_to_the_page(page):
+    answer = page.get("/", BROWSER)
+    assert (answer.status, answer["Location"]) == (302, "ui/")
+    assert page.get("/ui").status == 302
+
+
+def test_other_clients_get_etcd_s_answer_at_the_root(page):
+    assert page.get("/").status == 404
+    assert page.get("/", "Accept: */*\r\n").status == 404
+
+
+def test_without_the_page_there_is_nothing():
+    page = Page()
+    page.ui = None
+    assert page.get("/ui/").status == 404
+    assert page.get("/", BROWSER).status == 404
+
+
+@pytest.mark.parametrize("target", ["/ui/", "/ui/index.html", "/ui/api/me"])
+def test_everything_has_the_policy_and_no_cors(page, target):
+    answer = page.get(target, "Origin: http://elsewhere\r\n")
+    assert answer.status == 200
+    assert answer["Content-Security-Policy"] == POLICY
+    assert answer["X-Content-Type-Options"] == "nosniff"
+    assert answer["Referrer-Policy"] == "no-referrer"
+    assert answer["Cross-Origin-Opener-Policy"] == "same-origin"
+    assert answer["Cross-Origin-Resource-Policy"] == "same-origin"
+    assert not [name for name, _ in answer.headers if name.startswith("Access-")]
+
+
+def test_files_are_compressed_and_read_once(page):
+    plain = page.get("/ui/")
+    packed = page.get("/ui/", "Accept-Encoding: gzip, br\r\n")
+    assert plain["Content-Type"] == "text/html; charset=utf-8"
+    assert packed["Content-Encoding"] == "gzip"
+    assert gzip.decompress(packed.body) == plain.body
+    for answer in (plain, packed):
+        again = page.get("/ui/", f"If-None-Match: {answer['ETag']}\r\n")
+        assert (again.status, again.body) == (304, b"")
+
+
+@pytest.mark.parametrize("name", ["none.js", "../site.py", "vendor", "api/none"])
+def test_there_is_nothing_else(page, name):
+    assert page.get(f"/ui/{name}").status in {301, 404}
+
+
+def test_nothing_but_reading(page):
+    for target in ("/ui/", "/ui/api/me"):
+        answer = page.request("POST", target, form="a=b")
+        assert (answer.status, answer["Allow"]) == (405, "GET")
+
+
+def test_lone_bytes_of_a_query_come_back_as_lone_surrogates(page):
+    with_endpoint(page, lambda query: query.params["path"])
+    answer = page.get("/ui/api/events?path=/%ff%C3%A9")
+    assert answer.body == b'"/\\udcff\\u00e9"'
+
+
+def test_a_query_that_cannot_be_read_is_refused(page):
+    for query in ("path=%zz", "root=v4"):
+        answer = page.get(f"/ui/api/me?{query}")
+        assert answer.status == 400
+        assert json.loads(answer.body)["code"] == "bad-request"
+
+
+def test_numbers_of_a_query(page):
+    with_endpoint(page, lambda query: query.number("n", 7, maximum=200))
+    assert page.api("events") == 7
+    assert page.api("events", n=12) == 12
+    assert page.api("events", n=10**18) == 200
+    for text in ("-1", "x", "9" * 5000, "\u0663"):
+        assert page.ask_api("events", n=text).status == 400
+
+
+def test_errors_are_told_with_their_details(page):
+    def answer(_query):
+        raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
+
+    said = with_endpoint(page, answer).ask_api("events")
+    assert said.status == 404
+    assert json.loads(said.body) == {
+        "code": "not-found",
+        "error": "It does not exist.",
+        "nearest": "/a",
+    }
+
+
+def test_later_answers_and_errors(page):
+    waiting = Deferred()
+    client = with_endpoint(page, lambda _: waiting).connect()
+    client.send("GET /ui/api/events HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert client.said == b""
+    waiting.callback({"a": None})
+    assert client.said.endswith(b'{"a":null}')
+    error = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
+    said = with_endpoint(page, lambda _: fail(error)).ask_api("events")
+    assert said.status == 503
+    assert json.loads(said.body) == {"code": "unavailable", "error": "no leader"}
+
+
+def test_requests_that_come_together_are_answered_in_several_turns(page):
+    client = page.connect()
+    client.send("GET /ui/api/me HTTP/1.1\r\nHost: kvd\r\n\r\n" * 20)
+    first = page.read(client.said)
+    assert 0 < len(first) < 20
+    page.settle()
+    assert len(first) + len(page.read(client.said)) == 20
+
+
+@pytest.mark.parametrize("query", ["path=/big", f"path=/{'a' * 500_000}"])
+def test_a_long_answer_that_is_not_taken_counts_with_its_size(page, query):
+    """So that there are not thousands of them in memory at a time."""
+    page.put("/big", "x" * 500_000)
+    client = page.connect()
+    client.wire.room = 0
+    client.send(f"GET /ui/api/key?{query} HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    page.settle()
+    assert client.protocol.held_bytes > 500_000
+    assert len(client.wire.written) < 100_000
+    client.wire.client_reads()
+    page.settle()
+    (said,) = page.read(client.said)
+    assert json.loads(said.body)
+
+
+def test_files_of_the_store_are_saved_and_never_shown(page):
+    with_endpoint(page, lambda _: Attachment('a"\r\n\udcff', b"<script>"))
+    answer = page.ask_api("events")
+    assert answer.body == b"<script>"
+    assert answer["Content-Type"] == "application/octet-stream"
+    assert answer["Content-Disposition"] == "attachment; filename*=UTF-8''a%22%0D%0A%FF"
+    assert answer["Content-Security-Policy"] == "default-src 'none'; sandbox"
+
+
+class Quiet:
+    """A stream that says one thing, and notes what it is told."""
+
+    is_idle = True
+    held_bytes = 5
+
+    def __init__(self, outlet):
+        self.outlet = outlet
+        self.told = []
+        outlet.send(event_bytes("figures", {"text": "a\nb"}, index=7))
+
+    def stop(self):
+        self.told.append("stop")
+
+    def resume(self):
+        self.told.append("resume")
+
+    def finish(self):
+        self.told.append("finish")
+        self.outlet.end(b":\n\n")
+
+
+def test_events(page):
+    answer = with_endpoint(page, lambda _: EventStream(Quiet)).ask_api("events")
+    assert answer.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
+    assert answer["Content-Type"] == "text/event-stream"
+    assert answer["Cache-Control"] == "no-store, no-transform"
+    assert answer["X-Accel-Buffering"] == "no"
+    assert answer["Access-Control-Allow-Origin"] is None
+
+
+def test_a_bug_is_logged_and_answered(page, logged_failures):
+    with_endpoint(page, lambda _: 1 / 0)
+    said = page.ask_api("events")
+    assert said.status == 500
+    assert json.loads(said.body)["code"] == "unavailable"
+    assert logged_failures.pop().check(ZeroDivisionError)
+
+
+def test_the_page_is_told_of_a_proxy_before_the_member(page):
+    assert page.api("me")["through"] is None
+    client = page.connect("192.0.2.7")
+    client.send(
+        "GET /ui/api/me HTTP/1.1\r\nHost: k\r\nX-Forwarded-For: 198.51.100.1\r\n\r\n"
+    )
+    (said,) = page.read(client.said)
+    assert json.loads(said.body)["through"] == "192.0.2.7"
+
+
+def test_without_a_leader_the_page_tells_of_the_cluster_and_of_no_keys():
+    page = Page(is_open=False)
+    page.site.early = EARLY
+    assert page.get("/ui/").status == 200
+    assert page.get("/", BROWSER).status == 302
+    assert page.api("me")["member"] == "default"
+    assert page.api("cluster")["members"]
+    assert page.ask_api("stream").status == 200
+    for name, params in (
+        ("children", {}),
+        ("key", {"path": "/a"}),
+        ("events", {}),
+        ("stream", {"below": "/"}),
+        ("stream", {"key": "/a"}),
+    ):
+        said = page.ask_api(name, **params)
+        assert said.status == 503
+        assert json.loads(said.body)["code"] == "unavailable"
+    page.site.start_answering()
+    assert page.api("children")["children"] == []

@@ -1,0 +1,373 @@
+"""Endpoint ``stream``: pages that are kept current."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvd.frontend.ui.live_changes import BYTES_EACH_SECOND
+from kvd.frontend.ui.streams import Streams
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.permissions import Permissions
+from tests.client_port import NOW_NS
+from tests.frontend.ui.page import Page
+from tests.frontend.v2.accounts import HASH, basic, change
+from tests.turns import TURN_MAX_MS, turn_ms
+
+NOW_MS = NOW_NS // 10**6
+
+
+class FakeOverview:
+    def __init__(self):
+        self.notices = []
+
+    def brief(self):
+        return {"members": 3}
+
+    def happened(self, after):
+        return [notice for notice in self.notices if notice["time"] > after]
+
+
+class Tab:
+    """A page in a browser, which reads its stream."""
+
+    def __init__(self, page, query, user=""):
+        self.page = page
+        self.client = page.connect()
+        head = f"{basic(user)}\r\n" if user else ""
+        self.client.send(
+            f"GET /ui/api/stream?{query} HTTP/1.1\r\nHost: kvd\r\n{head}\r\n"
+        )
+        page.settle()
+        self.bytes = 0
+        self.began = False
+
+    def read(self):
+        """Messages since the last look: type, value and id."""
+        said = self.client.said
+        self.bytes += len(said)
+        if not self.began and said:
+            self.began = True
+            head, _, said = said.partition(b"\r\n\r\n")
+            assert head.startswith(b"HTTP/1.1 200"), head
+        body = b""
+        while said:
+            size, _, said = said.partition(b"\r\n")
+            body += said[: int(size, 16)]
+            said = said[int(size, 16) + 2 :]
+        found = []
+        for message in body.decode().split("\n\n")[:-1]:
+            fields = dict(line.split(": ", 1) for line in message.split("\n"))
+            found.append(
+                (fields["event"], json.loads(fields["data"]), fields.get("id"))
+            )
+        return found
+
+    def changes(self):
+        return [value for kind, value, _ in self.read() if kind == "changes"]
+
+
+@pytest.fixture
+def live(page):
+    """The page of a member whose memory has begun."""
+    page.overview = FakeOverview()
+    page.streams = Streams(
+        page.site.member, page.site.slices, page.changes, page.overview
+    )
+    page.ui.api._streams = page.streams
+    page.changes.start()
+    return page
+
+
+def lines(value):
+    return [
+        (line["path"], line["count"]) if "folded" in line else line["path"]
+        for line in value["changes"]
+    ]
+
+
+def test_figures_come_at_once_and_each_second(live):
+    tab = Tab(live, "")
+    assert tab.read() == [("figures", {"members": 3, "rate": 0}, None)]
+    live.put_now("/a", "x")
+    live.put_v3("a", "x")
+    live.clock.advance(1)
+    assert tab.read() == [("figures", {"members": 3, "rate": 2}, None)]
+
+
+def test_a_member_tells_how_its_cluster_is(page):
+    ((kind, value, _),) = Tab(page, "").read()
+    assert kind == "figures"
+    assert {"time", "index", "revision", "members", "verdict", "rate"} <= set(value)
+
+
+def test_notices_are_told_once(live):
+    live.overview.notices = [{"time": NOW_MS - 1, "text": "long ago"}]
+    tab = Tab(live, "")
+    tab.read()
+    live.overview.notices.append({"time": NOW_MS + 5, "text": "b leads"})
+    live.clock.advance(1)
+    live.clock.advance(1)
+    assert [each for each in tab.read() if each[0] == "notice"] == [
+        ("notice", {"time": NOW_MS + 5, "text": "b leads"}, None)
+    ]
+
+
+def test_changes_below_a_path_within_a_tenth_of_a_second(live):
+    tab, other, v3 = Tab(live, "below=/a"), Tab(live, "below=/b"), None
+    v3 = Tab(live, "below=a/&root=v3")
+    for each in (tab, other, v3):
+        each.read()
+    live.put_now("/a/1", "x")
+    live.put_now("/a/1", "y")
+    live.put_v3("a/1", "z")
+    live.clock.advance(0.1)
+    ((kind, value, place),) = tab.read()
+    assert (kind, place) == ("changes", "2")
+    assert (value["index"], value["count"], value["missed"]) == (2, 2, 0)
+    assert [(each["index"], each["new"]) for each in value["changes"]] == [
+        (2, "y"),
+        (1, "x"),
+    ]
+    assert other.read() == []
+    assert [each["new"] for each in v3.changes()[0]["changes"]] == ["z"]
+
+
+def test_a_thousand_changes_a_second_are_a_few_messages(live):
+    tab = Tab(live, "below=/")
+    tab.read()
+    tab.bytes = count = 0
+    messages = []
+    for tick in range(50):
+        for number in range(100):
+            live.put_now(f"/queue/{number}", "x" * 5000)
+        if not tick % 10:
+            live.put_now("/config/a", str(tick))
+        live.clock.advance(0.1)
+        messages += tab.changes()
+    count = sum(message["count"] for message in messages)
+    assert (len(messages), count) == (50, 5005)
+    assert tab.bytes < BYTES_EACH_SECOND
+    # A fold takes the place of the one that began where it does.
+    last = {
+        (line["path"], line.get("from", line.get("index"))): line
+        for message in messages
+        for line in message["changes"]
+    }
+    folds = [line for line in last.values() if "folded" in line]
+    assert {line["path"] for line in folds} == {"/queue"}
+    assert sum(line["count"] for line in folds) == 5000
+    assert len(last) - len(folds) == 5
+
+
+def test_changes_all_over_the_tree_become_one_line_that_grows(live):
+    tab = Tab(live, "below=/")
+    tab.read()
+    for tick in range(3):
+        for number in range(50):
+            live.put_now(f"/{number}/{tick}", "x")
+        live.clock.advance(0.1)
+    folds = [message["changes"][0] for message in tab.changes()]
+    assert {(fold["path"], fold["from"]) for fold in folds} == {("/", 1)}
+    assert sum(fold["count"] for fold in folds[-1:]) >= 140
+
+
+def test_long_values_and_names_do_not_make_more_bytes(live):
+    tab = Tab(live, "below=/")
+    tab.read()
+    tab.bytes = 0
+    for tick in range(100):
+        for number in range(20):
+            live.put_now(f"/{'n' * 2000}{number}/{tick}{number}", "\u00e9" * 3000)
+        live.clock.advance(0.1)
+    assert sum(message["count"] for message in tab.changes()) == 2000
+    assert tab.bytes < 12 * BYTES_EACH_SECOND
+
+
+def open_page(page, address=""):
+    client = page.connect(address)
+    client.send("GET /ui/api/stream?below=/ HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    page.settle()
+    return client, client.said.split()[1]
+
+
+def test_there_are_as_many_pages_as_there_is_room_for():
+    page = Page(ui_streams_max=2)
+    client, _ = open_page(page)
+    assert open_page(page)[1] == b"200"
+    assert open_page(page)[1] == b"429"
+    client.lose()
+    assert open_page(page)[1] == b"200"
+
+
+def test_one_address_does_not_keep_others_out():
+    page = Page(ui_streams_max=3)
+    greedy = [open_page(page, "10.0.0.1")[0] for _ in range(3)]
+    assert open_page(page, "10.0.0.1")[1] == b"429"
+    assert open_page(page, "10.0.0.2")[1] == b"200"
+    assert [client.end for client in greedy] == ["aborted", "open", "open"]
+    assert open_page(page, "10.0.0.2")[1] == b"429"
+    assert open_page(page, "10.0.0.3")[1] == b"200"
+    assert open_page(page, "10.0.0.4")[1] == b"429"
+
+
+def test_pages_that_look_elsewhere_cost_nearly_nothing():
+    page = Page(ui_streams_max=1000)
+    for number in range(1000):
+        Tab(page, f"below=/elsewhere/{number}")
+    for number in range(3000):
+        page.put_now(f"/queue/{number}", "x")
+    feed = page.changes.feed[:]
+
+    def tick():
+        page.changes.feed[:] = feed
+        page.changes.tell()
+
+    assert turn_ms(tick) < TURN_MAX_MS
+
+
+def test_changes_are_folded_once_for_all_who_look_there(live):
+    tabs = [Tab(live, "below=/a") for _ in range(5)]
+    ((_, pages),) = live.streams._groups.values()
+    assert len(pages) == 5
+    live.put_now("/a/1", "x")
+    live.clock.advance(0.1)
+    said = {tab.client.said[-200:] for tab in tabs}
+    assert len(said) == 1
+
+
+def test_a_slow_reader_is_told_what_it_has_missed(live):
+    tab = Tab(live, "below=/")
+    tab.read()
+    tab.client.wire.room = 10
+    for _ in range(5):
+        live.put_now("/a", "x")
+        live.clock.advance(0.1)
+    first = tab.changes()
+    assert [value["count"] for value in first] == [1]
+    tab.client.wire.client_reads()
+    (value,) = tab.changes()
+    assert value == {"index": 5, "changes": [], "count": 0, "missed": 4}
+
+
+def test_each_change_of_an_open_key(live):
+    tab = Tab(live, "key=/a/b")
+    tab.read()
+    live.put_now("/a/b", "1")
+    live.put_now("/a/c", "1")
+    live.clock.advance(0.1)
+    assert [(kind, value["new"]) for kind, value, _ in tab.read()] == [("key", "1")]
+    live.v2.apply(
+        index=1,
+        time_ns=NOW_NS,
+        body=encode_command(Command(Op.DELETE, "/a", recursive=True)),
+    )
+    live.clock.advance(0.1)
+    ((_, value, _),) = tab.read()
+    assert (value["path"], value["kind"]) == ("/a", "deleted")
+
+
+def test_an_open_key_is_told_when_it_lives_longer(live):
+    tab, v3, other = (
+        Tab(live, "key=/a"),
+        Tab(live, "key=a&root=v3"),
+        Tab(live, "key=/a"),
+    )
+    live.put_now("/a", "1")
+    live.put_v3("a", "2")
+    live.clock.advance(0.1)
+    assert [value["new"] for kind, value, _ in v3.read() if kind == "key"] == ["2"]
+    tab.read()
+    other.client.lose()
+    refresh = Command(Op.UPDATE, "/a", refresh=True, expiration_ns=NOW_NS + 9 * 10**9)
+    live.v2.apply(index=1, time_ns=NOW_NS, body=encode_command(refresh))
+    live.clock.advance(0.1)
+    ((_, value, _),) = tab.read()
+    assert (value["refresh"], value["ttl"]) == (True, 9)
+
+
+def test_a_page_may_leave_before_it_has_caught_up(live):
+    for number in range(5000):
+        live.put_now(f"/a/{number}", "x")
+    client = live.connect()
+    client.send("GET /ui/api/stream?below=/a&after=1 HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    client.lose()
+    live.settle()
+    assert not live.streams._groups
+
+
+def test_a_page_that_comes_back_goes_on_behind_its_last_index(live):
+    for number in range(30):
+        live.put_now(f"/a/{number}", "x")
+        live.clock.advance(0.5)
+    tab = Tab(live, "below=/a&after=20")
+    (value,) = tab.changes()
+    assert [each["index"] for each in value["changes"]] == list(range(30, 20, -1))
+    assert (value["count"], value["missed"]) == (10, 0)
+    live.put_now("/a/b", "x")
+    live.clock.advance(0.1)
+    assert [lines(value) for value in tab.changes()] == [["/a/b"]]
+    assert Tab(live, "below=/a&after=31").changes() == []
+
+
+def test_a_page_that_was_away_for_long_hears_how_much_it_has_missed(live):
+    for number in range(300):
+        live.put_now(f"/a/{number}", "x")
+        live.clock.advance(1)
+    (value,) = Tab(live, "below=/a&after=1").changes()
+    assert len(value["changes"]) == 200
+    assert value["missed"] == 99
+
+
+def test_a_page_that_was_away_hears_less_where_names_are_long(live):
+    for _ in range(50):
+        live.put_now("/" + "\x01" * 60_000, "x")
+        live.clock.advance(1)
+    (value,) = Tab(live, "below=/&after=1").changes()
+    assert [change["index"] for change in value["changes"]] == [50, 49, 48, 47, 46]
+    assert value["missed"] == 44
+
+
+def test_a_stream_tells_what_a_get_would(live):
+    change(live, PutUser("root", HASH))
+    change(live, PutRole("web", Permissions(("/web/*",), None)))
+    change(live, PutUser("ann", HASH, roles=("web",)))
+    change(live, Switch(True))
+    ann = Tab(live, "below=/&key=/no/a", "ann")
+    root = Tab(live, "below=/&key=/no/a", "root")
+    for tab in (ann, root):
+        tab.read()
+    live.put_now("/web/a", "x")
+    live.put_now("/no/a", "x")
+    live.clock.advance(0.1)
+    assert [lines(value) for value in ann.changes()] == [["/web/a"]]
+    assert [kind for kind, _, _ in root.read()] == ["changes", "key"]
+    # The right is taken away: the stream ends, and its page has to ask again.
+    change(live, PutRole("web", revoke=Permissions(("/web/*",), None)))
+    live.put_now("/web/a", "y")
+    live.clock.advance(0.1)
+    assert ann.client.said == b"0\r\n\r\n"
+    assert not live.streams._pages
+
+
+def test_nothing_is_told_or_asked_without_an_open_page(live):
+    tab = Tab(live, "below=/&key=/a")
+    tab.client.lose()
+    assert not live.streams._groups
+    assert not live.streams._keys
+    assert live.changes._listener is None
+    live.overview.brief = None
+    live.clock.advance(1)
+    assert len(live.clock.getDelayedCalls()) == 1
+
+
+def test_a_bug_ends_the_streams_and_is_logged(live, logged_failures):
+    tab = Tab(live, "below=/")
+    tab.read()
+    live.overview.happened = None
+    live.clock.advance(1)
+    assert logged_failures.pop().check(TypeError)
+    assert tab.client.said == b"0\r\n\r\n"

@@ -1,0 +1,105 @@
+"""Turns of the reactor while somebody looks at a directory of 100,000 names."""
+
+import pytest
+from twisted.internet.task import Clock
+
+from kvd.frontend.ui.endpoints import ListingQuery
+from kvd.frontend.ui.events import Lines
+from kvd.frontend.ui.folding import count_of
+from kvd.frontend.ui.search import events_of, search_v2, search_v3
+from kvd.frontend.ui.v2_tree import V2Tree
+from kvd.frontend.ui.v3_tree import V3Tree
+from kvd.frontend.ui.viewer import EVERYWHERE, Sight
+from kvd.net.http.slices import SliceQueue, run_in_slices
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.records import encode_record
+from kvd.store.v2.machine import V2
+from kvd.store.v2.permissions import Permissions
+from kvd.store.v2.tree import Directory, make_file
+from tests.frontend.ui.page import Page
+from tests.turns import longest_turn_ms
+
+NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
+# Five, and the noise of a busy machine; what breaks the rule takes many times it.
+TURN_MAX_MS = 15
+
+
+@pytest.fixture(scope="module")
+def v2():
+    store = V2()
+    directory = Directory(created=1, modified=1, expiration_ns=None, epoch=0)
+    file = make_file(b"v", created=1, modified=1, expiration_ns=None)
+    for name in NAMES:
+        directory.put(name, file)
+    store.find("/").put("big", directory)
+    return store
+
+
+@pytest.fixture(scope="module")
+def v3():
+    store = V3()
+    for name in sorted(NAMES):
+        key = f"big/{name}".encode()
+        record = encode_record(
+            key, create_revision=2, mod_revision=2, version=1, value=b"v", lease=0
+        )
+        store._store.put(key, record, None)
+    return store
+
+
+def longest(make_steps):
+    def run(turn):
+        clock = Clock()
+        done = run_in_slices(SliceQueue(clock), make_steps())
+        while not done.called:
+            turn(clock.calls.pop(0).func)
+
+    return longest_turn_ms(run, limit=TURN_MAX_MS)
+
+
+def searched(found):
+    for _ in events_of(found, None):
+        yield
+
+
+@pytest.mark.parametrize("options", [{}, {"after": "key-5"}, {"match": "77"}])
+def test_a_page(v2, v3, options):
+    query = ListingQuery("/big", **options)
+    assert longest(lambda: V2Tree(v2, int).children(query, EVERYWHERE)) < TURN_MAX_MS
+    query = ListingQuery("big/", **options)
+    assert longest(lambda: V3Tree(v3).children(query)) < TURN_MAX_MS
+
+
+def test_a_page_of_what_may_be_read(v2):
+    sight = Sight(Permissions(("/big/key-1*", "/big/key-20000"), None))
+    query = ListingQuery("/big")
+    assert longest(lambda: V2Tree(v2, int).children(query, sight)) < TURN_MAX_MS
+
+
+@pytest.mark.parametrize("wanted", ["nothing", "big"])
+def test_a_search(v2, v3, wanted):
+    def in_v2():
+        yield from searched(search_v2(v2, wanted, "/", EVERYWHERE))
+
+    def in_v3():
+        yield from searched(search_v3(v3, wanted.encode(), b""))
+
+    assert longest(in_v2) < TURN_MAX_MS
+    assert longest(in_v3) < TURN_MAX_MS
+
+
+def test_the_changes_of_one_second():
+    page = Page()
+    for number in range(20_000):
+        page.put_now(f"/{number % 300}/{number}/x", "v")
+    page.changes.past("v2")
+
+    def folded():
+        lines = Lines("v2", limit=200, kinds="", single=False)
+        for changes in page.changes.newest("v2", below="/"):
+            lines.add(changes)
+            yield
+        assert not lines.complete()
+        assert sum(map(count_of, lines.found)) == 20_000
+
+    assert longest(folded) < 3 * TURN_MAX_MS

@@ -1,0 +1,247 @@
+"""The v2 tree through the page's API: children, key, value."""
+
+import json
+
+import pytest
+
+from kvd.config import Config
+from tests.client_port import NOW_NS
+from tests.frontend.ui.page import Page
+
+
+@pytest.fixture
+def tree(page):
+    page.put("/a/one", "1")
+    page.put("/a/two", "2", ttl=100)
+    page.put("/a/sub/x", "x")
+    page.put("/a/sub/y", "y")
+    page.put("/a/_hidden", "h")
+    page.put("/b", "b")
+    return page
+
+
+def names(listing):
+    return [child["name"] for child in listing["children"]]
+
+
+def test_children_are_sorted_with_kind_size_and_beginning(tree):
+    assert tree.api("children", of="/a") == {
+        "path": "/a",
+        "count": 3,
+        "index": 6,
+        "more": False,
+        "children": [
+            {"name": "one", "size": 1, "text": True, "value": "1"},
+            {"name": "sub", "dir": True, "count": 2},
+            {"name": "two", "size": 1, "text": True, "value": "2", "ttl": 100},
+        ],
+    }
+
+
+def test_the_top_is_the_default(tree):
+    assert names(tree.api("children")) == ["a", "b"]
+    assert names(tree.api("children", of="/")) == ["a", "b"]
+
+
+def test_hidden_names_are_not_listed_but_can_be_opened(tree):
+    tree.put("/_secret/of/etcd", "x")
+    assert names(tree.api("children")) == ["a", "b"]
+    assert names(tree.api("children", of="/_secret")) == ["of"]
+    assert tree.api("key", path="/a/_hidden")["value"] == "h"
+
+
+def test_pages(page):
+    for number in range(25):
+        page.put(f"/d/{number:02}", "v")
+    first = page.api("children", of="/d", limit=10)
+    assert (names(first)[0], names(first)[-1], first["more"]) == ("00", "09", True)
+    last = page.api("children", of="/d", after="19", limit=10)
+    assert names(last) == ["20", "21", "22", "23", "24"]
+    assert (last["more"], last["count"]) == (False, 25)
+
+
+def test_names_with_a_part_whatever_its_case(page):
+    for name in ("Alpha", "beta", "gamma-BET", "_beta"):
+        page.put(f"/d/{name}", "v")
+    found = page.api("children", of="/d", match="Bet")
+    assert names(found) == ["beta", "gamma-BET"]
+    assert found["count"] == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"after": "key-02999"}, {"match": "99"}])
+def test_a_large_directory_is_that_of_one_moment(page, options):
+    everything = [f"key-{number:05}" for number in range(6000)]
+    for name in everything:
+        page.put_now(f"/d/{name}", "v")
+    query = "&".join(f"{name}={value}" for name, value in options.items())
+    client = page.connect()
+    client.send(f"GET /ui/api/children?of=/d&{query} HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert client.said == b""  # it takes several turns
+    page.put_now("/d/key-0", "new")
+    page.delete_now("/d/key-00000")
+    page.settle()
+    (said,) = page.read(client.said)
+    listing = json.loads(said.body)
+    matching = [name for name in everything if options.get("match", "") in name]
+    behind = [name for name in matching if name > options.get("after", "")]
+    assert names(listing) == behind[:200]
+    assert listing["count"] == len(matching)
+    assert listing["more"] == (len(behind) > 200)
+
+
+def test_a_name_that_goes_while_others_are_looked_at_is_listed(page):
+    for number in range(1500):
+        page.put_now(f"/d/{number:04}-x", "v")
+    client = page.connect()
+    client.send("GET /ui/api/children?of=/d&match=x HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert client.said == b""  # it takes several turns
+    page.delete_now("/d/0000-x")
+    page.settle()
+    (said,) = page.read(client.said)
+    assert names(json.loads(said.body))[0] == "0000-x"
+
+
+@pytest.mark.parametrize("limit", ["201", "1000000"])
+def test_a_page_has_two_hundred_names_at_most(page, limit):
+    for number in range(300):
+        page.put_now(f"/d/{number}", "v")
+    assert len(page.api("children", of="/d", limit=limit)["children"]) == 200
+
+
+@pytest.mark.parametrize(
+    ("path", "nearest"),
+    [("/a/none", "/a"), ("/a/none/deeper", "/a"), ("/none", "/"), ("/b/below", "/")],
+)
+def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
+    for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
+        said = tree.ask_api(name, **{parameter: path})
+        assert said.status == 404
+        told = json.loads(said.body)
+        assert (told["code"], told["nearest"]) == ("not-found", nearest)
+
+
+def test_a_key_has_no_children(tree):
+    said = tree.ask_api("children", of="/b")
+    assert said.status == 400
+    assert json.loads(said.body)["code"] == "not-a-directory"
+
+
+def test_a_key(tree):
+    told = tree.api("key", path="/a/two")
+    assert [change["index"] for change in told.pop("changes")] == [2]
+    assert told == {
+        "path": "/a/two",
+        "index": 6,
+        "asked_majority": False,
+        "dir": False,
+        "created": 2,
+        "modified": 2,
+        "ttl": 100,
+        "size": 1,
+        "text": True,
+        "value": "2",
+        "changed": {"time": NOW_NS // 10**6, "action": "set"},
+        "changes_since": None,
+    }
+
+
+def test_a_directory(tree):
+    told = tree.api("key", path="/a/")
+    assert (told["path"], told["dir"], told["count"]) == ("/a", True, 4)
+    assert "value" not in told
+
+
+def test_a_majority_is_asked_if_it_is_wished(tree):
+    client = tree.connect()
+    client.send("GET /ui/api/key?path=/b&quorum=true HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert client.said == b""
+    tree.settle()
+    (said,) = tree.read(client.said)
+    assert json.loads(said.body)["asked_majority"] is True
+
+
+def test_a_value_is_saved_whole(tree):
+    value = bytes(range(256)) * 1000
+    tree.put("/a/bytes", value)
+    said = tree.ask_api("value", path="/a/bytes")
+    assert said.body == value
+    assert said["Content-Length"] == "256000"
+    assert said["Content-Disposition"] == "attachment; filename*=UTF-8''bytes"
+    assert tree.ask_api("value", path="/a").status == 400
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        (b"", {"size": 0, "text": True, "value": ""}),
+        (b"\xff\x00", {"size": 2, "text": False, "head": "ff00"}),
+        (b"caf\xe9", {"size": 4, "text": False, "head": "636166e9"}),
+        (b"\x1b[31m", {"size": 5, "text": False, "head": "1b5b33316d"}),
+        ("a\tb\r\n\u00e9\U0001f600".encode(), {"size": 11, "text": True}),
+        (b"x" * (1 << 20), {"size": 1 << 20, "text": True, "value": "x" * (1 << 20)}),
+        (
+            b"x" * ((1 << 20) + 1),
+            {"size": (1 << 20) + 1, "text": True, "head": "78" * 256},
+        ),
+    ],
+    ids=["empty", "bytes", "latin-1", "controls", "text", "largest", "larger"],
+)
+def test_values_are_text_or_their_first_bytes(page, value, shown):
+    page.put("/k", value)
+    told = page.api("key", path="/k")
+    assert shown.items() <= told.items()
+    assert ("value" in told) != ("head" in told)
+    (row,) = page.api("children")["children"]
+    assert (row["size"], row["text"]) == (told["size"], told["text"])
+    assert ("value" in row) == row["text"]
+
+
+@pytest.mark.parametrize("offset", range(4))
+def test_a_beginning_ends_between_two_characters(page, offset):
+    text = "a" * offset + "\U0001f600" * 100
+    page.put("/k", text)
+    (row,) = page.api("children")["children"]
+    assert row["value"] == text[:80]
+    assert row["size"] == len(text.encode())
+
+
+HOSTILE = [
+    "<img src=x onerror=alert(1)>",
+    "constructor",
+    "a b+c&d=e?f#g%h",
+    "\u202egnp.exe",
+    "\x01\x7f\t",
+    "n" * 4096,
+    "\udcff\udc80",
+    "\u2028",
+    "%2F",
+    "...",
+]
+
+
+@pytest.mark.parametrize("name", HOSTILE, ids=ascii)
+def test_every_name_comes_back_as_it_is(page, name):
+    page.put(f"/d/{name}/k", "v")
+    (row,) = page.api("children", of="/d")["children"]
+    assert row == {"name": name, "dir": True, "count": 1}
+    assert page.api("key", path=f"/d/{name}/k")["path"] == f"/d/{name}/k"
+
+
+def test_deep_paths(page):
+    path = "/d" * 2000
+    page.put(path, "v")
+    assert page.api("key", path=path)["value"] == "v"
+    assert page.api("children", of="/d/d/d")["children"] == [
+        {"name": "d", "dir": True, "count": 1}
+    ]
+
+
+def test_a_title_and_the_mode_are_told():
+    page = Page(ui_title="orders, <production>", ui="edit")
+    told = page.api("me")
+    assert (told["title"], told["ui"]) == ("orders, <production>", "edit")
+    assert told["member"] == Config().name
+    assert told["time"] == NOW_NS // 10**6
+    assert (told["user"], told["by"], told["root"]) == ("", "nobody", True)
+    assert told["read"] == ["/*"]
+    assert told["roots"] == ["v2", "v3"]

@@ -1,0 +1,225 @@
+"""The keys of v3 as a tree, through the page's API."""
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.defer import Deferred, fail, succeed
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3.lease_clock import UNKNOWN
+from kvd.store.mvcc.messages import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    Request,
+)
+from tests.client_port import NOW_NS
+from tests.frontend.ui.page import Page
+
+
+@pytest.fixture
+def tree(page):
+    for key in (
+        "a",
+        "a-b",
+        "a/x",
+        "a/y/z",
+        "a/y/zz",
+        "b/",
+        "/registry/pods/one",
+        "/registry/pods/two",
+    ):
+        page.put_v3(key, f"value of {key}")
+    return page
+
+
+def rows(listing):
+    return [
+        child["name"] + ("/" if child.get("dir") else "")
+        for child in listing["children"]
+    ]
+
+
+def ask(page, name, **params):
+    return page.api(name, root="v3", **params)
+
+
+def test_what_keys_have_in_common_up_to_a_slash_is_a_directory(tree):
+    listing = ask(tree, "children")
+    assert rows(listing) == ["/", "a", "a-b", "a/", "b/"]
+    assert listing["count"] == 5
+    assert listing["index"] == 9
+    assert listing["children"][0] == {"name": "", "dir": True, "count": 2}
+    assert listing["children"][3] == {"name": "a", "dir": True, "count": 3}
+    assert rows(ask(tree, "children", of="a/")) == ["x", "y/"]
+    assert rows(ask(tree, "children", of="a/y/")) == ["z", "zz"]
+    assert rows(ask(tree, "children", of="/")) == ["registry/"]
+
+
+def test_a_page_goes_on_behind_a_key_or_a_directory(tree):
+    assert rows(ask(tree, "children", after="a", limit=1)) == ["a-b"]
+    assert rows(ask(tree, "children", after="a/")) == ["b/"]
+    first = ask(tree, "children", limit=2)
+    assert (rows(first), first["more"], first["count"]) == (["/", "a"], True, 5)
+
+
+def test_names_with_a_part_whatever_its_case(tree):
+    found = ask(tree, "children", match="B")
+    assert (rows(found), found["count"]) == (["a-b", "b/"], 2)
+
+
+def test_a_key_that_ends_with_a_slash(tree):
+    assert ask(tree, "key", path="b/")["value"] == "value of b/"
+    assert rows(ask(tree, "children", of="b/")) == [""]
+    tree.put_v3("b/c", "1")
+    assert ask(tree, "key", path="b/")["dir"] is True
+
+
+def test_a_key(tree):
+    tree.put_v3("a", "new")
+    told = ask(tree, "key", path="a")
+    assert [change["index"] for change in told.pop("changes")] == [10, 2]
+    assert told == {
+        "path": "a",
+        "index": 10,
+        "asked_majority": False,
+        "dir": False,
+        "created": 2,
+        "modified": 10,
+        "version": 2,
+        "size": 3,
+        "text": True,
+        "value": "new",
+        "changed": {"time": NOW_NS // 10**6, "action": "put"},
+        "changes_since": None,
+    }
+
+
+def past(told):
+    return [
+        (each["index"], each.get("version"), each.get("old"), each.get("new"))
+        for each in told["changes"]
+    ]
+
+
+def test_the_past_of_a_key_reaches_back_to_the_compaction(page):
+    """Also where the page remembers nothing of it any more."""
+    for value in ("1", "2", "3"):
+        page.put_v3("a", value)
+    page.changes.past("v3").rows.clear()
+    page.put_v3("a", "4")
+    shown = [(5, 4, "3", "4"), (4, 3, "2", "3"), (3, 2, "1", "2"), (2, 1, None, "1")]
+    assert past(ask(page, "key", path="a")) == shown
+    compaction = Request(compaction=CompactionRequest(revision=3)).SerializeToString()
+    page.v3.apply(index=1, time_ns=NOW_NS, body=compaction)
+    told = ask(page, "key", path="a")
+    assert past(told) == [*shown[:2], (3, 2, None, "2")]
+
+
+def test_a_deleted_key_has_a_past_from_which_it_can_be_put_back(page):
+    page.put_v3("a", "1")
+    deletion = Request(delete_range=DeleteRangeRequest(key=b"a")).SerializeToString()
+    page.v3.apply(index=1, time_ns=NOW_NS, body=deletion)
+    told = json.loads(page.ask_api("key", root="v3", path="a").body)
+    assert told["code"] == "not-found"
+    assert past(told) == [(3, None, "1", None), (2, 1, None, "1")]
+    page.put("/b", "1")
+    page.delete_now("/b")
+    told = json.loads(page.ask_api("key", path="/b").body)
+    assert [change["action"] for change in told["changes"]] == ["delete", "set"]
+
+
+def test_a_key_with_a_lease(page):
+    page.v3.apply(
+        index=1,
+        time_ns=1,
+        body=Request(lease_grant=LeaseGrantRequest(TTL=60, ID=255)).SerializeToString(),
+    )
+    page.put_v3("k", "v", lease=255)
+    assert ask(page, "children")["children"][0]["lease"] == "ff"
+    told = ask(page, "key", path="k")
+    assert (told["lease"], told["ttl"]) == ("ff", 30)
+    page.lease = succeed(UNKNOWN)
+    assert "ttl" not in ask(page, "key", path="k")
+
+
+def test_without_a_leader_the_time_of_a_lease_is_not_told(page):
+    grant = LeaseGrantRequest(TTL=60, ID=255)
+    page.v3.apply(
+        index=1, time_ns=1, body=Request(lease_grant=grant).SerializeToString()
+    )
+    page.put_v3("k", "v", lease=255)
+    page.lease = fail(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
+    assert "ttl" not in ask(page, "key", path="k")
+    page.lease = Deferred()
+    client = page.connect()
+    client.send("GET /ui/api/key?root=v3&path=k HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert client.said == b""
+    page.clock.advance(1)
+    assert b'"lease":"ff"' in client.said
+
+
+def test_a_directory_has_the_number_of_all_keys_in_it(tree):
+    assert ask(tree, "key", path="a/")["count"] == 3
+    assert ask(tree, "key")["count"] == 8
+
+
+@pytest.mark.parametrize(
+    ("path", "nearest"),
+    [("a/none", "a/"), ("a/y/none/x/", "a/y/"), ("none", ""), ("/none/x", "/")],
+)
+def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
+    said = tree.ask_api("key", root="v3", path=path)
+    assert said.status == 404
+    assert json.loads(said.body)["nearest"] == nearest
+
+
+@given(
+    st.lists(st.text("a/", max_size=8), max_size=3),
+    st.text("a/", min_size=1, max_size=10),
+)
+def test_the_nearest_directory_is_the_longest_one_there(keys, path):
+    page = Page()
+    for key in filter(None, keys):
+        page.put_v3(key, "v")
+    said = page.ask_api("key", root="v3", path=path)
+    above = [path[:end] for end in range(len(path)) if path[:end].endswith("/")]
+    there = [each for each in above if any(key.startswith(each) for key in keys)]
+    if said.status == 404:
+        assert json.loads(said.body)["nearest"] == max(there, key=len, default="")
+
+
+def test_a_directory_that_is_not_there(tree):
+    assert tree.ask_api("children", root="v3", of="none/").status == 404
+
+
+def test_a_large_directory_in_several_turns(page):
+    for number in range(9000):
+        page.put_v3(f"d/{number:05}", "v")
+    page.put_v3("d/04000/below", "v")
+    listing = ask(page, "children", of="d/", after="03998", limit=3)
+    assert rows(listing) == ["03999", "04000", "04000/"]
+    assert listing["count"] == 9001
+    assert listing["more"]
+
+
+def test_a_value_is_saved(page):
+    page.put_v3("x/\udcff", b"\0\xff")
+    said = page.ask_api("value", root="v3", path="x/\udcff")
+    assert said.body == b"\0\xff"
+    assert said["Content-Disposition"] == "attachment; filename*=UTF-8''%FF"
+    assert page.ask_api("value", root="v3", path="x").status == 404
+
+
+def test_every_key_comes_back_as_it_is(page):
+    for key in ("\udcff/\udc80", "//", "\0", "<b>", "a//b"):
+        page.put_v3(key, "v")
+        assert ask(page, "key", path=key)["path"] == key
+    assert rows(ask(page, "children", of="/")) == ["/"]
+
+
+def test_an_empty_store(page):
+    assert ask(page, "children")["children"] == []
+    assert ask(page, "key")["count"] == 0

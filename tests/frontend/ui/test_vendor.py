@@ -1,0 +1,54 @@
+"""The libraries of the web page: unchanged since they were published."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+import kvd
+
+PAGE = Path(kvd.__file__).parent / "frontend" / "ui" / "page"
+VENDOR = PAGE / "vendor"
+FILES = {
+    name: source
+    for library in json.loads((VENDOR / "versions.json").read_text())
+    for name, source in library["files"].items()
+}
+COMPRESSED_MAX = 60 << 10
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_vendored_file_is_what_was_published(name):
+    body = (VENDOR / name).read_text()
+    if "replaced" in FILES[name]:
+        published, ours = FILES[name]["replaced"]
+        assert body.count(ours) == 1
+        body = body.replace(ours, published)
+    assert sha256(body.encode()).hexdigest() == FILES[name]["sha256"]
+
+
+def test_nothing_else_is_vendored():
+    assert {path.name for path in VENDOR.iterdir()} == {"versions.json", *FILES}
+
+
+def test_the_page_is_small():
+    served = [
+        path
+        for path in PAGE.rglob("*")
+        if path.suffix in {".html", ".js", ".css", ".svg"}
+    ]
+    assert (
+        sum(len(gzip.compress(path.read_bytes())) for path in served) < COMPRESSED_MAX
+    )
+
+
+def test_the_page_asks_no_other_host():
+    own = [path for path in PAGE.iterdir() if path.is_file()]
+    addresses = ("http://", "https://", "//cdn")
+    for path in own:
+        text = path.read_text().replace("http://www.w3.org/2000/svg", "")
+        assert not any(address in text for address in addresses), path

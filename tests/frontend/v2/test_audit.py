@@ -1,0 +1,145 @@
+"""The lines of the audit log for requests of the v2 API."""
+
+import pytest
+
+from kvd.frontend.v2.audit import Audit
+from kvd.store.v2.accounts import ROOT, PutUser
+from tests.audit_lines import AuditLines
+from tests.client_port import NOW_NS, Port
+from tests.frontend.v2.accounts import HASH, ask, basic, change, guard
+
+
+@pytest.fixture
+def lines(tmp_path):
+    return AuditLines(tmp_path)
+
+
+@pytest.fixture
+def port(lines):
+    return Port(audit=Audit(lines.log))
+
+
+def line(what, result="ok", user="", **more):
+    address = {"user": user, "address": "", "result": result}
+    return {"api": "v2", "what": what} | more | address
+
+
+def test_each_write_names_its_key_its_index_and_its_result(port, lines):
+    port.request("PUT", "/v2/keys/a/b", "value=secret")
+    port.request("POST", "/v2/keys/queue", "value=secret")
+    port.request("PUT", "/v2/keys/a/b?prevValue=other", "value=secret")
+    port.request("DELETE", "/v2/keys/a/?recursive=true")
+    port.request("DELETE", "/v2/keys/a")
+    port.request("GET", "/v2/keys/a")
+    port.request("POST", "/v2/keys", "value=" + 100_000 * "s")
+    assert lines.take() == [
+        line("PUT /v2/keys", key="/a/b", index=1),
+        line("POST /v2/keys", key="/queue/00000000000000000002", index=2),
+        line("PUT /v2/keys", "failed", key="/a/b", status="412"),
+        line("DELETE /v2/keys", deleted=["/a"], index=3),
+        line("DELETE /v2/keys", "failed", key="/a", status="404"),
+        line("POST /v2/keys", key="/00000000000000000004", index=4),
+    ]
+    assert port.v2.get("/queue/00000000000000000002", recursive=False, sorted=False)
+    assert "secret" not in lines.text
+    assert "other" not in lines.text
+
+
+def test_the_user_is_the_one_who_was_proved_and_a_refused_name_is_only_a_name(
+    port, lines
+):
+    change(port, PutUser("cat", HASH, roles=(ROOT,)))
+    guard(port)
+    for user in ("ann", "ann:wrong", ""):
+        ask(port, "PUT", "/v2/keys/a/x?value=1", user)
+    ask(port, "GET", "/v2/keys/b", "ann")
+    ask(port, "GET", "/v2/auth/users", "ann")
+    ask(port, "PUT", "/v2/auth/users/bob", "cat", {"user": "bob", "password": "pw"})
+    put = "PUT /v2/keys"
+    assert lines.take() == [
+        line(put, user="ann", key="/a/x", index=1),
+        line(put, "refused", key="/a/x", status="401", name="ann"),
+        line(put, "refused", key="/a/x", status="401"),
+        line("GET /v2/keys", "refused", "ann", key="/b", status="401"),
+        line("GET /v2/auth/users", "refused", "ann", status="401"),
+        line("PUT /v2/auth/users/bob", user="cat"),
+    ]
+    assert '"pw"' not in lines.text
+
+
+def test_without_users_a_name_proves_nothing(port, lines):
+    port.request("PUT", "/v2/keys/a", "value=1", f"{basic('ann')}\r\n")
+    assert lines.take() == [line("PUT /v2/keys", key="/a", index=1)]
+
+
+@pytest.mark.parametrize("has_users", [False, True])
+def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(
+    port, lines, has_users
+):
+    if has_users:
+        guard(port)
+        ask(port, "GET", "/v2/keys/a", "ann")  # whose password is known from now on
+    request = f"PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
+    port.connect("10.0.0.7").send(request).lose()
+    port.settle()
+    user = "ann" if has_users else ""
+    left = line("PUT /v2/keys", "unknown", user, key="/a/x", status="CANCELLED")
+    applied = line("PUT /v2/keys", user=user, key="/a/x", index=1)
+    address = {"address": "10.0.0.7"}
+    assert lines.take() == [left | address, applied | address]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("DELETE", "/v2/keys/a", ""),
+        ("POST", "/v2/keys/queue", ""),
+        ("PUT", "/v2/auth/roles/web", '{"role":"web"}'),
+        ("POST", "/v2/members", '{"peerURLs":["http://10.0.0.9:2380"]}'),
+        ("PUT", "/v2/import/b?createdIndex=5&modifiedIndex=5&value=1", ""),
+    ],
+)
+@pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
+def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+    port, lines, method, path, body, interruption
+):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    lines.take()
+    client = port.connect().send(
+        f"{method} {path} HTTP/1.1\r\nHost: k\r\nContent-Type: application/json\r\n"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
+    )
+    port.clock.advance(0)
+    if interruption == "disconnect":
+        client.lose()
+    else:
+        port.member.time_out()
+    port.settle()
+    unknown, applied = lines.take()
+    assert (unknown["result"], applied["result"]) == ("unknown", "ok")
+    assert applied["what"] == unknown["what"]
+
+
+def test_writes_by_other_paths_and_of_other_sites_are_written(tmp_path):
+    lines = AuditLines(tmp_path)
+    port = Port(audit=Audit(lines.log), cors=())
+    port.request("GET", "/new")
+    port.request("PUT", "/v2/keys/a", "value=1", "Origin: http://else.where\r\n")
+    token, foreign = lines.take()
+    assert token["what"] == "PUT /v2/keys"
+    assert token["key"].endswith("/_config/size")
+    assert foreign == line("PUT /v2/keys/a", "failed", status="403")
+
+
+def test_keys_that_end_by_their_time_are_written_by_the_member_whose_task_it_is(
+    port, lines
+):
+    audit, ours = Audit(lines.log), []
+    audit.note_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
+    for key in ("a", "b"):
+        port.request("PUT", f"/v2/keys/{key}", "value=1&ttl=1")
+        lines.take()
+        for body in port.v2.due(time_ns=NOW_NS + 2 * 10**9):
+            port.v2.apply(index=9, time_ns=NOW_NS, body=body)
+        ours.append(key)
+    assert lines.take() == [line("expired", deleted=["/b"], index=4)]

@@ -1,0 +1,138 @@
+"""Pages of other sites, open in an operator's browser, do not write (issue 15)."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+import pytest
+
+from kvd.config import Config
+from kvd.frontend.v3.gateway import PREFIXES
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc import messages as pb
+from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, refusal
+from tests.frontend.v2.accounts import basic, guard
+
+EVIL = "Origin: http://evil.example\r\n"
+OWN = "Origin: http://kvd\r\n"
+WRITES = [
+    ("PUT", "/v2/keys/a"),
+    ("POST", "/v2/keys/a"),
+    ("DELETE", "/v2/keys/a"),
+    ("POST", "/v2/members"),
+    ("DELETE", "/v2/members/1f"),
+    ("PUT", "/v2/auth/users/ann"),
+    ("DELETE", "/v2/auth/enable"),
+    ("PUT", "/config/local/log"),
+    ("GET", "/new"),
+]
+
+
+@pytest.mark.parametrize(("method", "target"), WRITES)
+def test_a_foreign_page_writes_nothing(port, method, target):
+    answer = port.request(method, target, "value=1", EVIL)
+    assert answer.status == 403
+    assert b"cors" in answer.body
+    assert answer["Access-Control-Allow-Origin"] == "*"  # its author may read why
+    assert port.v2.index == 0
+
+
+@pytest.mark.parametrize("headers", ["", OWN])
+def test_others_write_as_ever(port, headers):
+    assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 201
+
+
+def test_a_foreign_page_reads_as_cors_allows(port):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    assert port.request("GET", "/v2/keys/a", headers=EVIL).status == 200
+    assert port.request("HEAD", "/v2/keys/a", headers=EVIL).status == 200
+    assert port.request("OPTIONS", "/v2/keys/a", headers=EVIL).status == 200
+
+
+@pytest.mark.parametrize("headers", ["", EVIL])
+def test_no_foreign_page_reads_unless_cors_allows_it(headers):
+    """
+    Also not the answer to a request without an ``Origin``: a browser may keep it, and
+    give it to a page later.
+    """
+    reads = [
+        ("GET", "/v2/keys"),
+        ("POST", "/v3/kv/range"),
+        ("OPTIONS", "/v3/kv/range"),
+        ("GET", "/metrics"),
+    ]
+    for cors, told in ((Config().cors, None), (("*",), "*")):
+        port = GrpcPort(cors=cors)
+        for method, target in reads:
+            answer = port.request(method, target, headers=headers)
+            assert (answer.status, answer["Access-Control-Allow-Origin"]) == (200, told)
+
+
+def test_an_origin_that_cors_names_may_write(make_port):
+    port = make_port(cors=("http://evil.example",))
+    assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 201
+
+
+def test_the_host_of_an_absolute_target_is_the_one_that_is_asked(port):
+    form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
+    for host, status in (("kvd", 201), ("other", 403)):
+        head = f"PUT http://{host}/v2/keys/a HTTP/1.1\r\nHost: kvd\r\n{OWN}{form}\r\n"
+        said, _ = port.ask(f"{head}value=1")
+        assert port.read(said)[0].status == status
+
+
+class TestWithAuthentication:
+    def test_a_right_password_vouches_for_a_foreign_page(self, port):
+        guard(port)
+        root = f"{EVIL}{basic('root')}\r\n"
+        assert port.request("PUT", "/v2/keys/a", "value=1", root).status == 201
+        assert port.request("DELETE", "/v2/members/99", headers=root).status == 404
+        wrong = f"{EVIL}{basic('root', 'no')}\r\n"
+        assert port.request("PUT", "/v2/keys/a", "value=1", wrong).status == 401
+
+    def test_guests_and_certificates_do_not(self, port):
+        guard(port)
+        port.site.identify = lambda client, _: Client(client.address, ("root",))
+        assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
+        assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 403
+
+    def test_a_password_that_nobody_checks_vouches_for_nothing(self, port):
+        headers = f"{EVIL}{basic('any')}\r\n"
+        assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
+        guard(port)
+        assert port.request("PUT", "/config/local/log", "", headers).status == 403
+
+
+class TestV3:
+    @pytest.mark.parametrize("prefix", PREFIXES)
+    def test_the_gateway_lets_foreign_pages_read_only(self, prefix):
+        port = GrpcPort()
+        body = f'{{"key":"{b64encode(b"a").decode()}"}}'
+        for method, status in (("range", 200), ("put", 403), ("none", 404)):
+            answer = port.request("POST", f"{prefix}kv/{method}", body, EVIL)
+            assert answer.status == status
+        assert port.request("POST", f"{prefix}kv/put", body, OWN).status == 200
+        assert len(port.requests) == 2
+
+    def test_a_token_vouches_for_a_foreign_page_where_it_is_checked(self):
+        port = GrpcPort()
+        headers = f"{EVIL}Authorization: token\r\n"
+        assert port.request("POST", "/v3/kv/put", "{}", headers).status == 403
+        port.v3.accounts.enabled = True
+        assert port.request("POST", "/v3/kv/put", "{}", headers).status == 200
+        assert port.request("POST", "/v3/kv/put", "{}", EVIL).status == 403
+
+    def test_without_a_gateway_there_is_nothing_to_write(self):
+        port = GrpcPort(enable_grpc_gateway=False)
+        assert port.request("POST", "/v3/kv/put", "{}", EVIL).status == 404
+
+    def test_nor_do_they_write_by_grpc(self):
+        port = GrpcPort()
+        client = port.client()
+        foreign = ("origin", "https://evil.example")
+        answer = client.call(PUT, pb.PutRequest(key=b"a"), foreign)
+        assert refusal(answer)[0] == 7
+        assert refusal(client.call(RANGE, pb.RangeRequest(key=b"a"), foreign))[0] == 0
+        own = ("origin", "https://kvd")
+        assert refusal(client.call(PUT, pb.PutRequest(key=b"a"), own))[0] == 0
+        assert len(port.requests) == 2

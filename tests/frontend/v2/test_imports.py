@@ -1,0 +1,61 @@
+"""``/v2/import``."""
+
+import json
+
+import pytest
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v2.audit import Audit
+from tests.audit_lines import AuditLines
+from tests.client_port import Port
+from tests.frontend.v2.accounts import basic, guard
+
+INDEXES = "createdIndex=5&modifiedIndex=7"
+
+
+@pytest.mark.parametrize("value", ["1", "x" * 200_000], ids=["short", "long"])
+def test_a_key_is_stored_with_its_indexes(port, value):
+    form = f"{INDEXES}&ttl=60&value={value}"
+    assert port.request("PUT", "/v2/import/a/b", form).status == 200
+    node = json.loads(port.request("GET", "/v2/keys/a/b").body)["node"]
+    assert (node["createdIndex"], node["modifiedIndex"]) == (5, 7)
+    assert (node["value"], node["ttl"]) == (value, 60)
+
+
+@pytest.mark.parametrize(
+    ("method", "key", "form", "status"),
+    [
+        ("POST", "/a", INDEXES, 405),
+        ("PUT", "/", INDEXES, 400),
+        ("PUT", "/a" * 5000, INDEXES, 400),
+        ("PUT", "/a", "createdIndex=5", 400),
+        ("PUT", "/a", "createdIndex=-5&modifiedIndex=7", 400),
+        ("PUT", "/a", "createdIndex=9&modifiedIndex=7", 400),
+    ],
+    ids=["method", "root", "depth", "missing", "negative", "order"],
+)
+def test_an_invalid_import_is_rejected(port, method, key, form, status):
+    assert port.request(method, f"/v2/import{key}", form).status == status
+    assert port.v2.index == 0
+
+
+@pytest.mark.parametrize(
+    ("reason", "status"),
+    [(UnavailableReason.FEATURE_LEVEL, 404), (UnavailableReason.DISK_FULL, 500)],
+)
+def test_only_a_low_feature_level_looks_like_a_missing_endpoint(port, reason, status):
+    port.member.refusal = Unavailable(reason, may_take_effect=False)
+    assert port.request("PUT", "/v2/import/a", INDEXES).status == status
+
+
+def test_only_root_may_import_and_every_attempt_is_audited(tmp_path):
+    lines = AuditLines(tmp_path)
+    port = Port(audit=Audit(lines.log))
+    guard(port)
+    for user, status in (("ann", 401), ("root", 200)):
+        headers = f"{basic(user)}\r\n"
+        assert port.request("PUT", "/v2/import/a/x", INDEXES, headers).status == status
+    assert [(line["what"], line["user"], line["result"]) for line in lines.take()] == [
+        ("PUT /v2/import/a/x", "ann", "refused"),
+        ("PUT /v2/import/a/x", "root", "ok"),
+    ]

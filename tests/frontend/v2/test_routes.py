@@ -1,0 +1,345 @@
+"""Routes beside keys: members, machines, stats, version, health, and nothing else."""
+
+from __future__ import annotations
+
+import json
+import time
+from itertools import pairwise
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.replica.node.raft_traffic import Latency
+from kvd.store.mvcc import messages as pb
+
+A = '{"id":"d15cd804f6de6aaf","name":"a","peerURLs":["http://p1"],"clientURLs":["http://c1"]}'
+B = '{"id":"1f","name":"b","peerURLs":["http://p2"],"clientURLs":["http://c2","http://c3"]}'
+ID = "d141b266ca1a82cc"
+
+# target, status, body, type, whether it has a cluster id
+GETS = [
+    ("/v2/members", 200, f'{{"members":[{B},{A}]}}\n', "application/json", True),
+    ("/v2/members/", 200, f'{{"members":[{B},{A}]}}\n', "application/json", True),
+    ("/v2/members/leader", 200, f"{A}\n", "application/json", True),
+    ("/v2/members/leader/", 404, '{"message":"Not found"}', "application/json", True),
+    ("/v2/members/1f", 404, '{"message":"Not found"}', "application/json", True),
+    ("/v2/members/%ff", 404, '{"message":"Not found"}', "application/json", True),
+    (
+        "/v2/machines",
+        200,
+        "http://c1, http://c2, http://c3",
+        "text/plain; charset=utf-8",
+        False,
+    ),
+    (
+        "/version",
+        200,
+        f'{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"3.4.0"}}',
+        "application/json",
+        False,
+    ),
+    ("/health", 200, '{"health":"true"}', "text/plain; charset=utf-8", False),
+    ("/health?exclude=x", 200, '{"health":"true"}', "text/plain; charset=utf-8", False),
+]
+
+
+@pytest.mark.parametrize(("target", "status", "body", "kind", "has_id"), GETS)
+def test_each_route_answers_a_get(port, target, status, body, kind, has_id):
+    answer = port.request("GET", target)
+    assert answer.status == status
+    assert answer.body.decode() == body
+    assert answer["Content-Type"] == kind
+    assert answer["X-Etcd-Cluster-Id"] == (ID if has_id else None)
+    assert answer["X-Etcd-Index"] is None
+
+
+@pytest.mark.parametrize("path", ["/v2/members//b%ff", "/livez/%2F%ff"])
+def test_a_path_that_is_no_text_is_not_found(port, path):
+    """A CONNECT is not sent on to the clean path first."""
+    assert port.request("CONNECT", path).status == 404
+
+
+# Everything else is not there, for any method.
+@pytest.mark.parametrize("method", ["GET", "PUT", "HEAD", "PATCH"])
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/",
+        "/v2",
+        "/v2/",
+        "/v2/keysX",
+        "/v2/membersX",
+        "/v2/machines/",
+        "/version/",
+        "/health/",
+        "/v2/stats",
+        "/v2/stats/",
+        "/v2/stats/self/",
+        "/v2/stats/selfX",
+        "/v2/auth",
+        "/metrics/",
+        "/%ff%00",
+        "/favicon.ico",
+    ],
+)
+def test_unknown_paths_are_404_for_any_method(port, method, target):
+    answer = port.request(method, target)
+    assert answer.status == 404
+    assert answer["Content-Type"] == "text/plain; charset=utf-8"
+    assert answer["X-Content-Type-Options"] == "nosniff"
+    assert answer["X-Etcd-Cluster-Id"] is None
+    assert answer.body == (b"" if method == "HEAD" else b"404 page not found\n")
+    assert answer["Content-Length"] == "19"
+
+
+# Paths that exist, asked by the wrong method.
+@pytest.mark.parametrize(
+    ("target", "allow", "methods"),
+    [
+        ("/v2/members", "GET,POST,DELETE,PUT", ["HEAD", "PATCH", "get"]),
+        ("/v2/members/x", "GET,POST,DELETE,PUT", ["HEAD", "PATCH"]),
+        ("/v2/machines", "GET,HEAD", ["PUT", "POST", "DELETE"]),
+        ("/v2/stats/self", "GET", ["HEAD", "PUT"]),
+        ("/v2/stats/leader", "GET", ["HEAD", "POST"]),
+        ("/v2/stats/store", "GET", ["HEAD", "DELETE"]),
+        ("/version", "GET", ["HEAD", "POST"]),
+        ("/health", "GET", ["HEAD", "PUT", "CONNECT"]),
+    ],
+)
+def test_other_methods_are_405_with_the_allowed_ones(port, target, allow, methods):
+    for method in methods:
+        answer = port.request(method, target)
+        assert answer.status == 405
+        assert answer["Allow"] == allow
+        assert answer["X-Etcd-Cluster-Id"] is None
+        assert answer["X-Content-Type-Options"] == "nosniff"
+        assert answer.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
+
+
+def test_members_without_a_leader(port):
+    port.member.leader = 0
+    answer = port.request("GET", "/v2/members/leader")
+    assert (answer.status, answer.body) == (503, b'{"message":"During election"}')
+
+
+def test_a_member_that_has_not_started_is_shown_without_a_name(port):
+    from kvd.store.membership.members import MemberRecord
+
+    port.cluster.records = (MemberRecord(5, "", ("http://p",), ()),)
+    assert port.request("GET", "/v2/members").body == (
+        b'{"members":[{"id":"5","name":"","peerURLs":["http://p"],"clientURLs":[]}]}\n'
+    )
+    assert port.request("GET", "/v2/machines").body == b""
+
+
+# -- health -------------------------------------------------------------------------
+
+
+def unhealthy(reason):
+    return b'{"health":"false","reason":"%b"}\n' % reason
+
+
+def test_health_asks_a_quorum(port, read):
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert client.said == b""
+    port.clock.advance(0.9)
+    port.settle()
+    assert read(client.said)[0].status == 200
+    assert port.v2.stats.gets_success == 1
+
+
+def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    port.clock.advance(6)
+    assert not client.said
+    timed_out = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
+    port.member.reads[0].errback(timed_out)
+    (answer,) = read(client.said)
+    assert answer.status == 503
+    assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
+    assert answer["X-Content-Type-Options"] == "nosniff"
+
+
+def test_health_without_a_quorum(port, read):
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
+    (answer,) = read(client.said)
+    assert answer.status == 503
+    assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
+
+
+def test_health_without_a_leader(port):
+    port.member.leader = 0
+    answer = port.request("GET", "/health")
+    assert (answer.status, answer.body) == (503, unhealthy(b"RAFT NO LEADER"))
+    assert port.request("GET", "/health?serializable=true").status == 200
+
+
+def test_health_with_an_alarm_of_v3(port):
+    alarm = pb.AlarmRequest(action=1, memberID=5, alarm=2)
+    request = pb.Request(alarm=alarm).SerializeToString()
+    port.v3.apply(index=1, time_ns=0, body=request)
+    answer = port.request("GET", "/health?exclude=NOSPACE")
+    assert (answer.status, answer.body) == (503, unhealthy(b"ALARM CORRUPT"))
+    assert port.request("GET", "/health?exclude=CORRUPT").status == 200
+    assert port.request("GET", "/readyz/data_corruption").status == 503
+
+
+def test_health_without_room(port):
+    port.member.out_of_space = True
+    assert port.request("GET", "/health").body == unhealthy(b"ALARM NOSPACE")
+    assert port.request("GET", "/health?exclude=NOSPACE").status == 200
+
+
+def test_a_client_that_leaves_while_health_is_asked(port):
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    client.lose()
+    assert port.member.cancelled == 1
+    assert not port.clock.getDelayedCalls()
+
+
+def test_a_bug_in_health_is_logged(port, read, logged_failures):
+    failing: Deferred = Deferred()
+    port.member.read_index = lambda: failing
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    failing.errback(ZeroDivisionError())
+    assert read(client.said)[0].status == 500
+    assert [f.type for f in logged_failures] == [ZeroDivisionError]
+    logged_failures.clear()
+    failing = Deferred()
+    client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
+    failing.errback(CancelledError())
+    assert read(client.said)[0].status == 503
+
+
+def test_the_cluster_has_the_version_of_its_oldest_member(port):
+    port.cluster.feature_level = 2
+    minor = SERVER_VERSION.rpartition(".")[0]
+    assert f'"etcdcluster":"{minor}.0"'.encode() in port.request("GET", "/version").body
+
+
+def test_version_before_there_is_one(port):
+    port.cluster.version = ""
+    assert port.request("GET", "/version").body == (
+        b'{"etcdserver":"%b","etcdcluster":"not_decided"}' % SERVER_VERSION.encode()
+    )
+
+
+# -- stats --------------------------------------------------------------------------
+
+
+@pytest.fixture
+def set_zone(monkeypatch):
+    """The time zone of the process, until the test ends."""
+
+    def set_(name):
+        monkeypatch.setenv("TZ", name)
+        time.tzset()
+
+    yield set_
+    monkeypatch.undo()
+    time.tzset()
+
+
+def test_start_times_are_local_as_those_of_etcd(port, set_zone):
+    set_zone("IST-5:30")
+    about = json.loads(port.request("GET", "/v2/stats/self").body)
+    assert about["startTime"] == "2023-11-15T03:43:20+05:30"
+    assert about["leaderInfo"]["startTime"] == "2023-11-15T03:43:20+05:30"
+
+
+def test_stats_of_a_leader(port, set_zone):
+    set_zone("UTC")
+    port.clock.advance(72.28)
+    traffic = port.traffic
+    for _ in range(4):
+        traffic.sent_appends.add(now=port.clock.seconds(), size=100)
+    port.clock.advance(0.5)
+    answer = port.request("GET", "/v2/stats/self")
+    assert answer["Content-Type"] == "application/json"
+    assert answer["X-Etcd-Cluster-Id"] is None
+    assert answer.body.decode() == (
+        '{"name":"default","id":"d15cd804f6de6aaf","state":"StateLeader",'
+        '"startTime":"2023-11-14T22:13:20Z","leaderInfo":{'
+        '"leader":"d15cd804f6de6aaf","uptime":"1m12.78s",'
+        '"startTime":"2023-11-14T22:13:20Z"},"recvAppendRequestCnt":0,'
+        '"sendAppendRequestCnt":4,"sendPkgRate":8.0,"sendBandwidthRate":800.0}'
+    )
+
+
+def test_stats_of_a_follower_without_a_leader(port):
+    port.member.leader, port.member.is_leader = 0, False
+    port.traffic.received_appends.add(now=0, size=0)
+    port.clock.advance(0.5)
+    shown = json.loads(port.request("GET", "/v2/stats/self").body)
+    assert shown["state"] == "StateFollower"
+    assert shown["leaderInfo"]["leader"] == ""
+    assert shown["leaderInfo"]["uptime"] == "0s"
+    assert shown["recvAppendRequestCnt"] == 1
+    assert shown["recvPkgRate"] == 2.0
+    assert "recvBandwidthRate" not in shown
+    answer = port.request("GET", "/v2/stats/leader")
+    assert (answer.status, answer.body) == (403, b'{"message":"not current leader"}')
+
+
+def test_stats_of_followers(port):
+    assert port.request("GET", "/v2/stats/leader").body == (
+        b'{"leader":"d15cd804f6de6aaf","followers":{}}'
+    )
+    latency = Latency()
+    latency.succeeded(2.0)
+    latency.succeeded(4.0)
+    latency.fail = 3
+    port.traffic.followers[0x1F] = latency
+    assert json.loads(port.request("GET", "/v2/stats/leader").body)["followers"] == {
+        "1f": {
+            "latency": {
+                "current": 4.0,
+                "average": 3.0,
+                "standardDeviation": 1.0,
+                "minimum": 2.0,
+                "maximum": 4.0,
+            },
+            "counts": {"fail": 3, "success": 2},
+        }
+    }
+
+
+def test_stats_of_the_store(port):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    port.request("GET", "/v2/keys/a")
+    port.connect().send("GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert port.request("GET", "/v2/stats/store").body == (
+        b'{"getsSuccess":1,"getsFail":3,"setsSuccess":1,"setsFail":0,'
+        b'"deleteSuccess":0,"deleteFail":0,"updateSuccess":0,"updateFail":0,'
+        b'"createSuccess":0,"createFail":0,"compareAndSwapSuccess":0,'
+        b'"compareAndSwapFail":0,"compareAndDeleteSuccess":0,'
+        b'"compareAndDeleteFail":0,"expireCount":0,"watchers":1}'
+    )
+
+
+# -- Klein --------------------------------------------------------------------------
+
+
+def test_any_host_reaches_klein(port, read):
+    for host in ("a..b", "x" * 80, "", "[::1]:1", "%", "a:b:c"):
+        said, _ = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
+        assert read(said)[0].status == 200, host
+
+
+def test_long_bodies_that_come_together_are_read_in_turns(port):
+    clients = [port.connect() for _ in range(4)]
+    for number, client in enumerate(clients):
+        body = json.dumps({"role": f"r{number}"}) + " " * 300_000
+        client.send(
+            f"PUT /v2/auth/roles/r{number} HTTP/1.1\r\nHost: k\r\n"
+            f"Content-Length: {len(body)}\r\n\r\n{body}"
+        )
+    asked = [len(port.member.proposals)]
+    while port.is_due:
+        port.next_turn()
+        asked.append(len(port.member.proposals))
+    assert max(after - before for before, after in pairwise(asked)) == 1
+    assert asked[-1] == len(clients)

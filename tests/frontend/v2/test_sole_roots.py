@@ -1,0 +1,105 @@
+"""The v2 API while only the v3 API has users: their root alone writes."""
+
+import json
+
+import pytest
+
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc.accounts import User
+from tests.client_port import Port
+from tests.frontend.v2.accounts import HASH, ask, basic, guard
+
+FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
+WRITES = [
+    ("PUT", "/v2/keys/a?value=1"),
+    ("POST", "/v2/keys/a?value=1"),
+    ("DELETE", "/v2/keys/a"),
+    ("PUT", "/v2/auth/users/eve"),
+    ("PUT", "/v2/auth/enable"),
+    ("DELETE", "/v2/auth/users/root"),
+    ("POST", "/v2/members"),
+    ("DELETE", "/v2/members/a1"),
+    ("GET", "/new"),
+]
+
+
+def add_users(port: Port) -> None:
+    """Root and ann in the v3 API, whose authentication is on."""
+    accounts = port.v3.accounts
+    accounts.put_user(User("root", HASH, ("root",), since=1, created=1))
+    accounts.put_user(User("ann", HASH, ("web",), since=1, created=1))
+    accounts.enabled = True
+
+
+@pytest.fixture
+def v3_alone(port):
+    add_users(port)
+    return port
+
+
+@pytest.mark.parametrize(("method", "target"), WRITES)
+@pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
+def test_nobody_else_writes(v3_alone, method, target, user):
+    refused = ask(v3_alone, method, target, user)
+    assert refused.status == 401
+    assert b"only v3 root users can write through the v2 API" in refused.body
+    assert not (v3_alone.v2.index or v3_alone.auth.index or v3_alone.member.changes)
+
+
+def test_everybody_reads_as_before(v3_alone):
+    for target in ("/v2/keys", "/v2/keys?quorum=true", "/v2/members", "/v2/auth/users"):
+        assert ask(v3_alone, "GET", target).status == 200
+
+
+def test_their_root_writes_keys(v3_alone):
+    assert ask(v3_alone, "PUT", "/v2/keys/a?value=1", "root").status == 201
+    assert ask(v3_alone, "DELETE", "/v2/members/99", "root").status == 404
+
+
+def test_their_root_makes_users_who_are_the_only_ones_then(v3_alone):
+    root = {"user": "root", "password": "other"}
+    assert ask(v3_alone, "PUT", "/v2/auth/users/root", "root", root).status == 201
+    assert ask(v3_alone, "PUT", "/v2/auth/enable", "root").status == 200
+    assert ask(v3_alone, "DELETE", "/v2/auth/enable", "root").status == 401
+    assert ask(v3_alone, "DELETE", "/v2/auth/enable", "root:other").status == 200
+
+
+def test_a_certificate_proves_root_too(v3_alone):
+    for name, status in (("ann", 401), ("root", 201)):
+        v3_alone.site.identify = lambda client, _, name=name: Client(
+            client.address, (name,)
+        )
+        assert ask(v3_alone, "PUT", "/v2/keys/a?value=1").status == status
+
+
+def test_a_write_counts_as_a_guests_once_v2_has_users_itself(v3_alone):
+    """Root of v3 has no rights there."""
+    client = v3_alone.connect().send(
+        f"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n{basic('root')}\r\n\r\n"
+    )
+    v3_alone.threads.turn()
+    assert v3_alone.member.proposals
+    guard(v3_alone)
+    v3_alone.settle()
+    (answer,) = v3_alone.read(client.said)
+    assert answer.status == 401
+    assert json.loads(answer.body)["errorCode"] == 110
+
+
+def test_roots_are_those_of_v2_once_it_has_users(port):
+    guard(port)
+    assert port.site.roots.password_hash("root") == HASH
+    assert port.site.roots.password_hash("ann") == ""
+    assert port.site.roots.password_hash("eve") == ""
+
+
+@pytest.mark.parametrize("path", ["/v2/keys", "/v2/members", "/v2/auth/users", "/new"])
+@pytest.mark.parametrize("method", ["GET", "PUT", "PATCH"])
+def test_without_the_v2_api_its_paths_are_not_there(make_port, method, path):
+    port = make_port(enable_v2=False)
+    for origin in ("", "Origin: http://elsewhere\r\n"):
+        answer = port.request(method, path, headers=origin)
+        assert (answer.status, answer.body) == (404, b"404 page not found\n")
+    assert port.request("OPTIONS", path).status == 200
+    assert port.request("GET", "/version").status == 200
+    assert port.request("GET", "/health").status == 200

@@ -1,0 +1,63 @@
+"""A service that is asked one thing after the other, beside a member that does as told."""
+
+import itertools
+
+from twisted.internet.task import Clock
+
+from kvd.frontend.v3.authorization import Authorization
+from kvd.frontend.v3.calls import Caller, joined
+from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.simple_tokens import SimpleTokens
+from kvd.store.mvcc.machine import V3
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
+from tests.client_port import NOW_NS, FakeMember
+from tests.service_context import service_context
+
+
+class Asked:
+    """:ivar rpcs: of the service; set by the test's fixture."""
+
+    def __init__(self, **options):
+        auth = Auth()
+        self.member = FakeMember(V2(auth=auth), auth)
+        self.member.term = 2
+        self.v3 = self.member.machines["v3"] = V3()
+        self.clock = Clock()
+        self.randoms = itertools.count()
+        parts = {
+            "wall_time_ns": self.wall_time_ns,
+            "randbelow": lambda limit: next(self.randoms) % limit,
+        }
+        self.context = service_context(
+            self.member, self.v3, self.clock, parts=parts, **options
+        )
+        self.slices = self.context.slices
+        self.tokens = SimpleTokens(self.context)
+        self.authorization = Authorization(self.context, self.tokens)
+        self.caller = Caller()
+        self.rpcs = {}
+
+    def wall_time_ns(self):
+        return NOW_NS + int(self.clock.seconds() * 1e9)
+
+    def begin(self, method, request):
+        """The list gets the response, or the refusal."""
+        (path,) = [each for each in self.rpcs if each.endswith(f"/{method}")]
+        outcome = []
+        kind = self.rpcs[path].method.response
+        self.rpcs[path].ask(self.caller, request).addCallbacks(
+            lambda data: outcome.append(kind.FromString(joined(data))),
+            lambda failure: outcome.append(refusal_of(failure.value)),
+        )
+        return outcome
+
+    def ask(self, method, request):
+        outcome = self.begin(method, request)
+        for _ in range(100):
+            if outcome:
+                break
+            self.member.turn(now_ns=self.wall_time_ns())
+            self.clock.advance(0)
+        (result,) = outcome
+        return result

@@ -1,0 +1,195 @@
+"""A member with leases, without Raft: its log is applied at once, unless it is held."""
+
+from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
+from twisted.internet.task import Clock
+
+from kvd.errors import PeerError, Unavailable, UnavailableReason
+from kvd.replica.node.interfaces import Applied
+from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.messages import Request
+from kvd.store.mvcc.refusals import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
+from kvd.store.mvcc.results import Done
+
+
+class FakeMachine:
+    """Leases as the state machine has them; a key of a lease costs a revision."""
+
+    def __init__(self):
+        self.leases = {}
+        self.lease_changes = None
+        self.revision = 1
+
+    def apply(self, body):
+        request = Request.FromString(body)
+        kind = request.WhichOneof("request")
+        asked = getattr(request, kind)
+        return self.unauthorized(request, asked) or getattr(self, kind)(asked)
+
+    def unauthorized(self, request, _asked):
+        return PERMISSION_DENIED if request.requester.user == "intruder" else None
+
+    def _changed(self, lease_id):
+        if self.lease_changes is not None:
+            self.lease_changes.append(lease_id)
+
+    def lease_grant(self, grant):
+        if grant.ID in self.leases:
+            return LEASE_EXIST
+        self.leases[grant.ID] = Lease(grant.TTL)
+        self._changed(grant.ID)
+        return Done(self.revision, grant.TTL)
+
+    def lease_revoke(self, revoke):
+        lease = self.leases.pop(revoke.ID, None)
+        if lease is None:
+            return LEASE_NOT_FOUND
+        self.revision += len(lease.keys) > 0
+        self._changed(revoke.ID)
+        return Done(self.revision)
+
+    def lease_checkpoint(self, request):
+        for each in request.checkpoints:
+            if each.ID in self.leases:
+                self.leases[each.ID].remaining = each.remaining_TTL
+        return Done(self.revision)
+
+
+class FakeMember:
+    """
+    A member of a cluster with one log, which tests write for the others.
+
+    :ivar held: applies nothing: proposals wait in ``log``.
+    :ivar lagging: like ``held``, and linearizable reads wait as well.
+    :ivar committed: what waits there is known to be committed.
+    :ivar quorum: reads and writes are confirmed.
+    :ivar bodies: all that was proposed.
+    """
+
+    member_id, cluster_id, request_timeout_seconds = 1, 0xC, 7.0
+
+    def __init__(self, machine=None, clock=None):
+        self.machine = machine or FakeMachine()
+        self.clock = clock or Clock()
+        self.term = 1
+        self.is_leader = self.is_transferring_leadership = False
+        self.leader_id = 0
+        self.peer = None  # the member that ask_member reaches
+        self.held = self.lagging = False
+        self.committed = True
+        self.quorum = True
+        self.reads = 0
+        self.log, self.bodies = [], []
+        self.applied_index = 0
+        self.callbacks, self.functions = [], {}
+
+    @property
+    def commit_index(self):
+        return self.applied_index + (len(self.log) if self.committed else 0)
+
+    @property
+    def last_index(self):
+        return self.applied_index + len(self.log)
+
+    def unapplied_requests(self, machine, first_bytes, *, after):
+        assert machine == "v3"
+        return [
+            (index, body)
+            for index, (body, _) in enumerate(self.log, self.applied_index + 1)
+            if index > after and body[0] in first_bytes
+        ]
+
+    def on_leader_changed(self, callback):
+        self.callbacks.append(callback)
+
+    def lead(self, is_leader=True):
+        self.term += 1
+        self.is_leader = is_leader
+        for callback in self.callbacks:
+            callback(1 if is_leader else 2)
+
+    def apply_all(self):
+        """As the real one: all are applied before the first answer."""
+        answers = []
+        while self.log:
+            body, answer = self.log.pop(0)
+            self.applied_index += 1
+            value = self.machine.apply(body)
+            answers.append((answer, Applied(self.applied_index, self.term, value)))
+        for answer, applied in answers:
+            answer.callback(applied)
+
+    def propose(self, machine, body, _observer=None):
+        assert machine == "v3"
+        if not self.quorum:
+            timed_out = UnavailableReason.TIMED_OUT
+            return fail(Unavailable(timed_out, may_take_effect=True))
+        answer = Deferred()
+        self.bodies.append(body)
+        self.log.append((body, answer))
+        if not (self.held or self.lagging):
+            self.apply_all()
+        return answer
+
+    def submit_as_leader(self, machine, bodies):
+        if not self.is_leader:
+            return False
+        if self.quorum:
+            for body in bodies:
+                self.propose(machine, body)
+        return True
+
+    def read_index(self):
+        if self.lagging:
+            return Deferred()
+        return self.confirm_leadership().addCallback(self._catch_up)
+
+    def _catch_up(self, _):
+        self.apply_all()
+        return self.applied_index
+
+    def confirm_leadership(self):
+        self.reads += 1
+        if not self.quorum:
+            timed_out = UnavailableReason.TIMED_OUT
+            return fail(Unavailable(timed_out, may_take_effect=False))
+        return succeed(self.commit_index)
+
+    def answer_as_leader(self, kind, answer):
+        self.functions[kind] = answer
+
+    answer_members = answer_as_leader
+
+    def ask_member(self, _member_id, kind, body):
+        if self.peer is None:
+            return fail(PeerError("there is no connection to the member"))
+        return maybeDeferred(self.peer.functions[kind], body)
+
+    def ask_leader(self, kind, body):
+        if not self.is_leader:
+            return fail(PeerError("this member does not lead"))
+        return self.functions[kind](body)
+
+    # -- for tests --
+
+    def requests(self, kind):
+        """All proposed requests of a kind."""
+        read = [Request.FromString(body) for body in self.bodies]
+        return [getattr(each, kind) for each in read if each.HasField(kind)]
+
+    def grant(self, lease_id, ttl):
+        """Grant a lease as another member does."""
+        grant = Request()
+        grant.lease_grant.ID, grant.lease_grant.TTL = lease_id, ttl
+        self.propose("v3", grant.SerializeToString())
+
+    def revoke(self, lease_id, *, user=None):
+        revoke = Request()
+        if user is not None:
+            revoke.requester.user = user
+        revoke.lease_revoke.ID = lease_id
+        self.propose("v3", revoke.SerializeToString())
+
+    def run(self, seconds):
+        """Let time pass, a tenth of a second each time."""
+        for _ in range(round(seconds * 10)):
+            self.clock.advance(0.1)

@@ -1,0 +1,382 @@
+"""The lines of the audit log for calls of the v3 API, asked for by the gateway."""
+
+import json
+from base64 import b64encode
+from itertools import count
+from weakref import ref
+
+import pytest
+
+from kvd.base.turn import AfterReading
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3.audit import Audit
+from kvd.frontend.v3.calls import Caller
+from kvd.server.v3_api import V3Api
+from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.messages import (
+    METHODS,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    Request,
+)
+from kvd.store.mvcc.refusals import Status
+from tests.audit_lines import AuditLines
+from tests.client_port import NOW_NS, Port
+from tests.frontend.v2.accounts import basic, guard
+from tests.service_context import service_context
+
+
+class Audited:
+    """A client port with all services of v3, and their audit log."""
+
+    def __init__(self, folder):
+        self.lines = AuditLines(folder)
+        self.port = port = Port()
+        port.member.machines["v3"] = port.v3
+        port.member.term = 2
+        self.audit = Audit(self.lines.log, port.v3)
+        randoms = count(1)
+        api = V3Api(
+            context=service_context(
+                port.member,
+                port.v3,
+                port.clock,
+                parts={
+                    "wall_time_ns": port.wall_time_ns,
+                    "randbelow": lambda limit: next(randoms) % limit,
+                },
+                bcrypt_cost=4,
+            ),
+            cluster=port.cluster,
+            users=port.auth,
+            prove=port.site.roots.prove,
+            checks=port.site.authorization._authentication._checks,
+            secret=b"secret",
+            audit=self.audit,
+        )
+        port.site = type(port.site)(
+            port.site.member,
+            checks=api.checks,
+            secret=b"secret",
+            randbelow=port.randbelow,
+            rpcs=api.rpcs,
+            names_of=lambda _transport: (),
+            audit=None,
+            after_reading=AfterReading(port.clock),
+        )
+        port.site.start_answering()
+        self.api = api
+        self.rpcs = api.rpcs
+        self.headers = ""
+
+    def ask(self, path, request):
+        """The response, or the refusal."""
+        headers = self.headers + f"Content-Length: {len(json.dumps(request))}\r\n"
+        head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\n{headers}\r\n"
+        said, _ = self.port.ask(head + json.dumps(request))
+        return json.loads(self.port.read(said)[0].body)
+
+    def become(self, name):
+        given = {"name": name, "password": f"{name}'s"}
+        token = self.ask("auth/authenticate", given)["token"]
+        self.headers = f"Authorization: {token}\r\n"
+
+    def apply(self, **request):
+        body = member_request(Request(**request))
+        return self.port.v3.apply(index=9, time_ns=NOW_NS, body=body)
+
+
+@pytest.fixture
+def audited(tmp_path):
+    return Audited(tmp_path)
+
+
+def base64(text):
+    return b64encode(text.encode()).decode()
+
+
+def put(key, value="secret", **more):
+    return {"key": base64(key), "value": base64(value)} | more
+
+
+def line(what, result="ok", user="", **more):
+    address = {"user": user, "address": "", "result": result}
+    return {"api": "v3", "what": what} | more | address
+
+
+def test_each_write_names_the_keys_that_it_has_changed(audited):
+    for key in "abc":
+        audited.ask("kv/put", put(key))
+    audited.ask("kv/deleterange", {"key": base64("a"), "range_end": base64("c")})
+    audited.ask("kv/deleterange", {"key": base64("a")})
+    compare = {"key": base64("c"), "target": "VALUE", "value": base64("secret")}
+    operations = [
+        {"request_put": put("d")},
+        {"request_delete_range": {"key": base64("c")}},
+        {"request_txn": {"success": [{"request_put": put("e")}]}},
+    ]
+    txn = {"compare": [compare], "success": operations, "failure": operations[:1]}
+    audited.ask("kv/txn", txn)
+    audited.ask("kv/txn", txn | {"failure": []})
+    audited.ask("kv/txn", {"success": [{"request_range": {"key": base64("c")}}]})
+    audited.ask("kv/range", {"key": base64("c")})
+    *_, last_put, several, none, done, not_done = audited.lines.take()
+    assert last_put == line("KV/Put", key="c", revision=4)
+    deletion = {"key": "a", "range_end": "c", "deleted": ["a", "b"], "revision": 5}
+    assert several == line("KV/DeleteRange", **deletion)
+    assert none == line("KV/DeleteRange", key="a")
+    assert done == line("KV/Txn", put=["d", "e"], deleted=["c"], revision=6)
+    assert not_done == line("KV/Txn")
+    assert "secret" not in audited.lines.text
+    assert base64("secret") not in audited.lines.text
+
+
+def test_sign_ins_refusals_and_changes_of_users_are_written_without_passwords(audited):
+    for name, role in (("root", "root"), ("ann", "web")):
+        audited.ask("auth/role/add", {"name": role})
+        audited.ask("auth/user/add", {"name": name, "password": f"{name}'s"})
+        audited.ask("auth/user/grant", {"user": name, "role": role})
+    permission = {"permType": "WRITE", "key": base64("w")}
+    audited.ask("auth/role/grant", {"name": "web", "perm": permission})
+    audited.ask("auth/enable", {})
+    *_, user, grant, right, _ = audited.lines.take()
+    assert user == line("Auth/UserAdd", name="ann")
+    assert grant == line("Auth/UserGrantRole", name="ann", role="web")
+    right_of_web = {"name": "web", "access": "WRITE", "key": "w"}
+    assert right == line("Auth/RoleGrantPermission", **right_of_web)
+
+    audited.ask("auth/authenticate", {"name": "ann", "password": "wrong"})
+    audited.become("ann")
+    audited.ask("kv/put", put("w"))
+    audited.ask("kv/put", put("x"))
+    audited.ask("kv/txn", {"success": [{"request_put": put("x")}]})
+    audited.ask("kv/range", {"key": base64("x")})
+    audited.ask("watch", {"create_request": {"key": base64("x")}})
+    denied = {"key": "x", "status": "PERMISSION_DENIED"}
+    sign_in = "Auth/Authenticate"
+    assert audited.lines.take() == [
+        line(sign_in, "refused", name="ann", status="INVALID_ARGUMENT"),
+        line(sign_in, name="ann"),
+        line("KV/Put", user="ann", key="w", revision=2),
+        line("KV/Put", "refused", "ann", **denied),
+        line("KV/Txn", "refused", "ann", keys=["x"], status="PERMISSION_DENIED"),
+        line("KV/Range", "refused", "ann", **denied),
+        line("Watch/Watch", "refused", "ann", **denied),
+    ]
+    assert "'s" not in audited.lines.text
+
+
+def test_a_lock_is_written_as_the_calls_that_it_is_made_of(audited):
+    audited.ask("lock/lock", {"name": base64("l")})
+    grant, taken, *_ = audited.lines.take()
+    assert grant["what"] == "Lease/LeaseGrant"
+    assert taken["what"] == "KV/Txn"
+    assert taken["put"][0].startswith("l/")
+
+
+def test_a_lease_is_written_with_the_keys_that_go_with_it(audited):
+    ours = []
+    audited.audit.note_leases(lambda time_ns: time_ns == NOW_NS and bool(ours))
+    for lease in (0xA1, 0xB1, 0xC1):
+        audited.ask("lease/grant", {"ID": lease, "TTL": 60})
+        audited.ask("kv/put", put(f"of {lease:x}", lease=lease))
+    audited.lines.take()
+    audited.ask("lease/revoke", {"ID": 0xA1})
+    audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xB1))
+    ours.append(True)
+    audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xC1))
+    audited.apply(lease_grant=LeaseGrantRequest(ID=0xD1, TTL=60))
+    audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xD1))
+    assert audited.lines.take() == [
+        line("Lease/LeaseRevoke", id="a1", deleted=["of a1"], revision=5),
+        line("lease expired", id="c1", deleted=["of c1"], revision=7),
+        line("lease expired", id="d1"),
+    ]
+    assert audited.lines.log.client_of(7) == "the expiry of lease c1"
+
+
+def test_the_log_remembers_whose_request_made_a_revision(audited):
+    guard(audited.port)
+    audited.headers = f"{basic('root')}\r\n"
+    compare = {"key": base64("none"), "target": "VERSION", "version": 1}
+    failed = [{"request_put": put("b")}]
+    audited.ask("kv/put", put("a"))
+    audited.ask("kv/txn", {"compare": [compare], "failure": failed})
+    audited.ask("kv/deleterange", {"key": base64("c")})
+    found = map(audited.lines.log.client_of, range(1, 5))
+    assert list(found) == ["", "root", "root", ""]
+
+
+def test_a_put_of_the_root_of_v2_that_is_refused_at_once_has_its_line(audited):
+    guard(audited.port)
+    audited.headers = f"{basic('root')}\r\n"
+    audited.ask("kv/put", put("a"))  # from now on the password is known at once
+    audited.lines.take()
+    audited.port.member.refusal = Unavailable(
+        UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
+    )
+    audited.ask("kv/put", put("b"))
+    (refused,) = audited.lines.take()
+    assert (refused["key"], refused["user"], refused["result"]) == (
+        "b",
+        "root",
+        "failed",
+    )
+
+
+def test_members_are_changed_by_name_and_by_whom(audited):
+    guard(audited.port)
+    audited.ask("cluster/member/remove", {"ID": 0x1F})
+    audited.headers = f"{basic('root')}\r\n"
+    audited.ask("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]})
+    refused, added = audited.lines.take()
+    removal = {"id": "1f", "status": "PERMISSION_DENIED"}
+    assert refused == line("Cluster/MemberRemove", "refused", **removal)
+    urls = ["http://10.0.0.9:2380"]
+    assert added == line("Cluster/MemberAdd", user="root", peer_urls=urls)
+
+
+def test_a_health_check_is_no_change(audited):
+    """That of etcdctl 3.5 and later lists the alarms."""
+    for action in ("GET", "ACTIVATE"):
+        audited.ask("maintenance/alarm", {"action": action, "alarm": "NOSPACE"})
+    assert audited.lines.take() == [line("Maintenance/Alarm")]
+
+
+def test_a_put_that_leaves_the_value_is_written_as_others(audited):
+    audited.ask("kv/put", put("a"))
+    audited.ask("kv/put", {"key": base64("a"), "ignore_value": True})
+    _, second = audited.lines.take()
+    assert second == line("KV/Put", key="a", revision=3)
+
+
+def test_a_put_that_fails_has_one_line_wherever_it_fails(audited):
+    audited.ask("kv/put", put("a", lease=5))
+    no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
+    audited.port.member.refusal = no_leader
+    audited.ask("kv/put", put("b"))
+    applied, not_proposed = audited.lines.take()
+    assert applied == line("KV/Put", "failed", key="a", status="NOT_FOUND")
+    assert not_proposed == line("KV/Put", "unknown", key="b", status="UNAVAILABLE")
+
+
+def test_the_caller_of_a_stream_is_not_kept_by_itself(audited):
+    callers = []
+
+    def open_(caller, _):
+        assert caller.notes is caller
+        callers.append(ref(caller))
+
+    audited.audit._open(METHODS["/etcdserverpb.Watch/Watch"], open_, Caller(), None)
+    assert callers[0]() is None
+
+
+def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(audited):
+    client = audited.port.connect("10.0.0.7")
+    body = json.dumps(put("a"))
+    head = f"POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
+    client.send(head + body).lose()
+    (left,) = audited.lines.take()
+    gone = line("KV/Put", "unknown", key="a", status="CANCELLED")
+    assert left == gone | {"address": "10.0.0.7"}
+
+
+def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(audited):
+    audited.ask("kv/put", put("a", "x" * 500_000))
+    reads = [{"request_range": {"key": base64("a")}}] * 10
+    assert (
+        audited.ask("kv/txn", {"success": reads})["code"] == Status.RESOURCE_EXHAUSTED
+    )
+    error = audited.ask("kv/txn", {"success": [{"request_put": put("b")}, *reads]})
+    assert error["code"] == Status.UNKNOWN
+    assert "was applied at revision 3" in error["message"]
+    assert audited.lines.take()[-1] == line("KV/Txn", put=["b"], revision=3)
+
+
+def send(audited, path, request):
+    """Send a request, and return its connection before anything is applied."""
+    body = json.dumps(request)
+    head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
+    client = audited.port.connect().send(head + body)
+    audited.port.clock.advance(0)
+    return client
+
+
+DELETE_A = {"request_delete_range": {"key": base64("a")}}
+DECOYS = [{"request_put": put(f"{number}" + "x" * 999)} for number in range(9)]
+NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
+
+
+@pytest.mark.parametrize(
+    ("path", "request_", "facts"),
+    [
+        ("kv/put", put("b"), {"key": "b", "revision": 3}),
+        ("kv/put", {"key": base64("a"), "ignore_value": True}, {"revision": 3}),
+        ("kv/deleterange", {"key": base64("a")}, {"deleted": ["a"]}),
+        ("kv/txn", {"success": [{"request_put": put("b")}]}, {"put": ["b"]}),
+        (
+            "kv/txn",
+            {"compare": [NEVER], "success": DECOYS, "failure": [DELETE_A]},
+            {"deleted": ["a"]},
+        ),
+        ("kv/compaction", {"revision": 2}, {"compacted": 2}),
+        ("lease/revoke", {"ID": 5}, {"deleted": ["a"]}),
+        ("lease/grant", {"TTL": 60}, {"id": "2"}),
+        ("lock/unlock", {"key": base64("a")}, {"deleted": ["a"]}),
+        ("auth/role/add", {"name": "web"}, {"name": "web"}),
+        ("maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}, {}),
+        ("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]}, {}),
+    ],
+)
+@pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
+def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+    audited, path, request_, facts, interruption
+):
+    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
+    audited.ask("kv/put", put("a", lease=5))
+    audited.lines.take()
+    client = send(audited, path, request_)
+    if interruption == "disconnect":
+        client.lose()
+    else:
+        audited.port.member.time_out()
+    audited.port.settle()
+    unknown, applied = audited.lines.take()
+    assert (unknown["result"], applied["result"]) == ("unknown", "ok")
+    assert facts.items() <= applied.items()
+
+
+def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
+    audited, monkeypatch
+):
+    audited.ask("kv/put", put("a"))
+    monkeypatch.setattr("kvd.frontend.v3.keys.TXN_BYTES_MAX", 1)
+    assert audited.ask("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
+    assert audited.lines.take()[1:] == [line("KV/Txn", deleted=["a"], revision=3)]
+
+
+@pytest.mark.parametrize(
+    ("path", "request_"),
+    [
+        ("kv/deleterange", {"key": "AA==", "range_end": "AA=="}),
+        (
+            "kv/txn",
+            {
+                "success": [
+                    {"request_delete_range": {"key": "AA==", "range_end": "AA=="}}
+                ]
+            },
+        ),
+        ("lease/revoke", {"ID": 5}),
+    ],
+)
+def test_long_keys_do_not_hide_the_other_keys_of_a_change(audited, path, request_):
+    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
+    keys = [f"{number:02}" + "x" * 900 for number in range(30)] + ["target"]
+    audited.ask("kv/txn", {"success": [{"request_put": put(k, lease=5)} for k in keys]})
+    assert [key for part in audited.lines.take()[1:] for key in part["put"]] == keys
+    audited.ask(path, request_)
+    parts = audited.lines.take()
+    assert [key for part in parts for key in part["deleted"]] == keys
+    assert [part.get("more", False) for part in parts] == [True, True, True, False]
+    assert {part["revision"] for part in parts} == {3}

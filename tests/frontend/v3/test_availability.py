@@ -1,0 +1,203 @@
+"""Calls that a member cannot serve: without a leader that they ask for, or as a learner."""
+
+import pytest
+from twisted.internet.task import Clock
+
+from kvd.frontend.v3.availability import ENDED_MAX, Availability
+from kvd.frontend.v3.calls import Caller, Rpc
+from kvd.store.mvcc.messages import METHODS, PutRequest, RangeRequest
+from kvd.store.mvcc.refusals import (
+    NO_LEADER,
+    NOT_CAPABLE,
+    NOT_SUPPORTED_FOR_LEARNER,
+    Refused,
+)
+from tests.service_context import service_context
+
+UNARY, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
+OWN = {"/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot"}
+WANTS = Caller(metadata={"hasleader": b"true"})
+INDIFFERENT = Caller(metadata={"hasleader": b"false"})
+
+
+class Member:
+    leader = 1
+
+    def status(self):
+        return self
+
+    def on_leader_changed(self, callback):
+        self.changed = callback
+
+
+class Outlet:
+    blocked = False
+
+    def __init__(self):
+        self.sent, self.ends = [], []
+
+    def send(self, response):
+        self.sent.append(response)
+
+    def end(self, refusal=None):
+        self.ends.append(refusal)
+
+
+class Requests:
+    """The service's side of a stream."""
+
+    def __init__(self, caller, outlet):
+        self.outlet, self.calls = outlet, []
+
+    def received(self, request):
+        self.calls.append(request)
+
+    def half_closed(self):
+        self.calls.append("half closed")
+
+    def resume(self):
+        self.calls.append("resume")
+
+    def stop(self):
+        self.calls.append("stop")
+
+
+@pytest.fixture
+def world():
+    context = service_context(Member(), None, Clock())
+    world = Availability(context, lambda: world.is_learner)
+    world.is_learner = False
+    world.services = []
+
+    def open_(caller, outlet):
+        world.services.append(Requests(caller, outlet))
+        return world.services[-1]
+
+    world.start()
+    world.rpcs = world.protect(
+        {
+            UNARY: Rpc(UNARY, answer=lambda _, request: request * 2),
+            STREAM: Rpc(STREAM, open_=open_),
+        }
+    )
+    return world
+
+
+def test_with_a_leader_everything_passes(world):
+    assert world.rpcs[UNARY].answer(WANTS, b"a") == b"aa"
+    outlet = Outlet()
+    stream = world.rpcs[STREAM].open(WANTS, outlet)
+    assert stream.received("request") is None
+    stream.half_closed()
+    stream.resume()
+    service = world.services[0]
+    assert service.outlet.blocked is False
+    service.outlet.send(b"x")
+    service.outlet.end()
+    service.outlet.end()  # once
+    assert (outlet.sent, outlet.ends) == ([b"x"], [None])
+    assert service.calls == ["request", "half closed", "resume"]
+    assert not world._streams
+
+
+def test_without_a_leader_calls_are_refused_if_they_want_one(world):
+    world._member.changed(0)
+    for call in (
+        lambda caller: world.rpcs[UNARY].answer(caller, b"a"),
+        lambda caller: world.rpcs[STREAM].open(caller, Outlet()),
+    ):
+        with pytest.raises(Refused) as refused:
+            call(WANTS)
+        assert refused.value.refusal is NO_LEADER
+        call(INDIFFERENT)
+        call(Caller())
+
+
+def test_a_stream_ends_after_three_election_timeouts_without_a_leader(world):
+    outlets = [Outlet(), Outlet(), Outlet()]
+    stopped = world.rpcs[STREAM].open(WANTS, outlets[0])
+    world.rpcs[STREAM].open(WANTS, outlets[1])
+    world.rpcs[STREAM].open(INDIFFERENT, outlets[2])
+    stopped.stop()
+    change, clock = world._member.changed, world._clock
+    change(0)
+    clock.advance(2.9)
+    change(2)
+    change(0)
+    clock.advance(2.9)
+    assert outlets[1].ends == []
+    clock.advance(0.2)
+    assert [outlet.ends for outlet in outlets] == [[], [NO_LEADER], []]
+    assert [service.calls for service in world.services] == [["stop"], ["stop"], []]
+    assert not world._streams
+
+
+def test_a_stream_that_its_service_refuses_is_forgotten(world):
+    def refuse(_caller, _outlet):
+        raise Refused(NOT_CAPABLE)
+
+    opened = world.protect({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
+    for _ in range(3):
+        with pytest.raises(Refused, match="not capable"):
+            opened(WANTS, Outlet())
+    outlet = Outlet()
+    world.rpcs[STREAM].open(WANTS, outlet)
+    world._member.changed(0)
+    world._clock.advance(3)
+    assert outlet.ends == [NO_LEADER]
+
+
+def test_thousands_of_streams_end_in_several_turns(world):
+    outlets = [Outlet() for _ in range(ENDED_MAX + 1)]
+    for outlet in outlets:
+        world.rpcs[STREAM].open(WANTS, outlet)
+    world._member.changed(0)
+    clock = world._clock
+    turns = []
+    call_later, clock.callLater = clock.callLater, lambda *args: turns.append(args)
+    clock.advance(3)
+    assert sum(len(outlet.ends) for outlet in outlets) == ENDED_MAX
+    clock.callLater = call_later
+    (seconds, end_more), *_ = turns
+    assert seconds == 0
+    end_more()
+    assert sum(len(outlet.ends) for outlet in outlets) == ENDED_MAX + 1
+    world.stop()
+    assert world._clock.getDelayedCalls() == []
+
+
+# -- learners --------------------------------------------------------------------------
+
+
+def own_name(path):
+    """A method that answers with its name."""
+    name = path.encode()
+    if METHODS[path].client_streams or METHODS[path].server_streams:
+        return Rpc(path, open_=lambda _caller, _outlet: name)
+    return Rpc(path, answer=lambda _caller, _request: name)
+
+
+def call(rpc, request=None):
+    return (rpc.answer or rpc.open)(Caller(), request)
+
+
+@pytest.mark.parametrize("path", METHODS)
+def test_a_learner_answers_for_itself_alone(world, path):
+    restricted = world.protect({path: own_name(path)})[path]
+    assert call(restricted) == path.encode()
+    world.is_learner = True
+    if path in OWN:
+        assert call(restricted) == path.encode()
+        return
+    with pytest.raises(Refused) as refused:
+        call(restricted)
+    assert refused.value.refusal == NOT_SUPPORTED_FOR_LEARNER
+
+
+def test_a_learner_answers_ranges_that_may_be_out_of_date(world):
+    restricted = world.protect({UNARY: own_name(UNARY)})[UNARY]
+    world.is_learner = True
+    assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()
+    for other in (RangeRequest(), PutRequest()):
+        with pytest.raises(Refused):
+            call(restricted, other)

@@ -1,0 +1,28 @@
+"""The field ``grpc-timeout`` of a call."""
+
+import pytest
+
+from kvd.frontend.v3.calls import read_timeout
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds"),
+    [
+        (b"2H", 7200),
+        (b"03M", 180),
+        (b"0S", 0),
+        (b"1590m", 1.59),
+        (b"99999999u", 99.999999),
+        (b"7n", 7e-9),
+    ],
+)
+def test_a_timeout_is_up_to_eight_digits_and_a_unit(value, seconds):
+    assert read_timeout(value) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [b"", b"S", b"12", b"1s", b"-1S", b"/S", b":S", b"1 S", b"1S\n", b"123456789n"],
+)
+def test_anything_else_is_no_timeout(value):
+    assert read_timeout(value) is None

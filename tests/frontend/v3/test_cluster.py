@@ -1,0 +1,136 @@
+"""The Cluster service."""
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from kvd.errors import ReconfigurationRefused
+from kvd.frontend.admin.membership import Membership
+from kvd.frontend.v3.cluster import Cluster
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.raft.messages import ChangeKind, ChangeRefusal, ConfigChange
+from kvd.store.membership.codec import encode_level, encode_publish, encode_record
+from kvd.store.membership.feature_level import STAYING_LEARNERS
+from kvd.store.membership.members import MemberRecord
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from tests.client_port import NOW_NS
+from tests.frontend.v3.asked import Asked
+
+ONE = MemberRecord(1, "", ("http://a:1",), ())
+
+
+@pytest.fixture
+def asked():
+    asked = Asked()
+    member = asked.member
+    membership = Membership(
+        member=member, wall_time_ns=lambda: NOW_NS, join_as_voter=False
+    )
+    service = Cluster(asked.context, member.cluster, membership)
+    asked.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
+    change = ConfigChange(ChangeKind.ADD_VOTER, 1, encode_record(ONE))
+    member.cluster.change(change)
+    return asked
+
+
+def publish(asked, member_id, feature_level=1):
+    """As a member does that has started."""
+    client_urls = (f"http://client-{member_id}:1",)
+    body = encode_publish(member_id, "", client_urls, feature_level=feature_level)
+    asked.member.cluster.apply(index=0, time_ns=0, body=body)
+
+
+def test_a_member_is_added_and_listed(asked):
+    added = asked.ask("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"]))
+    assert added.member.peerURLs == ["http://b:1"]
+    assert added.member.isLearner, "until it has caught up"
+    assert added.header.revision == 0
+    assert added.header.member_id == asked.member.member_id
+    listed = asked.ask("MemberList", pb.MemberListRequest())
+    assert listed.members == added.members
+    assert {member.ID for member in listed.members} == {1, added.member.ID}
+
+
+def test_a_list_may_ask_for_a_quorum(asked):
+    outcome = asked.begin("MemberList", pb.MemberListRequest(linearizable=True))
+    assert not outcome
+    asked.member.turn()
+    assert outcome[0].members
+
+
+def test_a_member_moves_and_leaves(asked):
+    moved = asked.ask(
+        "MemberUpdate", pb.MemberUpdateRequest(ID=1, peerURLs=["http://c:1"])
+    )
+    assert moved.members[0].peerURLs == ["http://c:1"]
+    added = asked.ask("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"])).member
+    promoted = asked.ask("MemberPromote", pb.MemberPromoteRequest(ID=added.ID))
+    assert not any(member.isLearner for member in promoted.members)
+    left = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
+    assert [member.ID for member in left.members] == [1]
+    again = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
+    assert again == refusals.MEMBER_NOT_FOUND
+
+
+@pytest.mark.parametrize(
+    ("method", "request_", "refusal"),
+    [
+        ("MemberAdd", pb.MemberAddRequest(), refusals.MEMBER_BAD_URLS),
+        (
+            "MemberAdd",
+            pb.MemberAddRequest(peerURLs=["http://a"]),
+            refusals.MEMBER_BAD_URLS,
+        ),
+        (
+            "MemberAdd",
+            pb.MemberAddRequest(peerURLs=["http://a:1"]),
+            refusals.PEER_URL_EXIST,
+        ),
+        (
+            "MemberUpdate",
+            pb.MemberUpdateRequest(ID=5, peerURLs=["http://b:1"]),
+            refusals.MEMBER_NOT_FOUND,
+        ),
+        ("MemberUpdate", pb.MemberUpdateRequest(ID=1), refusals.MEMBER_BAD_URLS),
+        ("MemberRemove", pb.MemberRemoveRequest(), refusals.MEMBER_NOT_FOUND),
+        (
+            "MemberRemove",
+            pb.MemberRemoveRequest(ID=1),
+            refusals.MEMBER_NOT_ENOUGH_STARTED,
+        ),
+        ("MemberPromote", pb.MemberPromoteRequest(ID=5), refusals.MEMBER_NOT_FOUND),
+        ("MemberPromote", pb.MemberPromoteRequest(ID=1), refusals.MEMBER_NOT_LEARNER),
+    ],
+)
+def test_a_change_that_cannot_be_is_refused(asked, method, request_, refusal):
+    assert asked.ask(method, request_) == refusal
+
+
+def test_a_change_that_the_leader_does_not_take_is_refused(asked):
+    asked.member.refusal = ReconfigurationRefused(ChangeRefusal.UNHEALTHY.value)
+    request = pb.MemberAddRequest(peerURLs=["http://b:1"])
+    assert asked.ask("MemberAdd", request) == refusals.UNHEALTHY
+
+
+def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
+    publish(asked, 1, STAYING_LEARNERS)
+    asked.member.cluster.apply(index=0, time_ns=0, body=encode_level(STAYING_LEARNERS))
+    request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
+    with capturedLogs() as events:
+        added = asked.ask("MemberAdd", request).member
+    assert added.isLearner
+    assert f"etcdctl member promote {added.ID:x}" in formatEvent(events[-1])
+    assert asked.member.cluster.member(added.ID).stays_learner
+    second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
+    assert asked.ask("MemberAdd", second) == refusals.TOO_MANY_LEARNERS
+    promotion = pb.MemberPromoteRequest(ID=added.ID)
+    asked.member.refusal = ReconfigurationRefused(ChangeRefusal.NOT_CAUGHT_UP.value)
+    assert asked.ask("MemberPromote", promotion) == refusals.LEARNER_NOT_READY
+    asked.member.refusal = None
+    assert not any(m.isLearner for m in asked.ask("MemberPromote", promotion).members)
+
+
+def test_no_member_is_to_stay_a_learner_while_others_do_not_know_such(asked):
+    request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
+    assert asked.ask("MemberAdd", request) == refusals.NOT_CAPABLE
+    assert len(asked.member.cluster.members()) == 1

@@ -1,0 +1,212 @@
+"""
+The longest turn of the reactor that a request of the v3 API can cause, whatever its shape.
+
+Shapes come from the description of each method's request: one long value, as many small fields of each
+kind as fit into a request, and as many as a transaction takes. Transactions inside of each other are
+in ``test_key_checks.py``. A turn is measured in lines of Python, not in time.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+
+import pytest
+from google.protobuf.descriptor import FieldDescriptor
+from twisted.internet.task import Clock
+
+from kvd.config import Config
+from kvd.frontend.admin.password_checks import PasswordChecks
+from kvd.frontend.v3 import gateway
+from kvd.frontend.v3.audit import Audit
+from kvd.frontend.v3.calls import Caller, Rpc
+from kvd.server.v3_api import V3Api
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.messages import METHODS, PutRequest, Request, TxnRequest
+from kvd.store.mvcc.refusals import Refused
+from tests.audit_lines import AuditLines
+from tests.client_port import Port
+from tests.frontend.grpc.calls import GrpcClient
+from tests.service_context import service_context
+from tests.turns import TURN_MAX_LINES, lines_of
+
+SIZE = 256 << 10
+"""Bytes of each request, about: more than where all limits in number are reached."""
+
+PATHS = {method.path: path for path, method in gateway._METHODS.items()}
+
+VALUES = {
+    FieldDescriptor.TYPE_BYTES: lambda number: b"%d" % number,
+    FieldDescriptor.TYPE_STRING: str,
+    FieldDescriptor.TYPE_BOOL: lambda _: True,
+}
+
+
+OPERATIONS_MAX = Config().max_txn_ops
+
+
+class MeasuredClock(Clock):
+    """:ivar longest: lines of the longest turn so far."""
+
+    longest = 0
+
+    def measure(self, call, *args, **more):
+        self.longest = max(self.longest, lines_of(lambda: call(*args, **more)))
+
+    def callLater(self, delay, call, *args, **more):
+        return super().callLater(delay, self.measure, call, *args, **more)
+
+
+def small_messages(descriptor, depth=2):
+    """Functions that make a small message of a number, each with another field in it."""
+    for field in descriptor.fields:
+        if field.message_type is None:
+            make = VALUES.get(field.type, lambda _: 1)
+            yield lambda number, name=field.name, make=make: {name: make(number)}
+            if field.name == "range_end":
+                yield lambda number: {"key": b"%d" % number, "range_end": b"\0"}
+        elif depth and not field.is_repeated:
+            for make in small_messages(field.message_type, depth - 1):
+                yield lambda number, name=field.name, make=make: {name: make(number)}
+
+
+def shapes_of(descriptor, depth=2):
+    """Contents of long requests; of lists with the same messages in them the first."""
+    seen = set()
+    for field in descriptor.fields:
+        name = field.name
+        if field.is_repeated and field.message_type:
+            if field.message_type in seen:
+                continue
+            seen.add(field.message_type)
+            kinds = set()
+            for make in small_messages(field.message_type):
+                yield {name: [make(number) for number in range(OPERATIONS_MAX)]}
+                # More are refused by their number: what is in them matters to a parser only.
+                if (kind := kind_of(make(9999))) not in kinds:
+                    kinds.add(kind)
+                    most = SIZE // len(as_json(make(9999)))
+                    yield {name: [make(number) for number in range(most)]}
+        elif field.is_repeated:
+            make = VALUES.get(field.type, lambda _: 1)
+            yield {name: [make(number) for number in range(SIZE // 8)]}
+        elif field.message_type:
+            if depth:
+                for shape in shapes_of(field.message_type, depth - 1):
+                    yield {name: shape}
+        elif field.type == FieldDescriptor.TYPE_BYTES:
+            yield from ({name: byte * SIZE} for byte in (b"a", b"\0", b"\xff"))
+        elif field.type == FieldDescriptor.TYPE_STRING:
+            yield from ({name: text * SIZE} for text in ("a", "/", "#"))
+
+
+def kind_of(message):
+    """The type of the only value in a small message."""
+    while isinstance(message, dict):
+        (*_, message) = message.values()
+    return type(message)
+
+
+def as_json(shape):
+    return json.dumps(shape, default=lambda data: b64encode(data).decode()).encode()
+
+
+class Member(Port):
+    """A port with all methods of the v3 API, and a store with some hundred keys."""
+
+    def __init__(self):
+        super().__init__(clock=MeasuredClock())
+        self.member.term = 2
+        self.member.machines["v3"] = self.v3
+        api = V3Api(
+            context=service_context(
+                self.member,
+                self.v3,
+                self.clock,
+                parts={"wall_time_ns": self.wall_time_ns},
+                bcrypt_cost=4,
+                quota_backend_bytes=0,
+            ),
+            cluster=self.member.cluster,
+            users=self.auth,
+            prove=lambda _value, _client: None,
+            checks=PasswordChecks(threads=self.threads, running_max=4, waiting_max=9),
+            secret=b"secret",
+        )
+        self.site = Port(clock=self.clock, rpcs=api.rpcs).site
+        for number in range(500):
+            put = Request(put=PutRequest(key=b"%d" % number, value=b"value"))
+            self.v3.apply(index=1, time_ns=0, body=put.SerializeToString())
+
+    def connect(self, address=""):
+        client = super().connect(address)
+        self._measure(client)
+        return client
+
+    def _measure(self, client):
+        send = client.send
+        client.send = lambda data: self.clock.measure(send, data)
+
+    def call(self, method, message):
+        """Call a method by gRPC; returns the lines of the longest turn."""
+        client = GrpcClient(self)
+        self._measure(client.client)
+        self.clock.longest = 0
+        client.call(method.path, message)
+        client.settle()
+        client.client.lose()
+        return self.clock.longest
+
+    def post(self, path, body):
+        """Call a method by the gateway, likewise."""
+        client = self.connect()
+        self.clock.longest = 0
+        client.send(
+            f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
+        )
+        for at in range(0, len(body), 65536):
+            client.send(body[at : at + 65536])
+        self.settle()
+        client.lose()
+        return self.clock.longest
+
+
+LONG_METHODS = [
+    path
+    for path, method in METHODS.items()
+    # Locks and elections ask for keys as clients do.
+    if path.startswith("/etcdserverpb.") and any(shapes_of(method.request.DESCRIPTOR))
+]
+
+
+@pytest.mark.parametrize("path", LONG_METHODS)
+def test_no_shape_of_a_request_takes_long(path):
+    member, method = Member(), METHODS[path]
+    for shape in shapes_of(method.request.DESCRIPTOR):
+        lines = member.call(method, method.request(**shape))
+        assert lines < TURN_MAX_LINES, f"gRPC: {str(shape)[:200]}"
+        if path in PATHS:
+            lines = member.post(PATHS[path], as_json(shape))
+            assert lines < TURN_MAX_LINES, f"JSON: {str(shape)[:200]}"
+
+
+@pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
+def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
+    tmp_path, operation
+):
+    def refuse(_caller, _request):
+        raise Refused(refusals.TOO_MANY_OPS)
+
+    lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
+    (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, answer=refuse)}).values()
+    field = b"\x12%c%b" % (len(operation), operation)
+    txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
+
+    def ask():
+        with pytest.raises(Refused):
+            rpc.answer(Caller(), txn)
+
+    assert lines_of(ask) < TURN_MAX_LINES / 10
+    (refused,) = lines.take()
+    assert (refused["result"], refused["more"]) == ("failed", True)

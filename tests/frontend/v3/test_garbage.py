@@ -1,0 +1,52 @@
+"""Memory of what was compacted, while nobody writes."""
+
+import pytest
+
+from kvd.frontend.v3.garbage import LOOK_SECONDS, UNTAKEN_LOOKS, GarbageCollection
+from kvd.store.mvcc import messages as pb
+from tests.frontend.v3.asked import Asked
+
+
+@pytest.fixture
+def asked():
+    return Asked()
+
+
+def apply(asked, **request):
+    body = pb.Request(**request).SerializeToString()
+    asked.v3.apply(index=1, time_ns=0, body=body)
+
+
+def test_what_was_compacted_is_freed_without_a_write(asked):
+    collection = GarbageCollection(asked.context)
+    collection.start()
+    for _ in range(2000):
+        apply(asked, put=pb.PutRequest(key=b"a", value=b"x" * 100))
+    while asked.v3.publish():
+        pass
+    size = asked.v3.size
+    apply(asked, compaction=pb.CompactionRequest(revision=asked.v3.revision))
+    assert not asked.v3.publish()
+    asked.clock.advance(LOOK_SECONDS)
+    assert not asked.v3.has_garbage
+    assert asked.v3.size < size / 500
+    collection.stop()
+    collection.stop()
+    assert not asked.clock.getDelayedCalls()
+
+
+def test_clients_of_watchers_have_some_seconds_to_take_what_was_compacted(asked):
+    collection = GarbageCollection(asked.context)
+    collection.start()
+    asked.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)
+    for _ in range(3):
+        apply(asked, put=pb.PutRequest(key=b"a", value=b"x" * 100))
+    while asked.v3.publish():
+        pass
+    apply(asked, compaction=pb.CompactionRequest(revision=asked.v3.revision))
+    seconds = 0
+    while asked.v3.size > asked.v3.live_size:
+        asked.clock.advance(LOOK_SECONDS)
+        seconds += LOOK_SECONDS
+    assert UNTAKEN_LOOKS < seconds / LOOK_SECONDS <= 2 * UNTAKEN_LOOKS
+    collection.stop()

@@ -1,0 +1,622 @@
+"""The JSON gateway, in front of services that say what they are told to."""
+
+import base64
+import json
+from itertools import pairwise
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.config import Config
+from kvd.frontend.v3 import gateway, gateway_stream
+from kvd.frontend.v3.calls import LongMessage, Rpc
+from kvd.frontend.v3.failures import refuse
+from kvd.frontend.v3.gateway import PREFIXES
+from kvd.net.http.calls import Call, CallRequest
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import (
+    COMPACTED,
+    LEASE_EXIST,
+    LEASE_NOT_FOUND,
+    TIMEOUT,
+    Refused,
+)
+
+RANGE = "/etcdserverpb.KV/Range"
+PUT = "/etcdserverpb.KV/Put"
+LOCK = "/v3lockpb.Lock/Lock"
+WATCH = "/etcdserverpb.Watch/Watch"
+OBSERVE = "/v3electionpb.Election/Observe"
+KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
+CREATE = '{"create_request":{"key":"YQ=="}}'
+HEADERS = [
+    ("Content-Type", "application/json"),
+    ("Grpc-Metadata-Content-Type", "application/grpc"),
+]
+
+
+class Service:
+    """Answers each call as it is told; keeps callers and requests."""
+
+    def __init__(self):
+        self.calls = []
+        self.result = b""
+        self.cancelled = 0
+
+    def __call__(self, caller, request):
+        self.calls.append((caller, request))
+        if isinstance(self.result, Exception):
+            raise self.result
+        return self.result
+
+    def wait(self):
+        self.result = Deferred(self._cancel)
+        return self.result
+
+    def _cancel(self, _waiting):
+        self.cancelled += 1
+
+
+class Stream:
+    """One streaming call: keeps what it is told, and is told what to say."""
+
+    def __init__(self, caller, outlet):
+        self.caller = caller
+        self.outlet = outlet
+        self.told = []
+        self.waiting = None
+        self.echo = False
+
+    def received(self, request):
+        self.told.append(request)
+        if self.echo:
+            self.outlet.send(answered(request.ID))
+        return self.waiting
+
+    def half_closed(self):
+        self.told.append("half closed")
+        if self.echo:
+            self.outlet.end()
+
+    def resume(self):
+        self.told.append("resume")
+
+    def stop(self):
+        self.told.append("stop")
+
+
+class Streams:
+    def __init__(self):
+        self.opened = []
+        self.settings = {}
+        self.refusal = None
+
+    def __call__(self, caller, outlet):
+        if self.refusal is not None:
+            raise Refused(self.refusal)
+        stream = Stream(caller, outlet)
+        stream.__dict__.update(self.settings)
+        self.opened.append(stream)
+        return stream
+
+
+def answered(lease_id):
+    return pb.LeaseKeepAliveResponse(ID=lease_id, TTL=5).SerializeToString()
+
+
+@pytest.fixture
+def service():
+    return Service()
+
+
+@pytest.fixture
+def streams():
+    return Streams()
+
+
+@pytest.fixture
+def port(make_port, service, streams):
+    rpcs = {path: Rpc(path, answer=service) for path in (RANGE, PUT, LOCK)}
+    for path in (WATCH, OBSERVE, KEEP_ALIVE):
+        rpcs[path] = Rpc(path, open_=streams)
+    return make_port(rpcs=rpcs)
+
+
+def post(path, body, headers=""):
+    data = body.encode() if isinstance(body, str) else body
+    head = f"POST {path} HTTP/1.1\r\nHost: kvd\r\nContent-Length: {len(data)}\r\n"
+    return f"{head}{headers}\r\n".encode() + data
+
+
+def ask(port, path, body, headers=""):
+    said, _ = port.ask(post(path, body, headers))
+    (answer,) = port.read(said)
+    return answer
+
+
+@pytest.mark.parametrize("prefix", PREFIXES)
+def test_a_request_is_a_call_and_its_response_is_json(port, service, prefix):
+    service.result = pb.RangeResponse(count=1).SerializeToString()
+    answer = ask(port, f"{prefix}kv/range", '{"key":"YQ=="}')
+    assert answer.status == 200
+    assert answer.body == b'{"count":"1"}'
+    assert answer.headers[-4:-2] == HEADERS
+    ((_, request),) = service.calls
+    assert request == pb.RangeRequest(key=b"a")
+
+
+def test_an_empty_body_is_an_empty_message(port, service):
+    assert ask(port, "/v3/kv/range", "").body == b"{}"
+    assert service.calls[0][1] == pb.RangeRequest()
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "status", "body"),
+    [
+        ("GET", "/v3/kv/range", 405, b"Method Not Allowed\n"),
+        ("GET", "/v3/nothing", 404, b"Not Found\n"),
+        ("POST", "/v3/kv/range/", 404, b"Not Found\n"),
+        ("POST", "/v3/", 404, b"Not Found\n"),
+        ("POST", "/v3x/kv/range", 404, b"404 page not found\n"),
+    ],
+)
+def test_other_paths_and_methods_are_refused(port, method, path, status, body):
+    answer = port.request(method, path)
+    assert (answer.status, answer.body) == (status, body)
+
+
+def test_a_method_that_this_member_does_not_serve_is_not_implemented(port):
+    answer = ask(port, "/v3/auth/user/add", "{}")
+    assert answer.status == 501
+    text = "unknown method UserAdd for service etcdserverpb.Auth"
+    assert json.loads(answer.body) == {"error": text, "message": text, "code": 12}
+
+
+def test_there_is_no_gateway_where_it_is_not_wanted(make_port, service):
+    rpcs = {RANGE: Rpc(RANGE, answer=service)}
+    port = make_port(rpcs=rpcs, enable_grpc_gateway=False)
+    assert ask(port, "/v3/kv/range", "{}").body == b"404 page not found\n"
+
+
+@pytest.mark.parametrize(
+    ("refusal", "status", "code"),
+    [(COMPACTED, 400, 11), (LEASE_EXIST, 400, 9), (TIMEOUT, 503, 14)],
+)
+@pytest.mark.parametrize("later", [False, True])
+def test_a_refusal_has_three_fields_and_a_status(
+    port, service, refusal, status, code, later
+):
+    if later:
+        waiting = service.wait()
+        port.clock.callLater(0, waiting.errback, Refused(refusal))
+    else:
+        service.result = Refused(refusal)
+    answer = ask(port, "/v3/kv/put", "{}")
+    assert answer.status == status
+    text = refusal.text
+    assert answer.body == (
+        f'{{"error":"{text}","message":"{text}","code":{code}}}'.encode()
+    )
+
+
+def test_a_fault_of_ours_is_logged_and_costs_one_answer(port, service, logged_failures):
+    service.result = ValueError("x")
+    answer = ask(port, "/v3/kv/put", "{}")
+    assert (answer.status, json.loads(answer.body)["code"]) == (500, 13)
+    assert [failure.type for failure in logged_failures] == [ValueError]
+    logged_failures.clear()
+
+
+def test_a_body_that_is_no_message_is_refused(port, service):
+    answer = ask(port, "/v3/kv/put", '{"key":"YQ=="')
+    assert answer.status == 400
+    told = json.loads(answer.body)
+    assert (told["error"], told["code"]) == (told["message"], 3)
+    assert told["message"].startswith("invalid JSON: ")
+    long = '{"key":"%s!"}' % ("A" * 200_000)
+    assert ask(port, "/v3/kv/put", long).status == 400
+    assert not service.calls
+
+
+def test_a_body_over_the_limit_is_refused(port):
+    answer = ask(port, "/v3/kv/put", " " * (2 * Config().max_request_bytes + 1))
+    assert (answer.status, json.loads(answer.body)["code"]) == (429, 8)
+
+
+def test_a_long_body_is_read_in_slices(port, service):
+    value = bytes(range(256)) * 4096
+    body = b'{"key":"YQ==","value":"%b"}' % base64.b64encode(value)
+    assert ask(port, "/v3/kv/put", body).body == b"{}"
+    assert service.calls[0][1] == pb.PutRequest(key=b"a", value=value)
+
+
+def test_a_long_response_is_written_in_slices(port, service):
+    kvs = [pb.KeyValue(key=b"%d" % at, value=b"x" * 1000) for at in range(500)]
+    pieces = [pb.RangeResponse(kvs=[each]).SerializeToString() for each in kvs]
+    service.result = LongMessage(sum(map(len, pieces)), iter(pieces))
+    client = port.connect().send(post("/v3/kv/range", "{}"))
+    assert len(client.wire.written) == 0
+    port.settle()
+    (answer,) = port.read(client.said)
+    assert answer["Transfer-Encoding"] == "chunked"
+    shown = json.loads(answer.body)["kvs"]
+    assert [base64.b64decode(each["key"]) for each in shown] == [
+        each.key for each in kvs
+    ]
+
+
+def test_a_long_field_of_a_response_is_written_as_a_whole(port, service, monkeypatch):
+    kvs = [pb.KeyValue(key=b"%d" % at) for at in range(500)]
+    whole = pb.RangeResponse(kvs=kvs).SerializeToString()
+    pieces = [whole[at : at + 100] for at in range(0, len(whole), 100)]
+
+    def answer():
+        service.result = LongMessage(len(whole), iter(pieces), is_nested=True)
+        client = port.connect().send(post("/v3/kv/range", "{}"))
+        port.settle()
+        (answer,) = port.read(client.said)
+        return answer
+
+    assert len(json.loads(answer().body)["kvs"]) == 500
+    monkeypatch.setattr(gateway, "NESTED_BYTES_MAX", len(whole) - 1)
+    assert answer().status == 429
+
+
+def test_a_certificate_proves_no_name(port, service):
+    """A browser shows its certificate for any page, also one of somebody else."""
+    port.site.identify = lambda client, _: Client(client.address, ("root",))
+    port.connect("10.0.0.9").send(
+        "POST /v3/kv/range HTTP/1.1\r\nHost: k\r\nContent-Length: 2\r\n\r\n{}"
+    )
+    ((caller, _),) = service.calls
+    assert (caller.client.address, caller.client.names) == ("10.0.0.9", ())
+
+
+def test_metadata_comes_from_the_header(port, service):
+    headers = (
+        "Authorization: a.1\r\nGrpc-Metadata-HasLeader: true\r\nToken: x\r\n"
+        "Grpc-Metadata-Some-Bin: /+8\r\n"
+    )
+    ask(port, "/v3/kv/range", "{}", headers)
+    ((caller, _),) = service.calls
+    assert caller.metadata == {
+        "authorization": b"a.1",
+        "hasleader": b"true",
+        "some-bin": b"\xff\xef",
+    }
+    answer = ask(port, "/v3/kv/range", "{}", "Grpc-Metadata-Some-Bin: !\r\n")
+    assert answer.status == 400
+
+
+@pytest.mark.parametrize("words", [False, True])
+def test_a_deadline_ends_a_call(port, service, words):
+    waiting = service.wait()
+    if words:  # of its own for a call that was cancelled
+        waiting.addErrback(refuse)
+    client = port.connect().send(post("/v3/kv/range", "{}", "Grpc-Timeout: 300m\r\n"))
+    port.clock.advance(0.2)
+    assert not client.said
+    port.clock.advance(0.1)
+    (answer,) = port.read(client.said)
+    assert answer.status == 504
+    assert json.loads(answer.body)["error"] == "context deadline exceeded"
+    assert service.cancelled == 1
+
+
+@pytest.mark.parametrize("given", ["5", "1x", "123456789S"])
+def test_a_deadline_that_cannot_be_read_is_refused(port, given):
+    answer = ask(port, "/v3/kv/range", "{}", f"Grpc-Timeout: {given}\r\n")
+    assert answer.status == 400
+    assert json.loads(answer.body)["error"] == f"invalid grpc-timeout: {given}"
+
+
+def test_long_requests_that_come_together_are_read_in_turns(port, service):
+    clients = [port.connect() for _ in range(4)]
+    for client in clients:
+        client.send(post("/v3/kv/range", '{"key":"YQ=="}' + " " * 300_000))
+    called = [len(service.calls)]
+    while port.is_due:
+        port.next_turn()
+        called.append(len(service.calls))
+    assert max(after - before for before, after in pairwise(called)) == 1
+    assert called[-1] == len(clients)
+
+
+# -- calls that may wait for ever -------------------------------------------------------
+
+
+def test_a_lock_is_given_up_once_its_client_is_gone(port, service):
+    for leave in ("lose", "half close"):
+        service.wait()
+        client = port.connect().send(post("/v3/lock/lock", "{}"))
+        if leave == "lose":
+            client.lose()
+        else:
+            client.protocol.readConnectionLost()
+            (answer,) = port.read(client.said)
+            assert answer.status == 408
+            assert client.end == "closed"
+    assert service.cancelled == 2
+
+
+def test_a_client_that_has_sent_all_it_will_still_gets_an_answer_that_is_due(
+    port, service
+):
+    waiting = service.wait()
+    client = port.connect().send(post("/v3/kv/range", "{}"))
+    client.protocol.readConnectionLost()
+    waiting.callback(b"")
+    assert port.read(client.said)[0].status == 200
+
+
+def test_a_server_that_stops_does_not_wait_for_a_lock(port, service):
+    service.wait()
+    client = port.connect().send(post("/v3/lock/lock", "{}"))
+    drained = port.site.drain(10)
+    assert service.cancelled == 1
+    assert port.read(client.said)[0].status == 408
+    client.lose()
+    assert drained.called
+
+
+def test_a_lock_keeps_no_connection_from_others(port, service):
+    port.site.limit_connections(2)
+    waiting = []
+    for _ in range(2):
+        service.wait()
+        waiting.append(port.connect("a").send(post("/v3/lock/lock", "{}")))
+    assert (
+        port.connect("b")
+        .send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n")
+        .said.startswith(b"HTTP/1.1 200 ")
+    )
+    assert port.read(waiting[0].said)[0].status == 408
+    assert [client.end for client in waiting] == ["closed", "open"]
+
+
+class Sink:
+    """The client of a request without a connection."""
+
+    def __init__(self):
+        self.statuses = []
+
+    def write_response(self, response, _cors):
+        self.statuses.append(response.status)
+
+
+def test_a_server_that_stops_does_not_wait_for_a_lock_without_a_connection(
+    port, service
+):
+    service.wait()
+    sink = Sink()
+    head = [(b"Host", b"x")]
+    request = CallRequest(
+        method=b"POST", target=b"/v3/lock/lock", fields=head, body=lambda _: b"{}"
+    )
+    port.site.submit(Call(request, sink))
+    assert not sink.statuses
+    assert port.site.drain(10).called
+    assert sink.statuses == [408]
+
+
+# -- streams ------------------------------------------------------------------------------
+
+
+def chunks(data):
+    """The chunks of a body that goes on, or that has ended."""
+    head, _, rest = data.partition(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 200 OK\r\n")
+    return split(rest)
+
+
+def split(rest):
+    found = []
+    while rest:
+        size, _, rest = rest.partition(b"\r\n")
+        length = int(size, 16)
+        found.append(rest[:length])
+        rest = rest[length + 2 :]
+    return found
+
+
+def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    assert stream.told == [
+        pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")),
+        "half closed",
+    ]
+    assert not client.said, "the head leaves with the first response"
+    stream.outlet.send(pb.WatchResponse(created=True).SerializeToString())
+    assert chunks(client.said) == [b'{"result":{"created":true}}\n']
+    stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
+    stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
+    assert split(client.said) == [
+        b'{"result":{"watch_id":"1"}}\n',
+        b'{"result":{"watch_id":"2"}}\n',
+    ]
+    client.lose()
+    assert stream.told[-1] == "stop"
+
+
+def test_several_requests_in_one_body_are_taken_in_order(port, streams):
+    streams.settings = {"echo": True}
+    said, _ = port.ask(post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"'))
+    assert chunks(said) == [
+        b'{"result":{"ID":"7","TTL":"5"}}\n',
+        b'{"result":{"ID":"8","TTL":"5"}}\n',
+        b'{"result":{"ID":"9","TTL":"5"}}\n',
+        b"",
+    ]
+
+
+def test_thousands_of_requests_in_one_body_leave_others_their_turn(port, streams):
+    client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}' * 5000))
+    (stream,) = streams.opened
+    assert len(stream.told) == 100
+    port.settle()
+    assert len(stream.told) == 5001
+    client.lose()
+
+
+def test_a_service_says_when_it_takes_the_next_request(port, streams):
+    waiting = Deferred()
+    streams.settings = {"waiting": waiting}
+    port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
+    (stream,) = streams.opened
+    assert len(stream.told) == 1
+    stream.waiting = None
+    waiting.callback(None)
+    assert [getattr(each, "ID", each) for each in stream.told] == [7, 8, "half closed"]
+
+
+def test_a_service_that_waits_for_its_client_hears_when_the_head_has_left(
+    port, streams
+):
+    """Nothing can leave before the service has answered the first request."""
+    waiting = Deferred()
+    streams.settings = {"echo": True, "waiting": waiting}
+    client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
+    (stream,) = streams.opened
+    assert stream.told == [pb.LeaseKeepAliveRequest(ID=7), "resume"]
+    assert not stream.outlet.blocked
+    stream.waiting = None
+    waiting.callback(None)
+    assert len(chunks(client.said)) == 3
+
+
+def test_a_stream_without_requests_ends_with_them(port, streams):
+    streams.settings = {"echo": True}
+    answer = ask(port, "/v3/lease/keepalive", "")
+    assert (answer.status, answer.body) == (200, b"")
+
+
+def test_a_method_with_one_request_takes_an_empty_one(port, streams):
+    client = port.connect().send(post("/v3/election/observe", ""))
+    assert streams.opened[0].told == [pb.LeaderRequest(), "half closed"]
+    client.lose()
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "code"), [("watch", 500, 2), ("election/observe", 400, 3)]
+)
+def test_a_first_request_that_cannot_be_read_is_refused(
+    port, streams, path, status, code
+):
+    answer = ask(port, f"/v3/{path}", "{")
+    assert answer.status == status
+    told = json.loads(answer.body)
+    assert (told["error"], told["code"]) == (told["message"], code)
+    assert told["message"].startswith("invalid JSON: ")
+    assert not streams.opened
+
+
+ERROR = (
+    b'{"error":{"grpc_code":5,"http_code":404,'
+    b'"message":"etcdserver: requested lease not found","http_status":"Not Found"}}'
+)
+
+
+def test_an_error_before_the_first_response_has_its_status(port, streams):
+    streams.refusal = LEASE_NOT_FOUND
+    answer = ask(port, "/v3/watch", CREATE)
+    assert (answer.status, answer.body) == (404, ERROR)
+
+
+def test_an_error_later_is_the_last_line(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    stream.outlet.send(answered(7))
+    stream.outlet.end(LEASE_NOT_FOUND)
+    stream.outlet.send(answered(8))
+    assert chunks(client.said)[1:] == [ERROR, b""]
+
+
+def test_a_deadline_ends_a_stream(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE, "Grpc-Timeout: 1S\r\n"))
+    (stream,) = streams.opened
+    stream.outlet.send(answered(7))
+    port.clock.advance(1)
+    assert stream.told[-1] == "stop"
+    assert b'"grpc_code":4,"http_code":504' in chunks(client.said)[1]
+
+
+def test_a_long_response_is_still_one_chunk(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
+    stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
+    stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
+    assert stream.outlet.blocked
+    port.settle()
+    first, second = chunks(client.said)
+    assert len(json.loads(first)["result"]["events"]) == 20
+    assert second == b'{"result":{"watch_id":"1"}}\n'
+    assert stream.told[-1] == "resume"
+    assert not stream.outlet.blocked
+
+
+def test_a_longer_response_comes_in_chunks_as_its_client_reads(
+    port, streams, monkeypatch
+):
+    monkeypatch.setattr(gateway_stream, "CHUNK_BYTES", 100_000)
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    client.wire.room = 10
+    events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
+    stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
+    port.settle()
+    said = client.said
+    assert len(said) < 200_000, "the rest waits until it reads"
+    assert client.protocol.held_bytes > 1_000_000
+    while stream.outlet.blocked:
+        client.wire.client_reads()
+        port.settle()
+        said += client.said
+    sent = chunks(said)
+    assert 10 < len(sent) < 20
+    assert len(json.loads(b"".join(sent))["result"]["events"]) == 20
+    assert client.protocol.is_idle
+
+
+def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    client.wire.room = 10
+    stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
+    assert stream.outlet.blocked
+    assert client.said
+    stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
+    assert not client.wire.written
+    assert client.protocol.held_bytes > 64 << 10
+    client.wire.client_reads()
+    assert split(client.said) == [b'{"result":{"watch_id":"2"}}\n']
+    assert stream.told[-1] == "resume"
+    assert client.protocol.is_idle
+
+
+def test_a_server_that_stops_ends_streams(port, streams):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    quiet = port.connect().send(post("/v3/watch", CREATE))
+    streams.opened[0].outlet.send(answered(7))
+    port.site.drain(10)
+    assert chunks(client.said)[-1] == b""
+    assert port.read(quiet.said)[0].status == 408
+    assert [stream.told[-1] for stream in streams.opened] == ["stop", "stop"]
+
+
+def test_a_stream_that_fails_costs_its_own_call_only(port, streams, logged_failures):
+    client = port.connect().send(post("/v3/watch", CREATE))
+    (stream,) = streams.opened
+    stream.outlet.send(answered(7))
+
+    def broken():
+        yield answered(7)
+        raise ValueError("x")
+
+    stream.outlet.send(LongMessage(50, broken()))
+    port.settle()
+    assert client.end == "aborted"
+    assert [failure.type for failure in logged_failures] == [ValueError]
+    logged_failures.clear()

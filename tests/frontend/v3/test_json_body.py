@@ -1,0 +1,214 @@
+"""Bodies of requests, read as etcd 3.4.23 reads them."""
+
+import base64
+import json
+
+import pytest
+
+from kvd.frontend.v3.calls import BadBodyError
+from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, long_body
+from kvd.store.mvcc import messages as pb
+from tests.turns import lines_of
+
+
+def read(text, kind=pb.RangeRequest):
+    return JsonBody(text.encode("utf-8", "surrogateescape")).next(kind)
+
+
+def run(steps):
+    """The result of a generator, and the number of its steps."""
+    count = 0
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value, count
+        count += 1
+
+
+def read_long(data, kind=pb.PutRequest):
+    body, _ = run(long_body(data))
+    return run(body.next_in_steps(kind))[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('{"key":"YQ=="}', pb.RangeRequest(key=b"a")),
+        ('{"key":"YQ=="} junk', pb.RangeRequest(key=b"a")),
+        ('{"key":"YQ==\\n"}', pb.RangeRequest(key=b"a")),
+        ('{"key":"YQ"}', pb.RangeRequest(key=b"a")),
+        ('{"key":"_-8="}', pb.RangeRequest(key=b"\xff\xef")),
+        ('{"key":null,"limit":null}', pb.RangeRequest()),
+        ("null", pb.RangeRequest()),
+        ('{"limit":"-1"}', pb.RangeRequest(limit=-1)),
+        ('{"limit":5}', pb.RangeRequest(limit=5)),
+        ('{"sort_order":"DESCEND"}', pb.RangeRequest(sort_order=2)),
+        ('{"sortOrder":2}', pb.RangeRequest(sort_order=2)),
+        ('{"keys_only":true}', pb.RangeRequest(keys_only=True)),
+        ('{"keysOnly":true}', pb.RangeRequest(keys_only=True)),
+        ('{"keysOnly":false,"keys_only":true}', pb.RangeRequest()),
+        ('{"KEYS_ONLY":true}', pb.RangeRequest()),
+        ('{"key":"YQ==","key":"Yg=="}', pb.RangeRequest(key=b"b")),
+        ('{"bogus":{"a":[1]}}', pb.RangeRequest()),
+    ],
+)
+def test_a_message_is_read(text, message):
+    assert read(text) == message
+
+
+def test_messages_inside_of_messages_are_read():
+    text = """{"compare":[{"key":"YQ==","target":"CREATE","create_revision":"0"}],
+        "success":[{"requestPut":{"key":"YQ==","lease":"7"}},{"request_txn":{}}]}"""
+    txn = read(text, pb.TxnRequest)
+    assert txn == pb.TxnRequest(
+        compare=[pb.Compare(key=b"a", target=pb.Compare.CREATE, create_revision=0)],
+        success=[
+            pb.RequestOp(request_put=pb.PutRequest(key=b"a", lease=7)),
+            pb.RequestOp(request_txn=pb.TxnRequest()),
+        ],
+    )
+    assert txn.success[1].WhichOneof("request") == "request_txn"
+
+
+def test_names_that_are_all_capitals_are_read():
+    assert read('{"ID":7,"TTL":"5"}', pb.LeaseGrantRequest) == pb.LeaseGrantRequest(
+        ID=7, TTL=5
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('{"key":"YQ=="', "invalid JSON"),
+        ("[]", "expected an object"),
+        ("5", "expected an object"),
+        ('{"key":5}', "expected a string"),
+        ('{"key":"Y!=="}', "illegal base64 data at input byte 1"),
+        ('{"key":"YQ==YQ=="}', "illegal base64 data at input byte 2"),
+        ('{"limit":"x"}', "expected a whole number"),
+        ('{"limit":""}', "expected a whole number"),
+        ('{"limit":1.5}', "expected a whole number"),
+        ('{"limit":"1.0"}', "expected a whole number"),
+        ('{"limit":1e2}', "expected a whole number"),
+        ('{"limit":true}', "expected a whole number"),
+        ('{"limit":9223372036854775808}', "out of range: 9223372036854775808"),
+        ('{"limit":"%s"}' % ("9" * 5000), "expected a whole number"),
+        ('{"limit":%s}' % ("9" * 5000), "invalid JSON"),
+        ('{"limit":NaN}', "invalid JSON"),
+        (
+            '{"sort_order":"descend"}',
+            'unknown value "descend" for enum etcdserverpb.RangeRequest_SortOrder',
+        ),
+        ('{"sort_order":2147483648}', "out of range: 2147483648"),
+        (
+            '{"serializable":"true"}',
+            "expected true or false",
+        ),
+        ('{"serializable":1}', "expected true or false"),
+    ],
+)
+def test_what_is_wrong_is_told(text, problem):
+    with pytest.raises(BadBodyError) as caught:
+        read(text)
+    assert problem in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('{"compare":{"key":"YQ=="}}', "expected a list"),
+        ('{"compare":[null]}', "expected an object"),  # etcd closes the connection
+        ('{"success":[%s{}]}' % ("{}," * 10_000), "too many values"),
+        ("[" * 100_000, "nested too deeply"),
+        (
+            '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40,
+            "too many values",
+        ),
+    ],
+)
+def test_what_would_harm_others_is_refused(text, problem):
+    with pytest.raises(BadBodyError) as caught:
+        read(text, pb.TxnRequest)
+    assert problem in str(caught.value)
+
+
+def test_text_that_is_no_utf_8_shows_as_such():
+    read_text = read('{"name":"\udcff\\ud800"}', pb.AuthUserAddRequest).name
+    assert read_text == "\ufffd\ufffd"
+
+
+def test_objects_are_read_one_after_the_other():
+    body = JsonBody(b' {"ID":1}{"ID":"2"}\n {"ID":3} {"ID"')
+    ids = [body.next(pb.LeaseKeepAliveRequest).ID for _ in range(3)]
+    assert ids == [1, 2, 3]
+    with pytest.raises(BadBodyError):
+        body.next(pb.LeaseKeepAliveRequest)
+    assert JsonBody(b" \r\n\t").next(pb.LeaseKeepAliveRequest) is None
+
+
+VALUE = bytes(range(256)) * 4096
+
+
+@pytest.mark.parametrize(
+    "written",
+    [
+        base64.b64encode(VALUE),
+        base64.urlsafe_b64encode(VALUE).rstrip(b"="),
+        base64.b64encode(VALUE).replace(b"/", b"\\/"),
+        base64.b64encode(VALUE).replace(b"+", b"\\u002b"),
+        base64.encodebytes(VALUE).replace(b"\n", b"\\r\\n"),
+    ],
+    ids=["usual", "for URLs", "PHP", ".NET", "MIME"],
+)
+def test_a_long_value_is_read_in_steps(written):
+    data = b'{"key":"YQ==","value":"%b","lease":"7"}' % written
+    assert len(data) > LONG_BYTES
+    body, _ = run(long_body(data))
+    message, steps = run(body.next_in_steps(pb.PutRequest))
+    assert message == pb.PutRequest(key=b"a", value=VALUE, lease=7)
+    assert steps >= len(data) // (40 << 10)
+
+
+def test_many_values_of_some_length_are_read():
+    value = b"x" * 3000
+    puts = [
+        {"request_put": {"key": "YQ==", "value": base64.b64encode(value).decode()}}
+    ] * 128
+    txn = read_long(json.dumps({"success": puts}).encode(), pb.TxnRequest)
+    assert [each.request_put.value for each in txn.success] == [value] * 128
+
+
+FILLER = b"A" * LONG_BYTES
+
+
+@pytest.mark.parametrize(
+    ("data", "problem"),
+    [
+        (b'{"value":"%b!"}' % FILLER, "illegal base64 data"),
+        (b'{"value":"YQ==%b"}' % FILLER, "illegal base64 data"),
+        (b'{"value":"%b\\x"}' % FILLER, "invalid character"),
+        (b'{"value":"%b' % FILLER, "invalid JSON"),
+        (b'{"lease":"%b"}' % FILLER, "expected a whole number"),
+        (b'"%b"' % (b'\\"' * LONG_BYTES), "a string is not valid base64"),
+        (b'"%b"' % (b"\\" * LONG_BYTES), "a string is not valid base64"),
+        (b"[%b]" % (b'"",' * 100_000), "too many values"),
+        (b'{"x":[%b[]]}' % (b"[]," * 100_000), "too many values"),
+        (b'{"x":[%b1e1]}' % (b"1e1," * 100_000), "too many values"),
+        (b" " * (3 << 20), "too many values"),
+        (b'{"%b":1,"lease":1e5}' % FILLER, "expected a whole number"),
+    ],
+)
+def test_a_long_body_that_is_no_message_is_refused(data, problem):
+    with pytest.raises(BadBodyError) as caught:
+        read_long(data)
+    assert problem in str(caught.value)
+
+
+def test_a_row_of_backslashes_takes_no_time():
+    # Each of them was looked at by itself: two megabytes took a third of a second.
+    def read_it():
+        with pytest.raises(BadBodyError):
+            read_long(b'{"value":"%b"}' % (b"\\" * (2 << 20)))
+
+    assert lines_of(read_it) < 1000

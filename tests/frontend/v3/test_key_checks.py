@@ -1,0 +1,237 @@
+"""Checks of requests for keys, beside a slow search for keys that are changed twice."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvd.frontend.v3.key_checks import (
+    ALL_OPERATIONS_MAX,
+    check_delete,
+    check_put,
+    check_range,
+    check_txn,
+)
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.intervals import contains, interval
+from kvd.store.mvcc.refusals import Refused
+from tests.turns import TURN_MAX_LINES, lines_of
+
+
+def refusal(check, request, **more):
+    """The reason why a request is refused, if it is."""
+    try:
+        check(request, **more)
+    except Refused as refused:
+        return refused.refusal
+    return None
+
+
+def put(key, **more):
+    return pb.RequestOp(request_put=pb.PutRequest(key=key, **more))
+
+
+def delete(key, end=b""):
+    deletion = pb.DeleteRangeRequest(key=key, range_end=end)
+    return pb.RequestOp(request_delete_range=deletion)
+
+
+def get(key):
+    return pb.RequestOp(request_range=pb.RangeRequest(key=key))
+
+
+def inner(success=(), failure=(), compare=()):
+    txn = pb.TxnRequest(success=success, failure=failure, compare=compare)
+    return pb.RequestOp(request_txn=txn)
+
+
+@pytest.mark.parametrize(
+    ("check", "request_", "reason"),
+    [
+        (check_range, pb.RangeRequest(), refusals.EMPTY_KEY),
+        (check_range, pb.RangeRequest(sort_order=9), refusals.EMPTY_KEY),
+        (
+            check_range,
+            pb.RangeRequest(key=b"a", sort_order=3),
+            refusals.INVALID_SORT_OPTION,
+        ),
+        (
+            check_range,
+            pb.RangeRequest(key=b"a", sort_target=5),
+            refusals.INVALID_SORT_OPTION,
+        ),
+        (
+            check_range,
+            pb.RangeRequest(key=b"a", sort_target=-1),
+            refusals.INVALID_SORT_OPTION,
+        ),
+        (check_range, pb.RangeRequest(key=b"a", sort_order=2, sort_target=4), None),
+        (check_put, pb.PutRequest(value=b"1", ignore_value=True), refusals.EMPTY_KEY),
+        (
+            check_put,
+            pb.PutRequest(
+                key=b"a", value=b"1", ignore_value=True, lease=1, ignore_lease=True
+            ),
+            refusals.VALUE_PROVIDED,
+        ),
+        (
+            check_put,
+            pb.PutRequest(key=b"a", lease=1, ignore_lease=True),
+            refusals.LEASE_PROVIDED,
+        ),
+        (check_put, pb.PutRequest(key=b"a", ignore_value=True, lease=1), None),
+        (check_delete, pb.DeleteRangeRequest(range_end=b"\0"), refusals.EMPTY_KEY),
+        (check_delete, pb.DeleteRangeRequest(key=b"b", range_end=b"a"), None),
+    ],
+)
+def test_a_request_by_itself(check, request_, reason):
+    assert refusal(check, request_) is reason
+
+
+def compare(**more):
+    return pb.Compare(**{"key": b"a", **more})
+
+
+@pytest.mark.parametrize(
+    ("lists", "reason"),
+    [
+        ({"compare": [compare(key=b"")] * 5}, refusals.TOO_MANY_OPS),
+        ({"compare": [compare(key=b"")], "success": [get(b"")]}, refusals.EMPTY_KEY),
+        ({"success": [put(b"a"), put(b"a"), get(b"")]}, refusals.EMPTY_KEY),
+        ({"success": [pb.RequestOp(), get(b"")]}, refusals.KEY_NOT_FOUND),
+        ({"failure": [delete(b"")]}, refusals.EMPTY_KEY),
+        ({"success": [inner([get(b"a")] * 3)]}, None),
+        ({"success": [inner([get(b"a")] * 4)]}, refusals.TOO_MANY_OPS),
+        (
+            {"success": [inner([inner([inner([inner()])])])]},
+            None,
+        ),
+        (
+            {"success": [inner([inner([inner([inner([get(b"a")])])])])]},
+            refusals.TOO_MANY_OPS,
+        ),
+    ],
+)
+def test_transactions_are_checked_in_the_order_of_etcd(lists, reason):
+    assert refusal(check_txn, pb.TxnRequest(**lists), operations_max=4) is reason
+
+
+@pytest.mark.parametrize("unknown", [{"result": 4}, {"target": 5}, {"target": -1}])
+def test_an_unknown_comparison_is_refused(unknown):
+    txn = pb.TxnRequest(compare=[compare(**unknown)])
+    found = refusal(check_txn, txn, operations_max=4)
+    assert found.status == refusals.Status.INVALID_ARGUMENT
+
+
+def test_lists_in_lists_have_a_common_limit():
+    txn = pb.TxnRequest(success=[inner([get(b"a")] * 70) for _ in range(58)])
+    assert ALL_OPERATIONS_MAX < 70 * 58 + 58
+    assert refusal(check_txn, txn, operations_max=128) is refusals.TOO_MANY_OPS
+
+
+def in_pairs(operations):
+    """Transactions of two, which are in transactions of two, and so on."""
+    while len(operations) > 2:
+        operations = [
+            inner(operations[at : at + 1], operations[at + 1 : at + 2])
+            if at % 8
+            else inner(operations[at : at + 2])
+            for at in range(0, len(operations), 2)
+        ]
+    return operations
+
+
+def deep(*branches):
+    """A transaction in many others, with a put beside it in each."""
+    txn = inner(*branches)
+    for level in range(19):
+        txn = inner([put(b"\x7f%d" % level), txn])
+    return [txn]
+
+
+KEYS = [b"a", b"b", b"b\0", b"c", b"d", b"e"]
+MANY = ALL_OPERATIONS_MAX // 2 - 100
+PUTS = [put(b"%06d" % (at * 7919 % 99_991)) for at in range(MANY)]
+COVERING = [delete(b"\0", b"~%d" % at) for at in range(MANY)]
+APART = [delete(b"x%d" % at, b"x%d\0" % at) for at in range(MANY)]
+
+
+def rows(operations):
+    """Lists that are as long as they may be, each in its transaction."""
+    return [inner(operations[at : at + 44]) for at in range(0, len(operations), 44)]
+
+
+@pytest.mark.parametrize(
+    "operations",
+    [
+        deep(rows(PUTS), rows(COVERING)),
+        deep(rows(PUTS), rows(APART)),
+        deep(rows(PUTS[::2] + APART[::2]), rows(APART[1::2])),
+        in_pairs(PUTS),
+        in_pairs(APART),
+        in_pairs(
+            [each for both in zip(PUTS, APART, strict=True) for each in both][:MANY]
+        ),
+    ],
+    ids=["covered", "apart", "mixed", "pairs of puts", "of deletions", "of both"],
+)
+def test_no_shape_of_a_transaction_takes_long_to_check(operations):
+    txn = pb.TxnRequest(success=operations)
+    found = []
+    lines = lines_of(lambda: found.append(refusal(check_txn, txn, operations_max=128)))
+    assert found == [None]
+    assert lines < TURN_MAX_LINES
+
+
+def drawn(random, depth=3):
+    """A random operation that changes something, or a transaction of some."""
+    key = random.choice(KEYS)
+    if depth and random.random() < 0.5:
+        branches = [
+            [drawn(random, depth - 1) for _ in range(random.randrange(3))]
+            for _ in range(2)
+        ]
+        return inner(*branches)
+    if random.random() < 0.6:
+        return put(key)
+    return delete(key, random.choice([b"", b"", b"\0", *KEYS]))
+
+
+def runs(listed):
+    """Every way in which a list may run: its changes, in any choice of inner branches."""
+    ways = [[]]
+    for each in listed:
+        if each.WhichOneof("request") == "request_txn":
+            txn = each.request_txn
+            more = runs(txn.success) + runs(txn.failure)
+        else:
+            more = [[each]]
+        ways = [way + some for way in ways for some in more]
+    return ways
+
+
+def changes_twice(way):
+    puts = [each.request_put.key for each in way if each.HasField("request_put")]
+    deletions = [
+        interval(each.request_delete_range.key, each.request_delete_range.range_end)
+        for each in way
+        if each.HasField("request_delete_range")
+    ]
+    return len(set(puts)) < len(puts) or any(
+        contains(within, key) for key in puts for within in deletions
+    )
+
+
+def test_a_transaction_that_could_put_a_key_and_change_it_again_is_refused():
+    found = {}
+    for seed in range(1000):
+        random = Random(seed)
+        listed = [drawn(random) for _ in range(random.randrange(1, 5))]
+        reason = refusal(check_txn, pb.TxnRequest(failure=listed), operations_max=128)
+        is_changed_twice = any(changes_twice(way) for way in runs(listed))
+        expected = refusals.DUPLICATE_KEY if is_changed_twice else None
+        assert reason is expected, f"seed {seed}"
+        found[expected] = found.get(expected, 0) + 1
+    assert min(found.values()) > 250

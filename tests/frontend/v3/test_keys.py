@@ -1,0 +1,474 @@
+"""The KV service, on the real machine and beside a member that does as told."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.python.failure import Failure
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3 import calls, key_checks, key_responses, keys, long_responses
+from kvd.frontend.v3.calls import Caller, LongMessage, service_rpcs
+from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.quota import Quota
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import ranges, refusals, transaction
+from kvd.store.mvcc.refusals import Refused
+from tests.frontend.v3.asked import Asked
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+def serving(operations_max=9):
+    asked = Asked(max_txn_ops=operations_max, max_request_bytes=1000)
+    service = Keys(asked.context, Quota(asked.context), asked.authorization)
+    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
+    return asked
+
+
+@pytest.fixture
+def asked():
+    return serving()
+
+
+@pytest.fixture
+def _small_steps(monkeypatch):
+    """Everything takes many turns, and no response is short."""
+    monkeypatch.setattr(ranges, "STEP_KEYS", 2)
+    monkeypatch.setattr(ranges, "SHORT_KEYS", 2)
+    monkeypatch.setattr(transaction, "STEP_KEYS", 2)
+    monkeypatch.setattr(key_responses, "SHORT_RECORDS", 2)
+    monkeypatch.setattr(key_responses, "_STEP_RECORDS", 2)
+    monkeypatch.setattr(key_responses, "PIECE_BYTES", 30)
+    monkeypatch.setattr(calls, "PIECE_BYTES", 30)
+    monkeypatch.setattr(long_responses, "_STEPS_AT_ONCE", 1)
+
+
+def put(asked, key, value=b"", **more):
+    return asked.ask("Put", pb.PutRequest(key=key, value=value, **more))
+
+
+def operation(**request):
+    return pb.RequestOp(**{f"request_{name}": each for name, each in request.items()})
+
+
+def tidy(asked):
+    """The member has time to tell watchers, and to forget what was compacted."""
+    while asked.v3.publish() or asked.v3.has_garbage:
+        asked.v3.forget(100)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        [b"a"],
+        [b"a", b"b"],
+        [b"a", b"a"],
+        [b"a", b""],
+        [b"%d" % each for each in range(10)],
+    ],
+)
+def test_a_transaction_that_only_puts_is_answered_as_any_other(keys):
+    puts = [operation(put=pb.PutRequest(key=key, value=b"1")) for key in keys]
+    always = pb.Compare(key=b"none", target=pb.Compare.VERSION, version=0)
+    outcomes = []
+    for compare in ([], [always], [always, always]):  # the last is read by protobuf
+        asked = serving()
+        put(asked, b"a")
+        txn = pb.TxnRequest(compare=compare, success=puts)
+        outcomes += [
+            asked.ask("Txn", txn),
+            asked.ask("Range", pb.RangeRequest(**EVERYTHING)),
+        ]
+    assert outcomes[:2] == outcomes[2:4] == outcomes[4:]
+
+
+def test_a_range_waits_until_all_is_applied_that_was_committed_before(asked):
+    put(asked, b"a", b"1")
+    outcome = asked.begin("Range", pb.RangeRequest(key=b"a"))
+    assert not outcome
+    asked.v3.apply(
+        index=9,
+        time_ns=0,
+        body=pb.Request(put=pb.PutRequest(key=b"a", value=b"2")).SerializeToString(),
+    )
+    asked.member.turn()
+    assert outcome[0].kvs[0].value == b"2"
+    assert outcome[0].header.revision == 3
+
+
+def test_a_serializable_range_waits_for_nobody(asked):
+    put(asked, b"a")
+    request = pb.RangeRequest(key=b"a", serializable=True)
+    assert asked.begin("Range", request)[0].count == 1
+    txn = pb.TxnRequest(success=[operation(range=request)])
+    assert asked.begin("Txn", txn)[0].responses[0].response_range.count == 1
+
+
+def test_a_transaction_that_only_reads_is_no_entry_of_the_log(asked):
+    put(asked, b"a")
+    read = operation(range=pb.RangeRequest(key=b"a"))
+    asked.begin("Txn", pb.TxnRequest(success=[read]))
+    assert not asked.member.proposals
+    assert asked.member.reads
+    inner = operation(txn=pb.TxnRequest(success=[read]))
+    asked.begin("Txn", pb.TxnRequest(success=[inner]))
+    assert asked.member.proposals
+
+
+def test_t38_a_transaction_that_only_reads_is_refused_like_others(asked):
+    read = pb.RangeRequest(key=b"a", revision=99, serializable=True)
+    txn = pb.TxnRequest(success=[operation(range=read)])
+    assert asked.begin("Txn", txn) == [refusals.FUTURE_REV]
+    read.serializable = False
+    answer = asked.ask("Txn", pb.TxnRequest(success=[operation(range=read)]))
+    assert answer is refusals.FUTURE_REV
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_a_long_transaction_that_only_reads_takes_its_turn_in_the_log(asked):
+    for number in range(5):
+        put(asked, b"%d" % number)
+    compare = pb.Compare(**EVERYTHING, result="GREATER", target="VERSION")
+    read = operation(range=pb.RangeRequest(**EVERYTHING))
+    answer = asked.ask("Txn", pb.TxnRequest(compare=[compare] * 4, success=[read]))
+    assert answer.responses[0].response_range.count == 5
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_t10_all_ranges_of_a_transaction_see_their_revision_however_long_it_takes(
+    asked,
+):
+    for number in range(9):
+        put(asked, b"%d" % number, b"old")
+    read = operation(range=pb.RangeRequest(**EVERYTHING))
+    inner = operation(txn=pb.TxnRequest(success=[read]))
+    write = operation(put=pb.PutRequest(key=b"x"))
+    txn = pb.TxnRequest(success=[read, inner, write, read])
+    outcome = asked.begin("Txn", txn)
+    asked.member.turn()
+    assert not outcome
+    for number in range(9):
+        put(asked, b"%d" % number, b"new")
+    asked.ask("Compact", pb.CompactionRequest(revision=asked.v3.revision))
+    tidy(asked)
+    while not outcome:
+        asked.clock.advance(0)
+    first, middle, _, last = outcome[0].responses
+    found = [
+        first.response_range,
+        middle.response_txn.responses[0].response_range,
+        last.response_range,
+    ]
+    assert [each.count for each in found] == [9, 9, 10]
+    values = {kv.value for each in found for kv in each.kvs if kv.key != b"x"}
+    assert values == {b"old"}
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_long_responses_are_made_in_pieces_that_are_messages(asked):
+    for number in range(20):
+        put(asked, b"%d" % number, b"value")
+    responses = []
+    for request in (
+        pb.RangeRequest(**EVERYTHING, serializable=True),
+        pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True, limit=19),
+    ):
+        rpc = asked.rpcs["/etcdserverpb.KV/Range"]
+        rpc.answer(Caller(), request).addCallback(responses.append)
+        for _ in range(50):
+            asked.clock.advance(0)
+    for response, kept in zip(responses, (True, False), strict=True):
+        assert isinstance(response, LongMessage)
+        pieces = list(response.pieces)
+        assert sum(map(len, pieces)) == response.size
+        for piece in pieces:
+            pb.RangeResponse.FromString(piece)
+        whole = pb.RangeResponse.FromString(b"".join(pieces))
+        assert (whole.count, whole.more) == (20, not kept)
+        assert [bool(kv.value) for kv in whole.kvs] == [kept] * (20 if kept else 19)
+
+
+def test_lists_in_lists_are_counted_together(asked, monkeypatch):
+    read = operation(range=pb.RangeRequest(key=b"a"))
+    inner = operation(txn=pb.TxnRequest(success=[read] * 4, failure=[read] * 4))
+    txn = pb.TxnRequest(success=[inner] * 4)
+    monkeypatch.setattr(key_checks, "ALL_OPERATIONS_MAX", 36)
+    assert len(asked.ask("Txn", txn).responses) == 4
+    monkeypatch.setattr(key_checks, "ALL_OPERATIONS_MAX", 35)
+    assert asked.begin("Txn", txn) == [refusals.TOO_MANY_OPS]
+
+
+def test_every_member_can_read_how_deep_transactions_are():
+    txn = pb.TxnRequest()
+    for _ in range(key_checks.DEPTH_MAX - 1):
+        txn = pb.TxnRequest(success=[operation(txn=txn)])
+    asked = serving(operations_max=128)
+    assert asked.ask("Txn", txn).succeeded
+    deeper = pb.TxnRequest(success=[operation(txn=txn)])
+    assert asked.begin("Txn", deeper) == [refusals.TOO_MANY_OPS]
+
+
+def ask_for_everything(asked, times):
+    """A transaction with many ranges, one in the other."""
+    everything = operation(range=pb.RangeRequest(**EVERYTHING))
+    inner = operation(txn=pb.TxnRequest(success=[everything]))
+    txn = pb.TxnRequest(success=[everything] * (times - 1) + [inner])
+    responses = []
+    answer = asked.rpcs["/etcdserverpb.KV/Txn"].answer(Caller(), txn)
+    answer.addCallbacks(responses.append, responses.append)
+    for _ in range(200):
+        asked.clock.advance(0)
+        asked.member.turn()
+    return responses[0]
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_a_long_transaction_is_answered_in_pieces(asked, monkeypatch):
+    monkeypatch.setattr(key_responses, "SHORT_BYTES", 100)
+    for number in range(20):
+        put(asked, b"%d" % number, b"value")
+    response = ask_for_everything(asked, 5)
+    assert isinstance(response, LongMessage)
+    assert response.is_nested
+    pieces = list(response.pieces)
+    assert sum(map(len, pieces)) == response.size
+    assert max(map(len, pieces)) < 100
+    whole = pb.TxnResponse.FromString(b"".join(pieces))
+    found = [each.response_range for each in whole.responses[:4]]
+    found.append(whole.responses[4].response_txn.responses[0].response_range)
+    assert [len(each.kvs) for each in found] == [20] * 5
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_a_transaction_that_asks_for_everything_very_often_is_refused(
+    asked, monkeypatch
+):
+    for number in range(20):
+        put(asked, b"%d" % number, b"value")
+    size = len(ask_for_everything(asked, 5))
+    monkeypatch.setattr(keys, "TXN_BYTES_MAX", size)
+    assert len(ask_for_everything(asked, 5)) == size
+    monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
+    refusal = ask_for_everything(asked, 5).value.refusal
+    assert refusal.status == refusals.Status.RESOURCE_EXHAUSTED
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_a_long_deletion_gives_back_what_it_deleted(asked):
+    for number in range(9):
+        put(asked, b"%d" % number, b"value")
+    deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
+    txn = pb.TxnRequest(success=[operation(delete_range=deletion)])
+    answer = asked.ask("Txn", txn).responses[0].response_delete_range
+    assert (answer.deleted, len(answer.prev_kvs)) == (9, 9)
+    for number in range(9):
+        put(asked, b"%d" % number, b"value")
+    answer = asked.ask("DeleteRange", deletion)
+    assert [kv.key for kv in answer.prev_kvs] == [b"%d" % number for number in range(9)]
+
+
+def test_a_physical_compaction_is_answered_when_all_is_forgotten(asked):
+    for _ in range(600):
+        put(asked, b"a")
+    while asked.v3.publish():
+        pass
+    request = pb.CompactionRequest(revision=600, physical=True)
+    outcome = asked.begin("Compact", request)
+    asked.member.turn()
+    assert not outcome
+    assert asked.v3.has_garbage
+    while not outcome:
+        asked.clock.advance(0)
+    assert not asked.v3.has_garbage
+    assert outcome[0].header.revision == 601
+
+
+def test_a_request_that_is_too_large_is_refused_before_the_log(asked):
+    assert put(asked, b"a", b"x" * 1000) is refusals.REQUEST_TOO_LARGE
+    assert not asked.member.proposals
+
+
+def test_unknown_fields_do_not_reach_the_log(asked):
+    request = pb.PutRequest.FromString(
+        pb.PutRequest(key=b"a").SerializeToString() + b"\xfa\x01\x03new"
+    )
+    asked.begin("Put", request)
+    ((_, _, body),) = asked.member.proposals
+    assert b"new" not in body
+
+
+@pytest.mark.parametrize("place", range(6))
+def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(asked, place):
+    txn = pb.TxnRequest(
+        compare=[pb.Compare(key=b"a")],
+        success=[operation(put=pb.PutRequest(key=b"a"))],
+        failure=[operation(range=pb.RangeRequest(key=b"a"))],
+    )
+    (compare,), (success,), (failure,) = txn.compare, txn.success, txn.failure
+    parts = txn, compare, success, success.request_put, failure, failure.request_range
+    parts[place].MergeFromString(b"\xfa\x01\x03new")
+    asked.begin("Txn", txn)
+    ((_, _, body),) = asked.member.proposals
+    assert b"new" not in body
+
+
+def test_what_the_member_cannot_do_is_told_in_the_words_of_v3(asked):
+    outcomes = [
+        asked.begin("Put", pb.PutRequest(key=b"a")),
+        asked.begin("Range", pb.RangeRequest(key=b"a")),
+    ]
+    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    assert [each for (each,) in outcomes] == [refusals.TIMEOUT] * 2
+    asked.member.refusal = Unavailable(
+        UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
+    )
+    assert put(asked, b"a") is refusals.TOO_MANY_REQUESTS
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
+    for number in range(50):
+        put(asked, b"%d" % number)
+    delete = asked.rpcs["/etcdserverpb.KV/DeleteRange"].answer
+    request = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
+    response, outcomes = delete(Caller(), request), []
+    response.addErrback(lambda failure: outcomes.append(refusal_of(failure.value)))
+    asked.member.turn()
+    assert asked.clock.getDelayedCalls()
+    response.cancel()
+    assert outcomes == [refusals.CANCELED]
+    asked.clock.advance(0)
+    del response
+    gc.collect()  # an error that nobody has handled is logged now
+
+
+def test_a_bug_of_ours_is_not_dressed_up(asked):
+    failures = []
+    put_ = asked.rpcs["/etcdserverpb.KV/Put"].ask
+    put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
+    asked.member.fail(ZeroDivisionError("ours"))
+    assert failures[0].check(ZeroDivisionError)
+
+
+def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(asked):
+    for number in range(3000):
+        put(asked, b"%0200d" % number, b"value")
+    request = pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True)
+    responses = []
+    tracemalloc.start()
+    try:
+        answer = asked.rpcs["/etcdserverpb.KV/Range"].answer(Caller(), request)
+        answer.addCallback(responses.append)
+        asked.clock.advance(0)
+        kept, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert responses[0].size > 600_000
+    assert kept < 100_000
+
+
+def test_long_records_before_the_puts_of_a_transaction_are_not_copied(asked):
+    body = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(600_000)))
+    asked.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
+    put_ = operation(put=pb.PutRequest(key=b"a", prev_kv=True))
+    txn = asked.rpcs["/etcdserverpb.KV/Txn"].answer
+    response = txn(Caller(), pb.TxnRequest(success=[put_]))
+    tracemalloc.start()
+    try:
+        asked.member.turn()
+        _, most = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert most < 100_000
+    message = pb.TxnResponse.FromString(b"".join(response.result.pieces))
+    assert len(message.responses[0].response_put.prev_kv.value) == 600_000
+
+
+@pytest.fixture
+def greedy(asked, monkeypatch):
+    """Asks, from an address, for a transaction that looks at many keys and changes nothing."""
+    for number in range(9):
+        put(asked, b"%d" % number)
+    monkeypatch.setattr(keys, "LOOKS_MAX", 8)
+    compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
+    deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
+
+    def ask(address, *others):
+        txn = pb.TxnRequest(compare=[compare, *others], success=[deletion])
+        rpc = asked.rpcs["/etcdserverpb.KV/Txn"]
+        return rpc.answer(Caller(Client(address)), txn)
+
+    return ask
+
+
+def test_what_others_write_comes_between_long_transactions(asked, greedy):
+    answers = [greedy(address) for address in "aaaab"]
+    written = []
+    for _ in answers:
+        written.append(asked.begin("Put", pb.PutRequest(key=b"x")))
+        assert len(asked.member.proposals) == 2
+        asked.member.turn()
+        asked.clock.advance(0)
+        assert written[-1]
+    assert not asked.member.proposals
+    assert all(answer.called for answer in answers)
+
+
+def test_a_long_transaction_keeps_its_turn_when_its_client_has_gone(asked, greedy):
+    for _ in range(9):
+        answer = greedy("a")
+        answer.addErrback(lambda failure: failure.trap(CancelledError))
+        answer.cancel()
+    greedy("b")
+    asked.clock.advance(0)
+    assert len(asked.member.proposals) == 1
+    asked.member.turn()
+    asked.clock.advance(0)
+    assert len(asked.member.proposals) == 1
+
+
+def test_a_long_transaction_may_fail_when_its_client_has_gone(asked, greedy):
+    answer = greedy("a")
+    answer.addErrback(lambda failure: failure.trap(CancelledError))
+    answer.cancel()
+    ((waiting, _, _),) = asked.member.proposals
+    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    assert not isinstance(waiting.result, Failure)
+
+
+def test_a_long_transaction_that_is_too_large_leaves_its_turn(asked, greedy):
+    failures = []
+    long = pb.Compare(key=b"x", target="VALUE", value=bytes(2 << 20))
+    greedy("a", long).addErrback(failures.append)
+    greedy("b")
+    asked.clock.advance(0)
+    assert len(asked.member.proposals) == 1
+    assert failures[0].value.refusal == refusals.REQUEST_TOO_LARGE
+
+
+def test_a_long_transaction_that_fails_leaves_its_turn(asked, greedy):
+    lost = greedy("a")
+    lost.addErrback(lambda failure: failure.trap(Refused))
+    greedy("b")
+    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    asked.clock.advance(0)
+    assert len(asked.member.proposals) == 1
+
+
+def test_a_write_whose_response_is_too_large_is_reported_as_applied(asked, monkeypatch):
+    put(asked, b"a", bytes(500))
+    monkeypatch.setattr(keys, "TXN_BYTES_MAX", 400)
+    read = operation(range=pb.RangeRequest(key=b"a"))
+    write = operation(put=pb.PutRequest(key=b"b"))
+    error = asked.ask("Txn", pb.TxnRequest(success=[write, read]))
+    assert error.status == refusals.Status.UNKNOWN
+    assert "was applied at revision 3" in error.text
+    no_change = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
+    error = asked.ask("Txn", pb.TxnRequest(success=[no_change, read]))
+    assert error.status == refusals.Status.RESOURCE_EXHAUSTED

@@ -1,0 +1,681 @@
+"""The clock of leases: when they end, when they may be renewed, elections, checkpoints."""
+
+from operator import sub
+
+import pytest
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
+
+from kvd.errors import PeerError, Unavailable, UnavailableReason
+from kvd.frontend.v3.lease_clock import (
+    GONE,
+    LATER,
+    REVOKES_MAX,
+    UNKNOWN,
+    LeaseClock,
+)
+from kvd.frontend.v3.lease_deadlines import (
+    ENDS_A_SECOND_MAX,
+    LeaseDeadlines,
+    Spread,
+    id_at,
+)
+from kvd.frontend.v3.lease_handover import RETAIN_SECONDS
+from kvd.store.mvcc.messages import Request
+from tests.frontend.v3.lease_fakes import FakeMember
+from tests.service_context import service_context
+from tests.turns import TURN_MAX_MS, longest_turn_ms
+
+
+def counting(member=None, *, leads=True, checkpoints=False, **options):
+    member = member or FakeMember()
+    options["experimental_enable_lease_checkpoint"] = checkpoints
+    context = service_context(member, member.machine, member.clock, **options)
+    member.times = LeaseClock(context)
+    member.times.start()
+    if leads:
+        member.lead()
+    return member
+
+
+def result(coroutine):
+    """The value of what needs no time, or the exception."""
+    got = []
+    Deferred.fromCoroutine(coroutine).addBoth(got.append)
+    return getattr(got[0], "value", got[0])
+
+
+def renew(member, *lease_ids):
+    return result(member.times.renew(lease_ids))
+
+
+def ids(member):
+    return [id_at(place) for place in member.times.soonest_first()]
+
+
+def left(member, lease_id):
+    return result(member.times.remaining([lease_id]))[0]
+
+
+def test_a_lease_ends_soon_after_its_time_and_never_before():
+    member = counting()
+    member.grant(7, 5)
+    member.run(4.9)
+    assert 7 in member.machine.leases
+    member.run(0.4)
+    assert 7 not in member.machine.leases
+
+
+def test_t05_leases_end_whoever_may_write():
+    """The leader needs no user to revoke them, nor for its checkpoints."""
+    member = counting(checkpoints=True)
+    member.grant(7, 5)
+    member.grant(8, 1000)
+    granted = len(member.bodies)
+    member.run(400)
+    requests = [Request.FromString(body) for body in member.bodies[granted:]]
+    kinds = {each.WhichOneof("request") for each in requests}
+    assert kinds == {"lease_revoke", "lease_checkpoint"}
+    assert all(each.requester.is_member for each in requests)
+
+
+def test_a_renewed_lease_gets_its_full_time_again():
+    member = counting()
+    member.grant(7, 5)
+    for _ in range(10):
+        member.run(4)
+        assert left(member, 7) in {0, 1}
+        assert renew(member, 7, 8) == [5, GONE]
+        assert left(member, 7) in {4, 5}
+    member.run(6)
+    assert renew(member, 7) == [GONE]
+    assert left(member, 7) == UNKNOWN
+
+
+def test_a_member_that_does_not_lead_counts_nothing_and_remembers_nothing():
+    member = counting(leads=False)
+    member.grant(7, 2)
+    member.run(10)
+    assert 7 in member.machine.leases
+    assert member.machine.lease_changes is None
+    assert isinstance(renew(member, 7), PeerError)
+
+
+def test_the_soonest_are_revoked_first_and_a_thousand_a_second_at_most():
+    member = counting()
+    for lease_id in range(3000):
+        member.grant(lease_id + 1, 10 if lease_id % 2 else 11)
+    member.run(10)
+    assert not member.requests("lease_revoke")
+    counts = [0]
+    for _ in range(25):
+        member.run(0.1)
+        counts.append(len(member.requests("lease_revoke")))
+    assert max(map(sub, counts[1:], counts)) == REVOKES_MAX
+    assert max(map(sub, counts[10:], counts)) == 1000
+    revoked = member.requests("lease_revoke")
+    assert len(revoked) == 3000
+    assert all(each.ID % 2 == 0 for each in revoked[:1500])
+    assert all(each.ID % 2 == 1 for each in revoked[1500:])
+
+
+def test_t25_a_revoke_that_is_lost_is_tried_again_and_no_time_is_negative():
+    member = counting()
+    member.grant(7, 2)
+    member.run(1)
+    real, member.submit_as_leader = member.submit_as_leader, lambda *_: True  # lost
+    member.run(2)
+    assert left(member, 7) == 0
+    assert renew(member, 7) == [LATER]
+    member.submit_as_leader = real
+    member.run(1)
+    assert 7 in member.machine.leases
+    member.run(3)
+    assert 7 not in member.machine.leases
+    assert len(member.requests("lease_revoke")) == 1
+
+
+def test_without_a_quorum_nothing_ends_and_nothing_is_renewed():
+    member = counting()
+    member.grant(7, 2)
+    member.quorum = False
+    member.run(10)
+    assert 7 in member.machine.leases
+    assert isinstance(renew(member, 7), Unavailable)
+    member.quorum = True
+    member.run(0.5)
+    assert 7 not in member.machine.leases
+
+
+def test_a_new_leader_gives_each_lease_its_full_time_and_an_election_timeout():
+    member = counting(leads=False, election_timeout=2000)
+    member.grant(7, 5)
+    member.run(4)
+    member.lead()
+    assert left(member, 7) == 7
+    member.run(6.9)
+    assert 7 in member.machine.leases
+    member.run(0.8)
+    assert 7 not in member.machine.leases
+
+
+def test_a_lease_is_renewed_before_the_new_leader_has_placed_it():
+    member = counting(leads=False)
+    member.grant(7, 5)
+    member.grant(8, 5)
+    member.lead()
+    assert renew(member, 7) == [5]
+    assert left(member, 7) == 5
+    member.revoke(8)
+    member.run(0.1)
+    assert ids(member) == [7]
+
+
+def test_t22_a_leader_that_stood_still_asks_before_it_renews_or_revokes():
+    member = counting()
+    member.grant(7, 5)
+    renew(member, 7)
+    reads = member.reads
+    renew(member, 7)
+    assert member.reads == reads + 1  # what was confirmed a moment ago may be over
+
+    # The process stops for 10 s; another member leads, and keeps the lease alive.
+    def deposed():
+        answer = Deferred()
+        member.clock.callLater(0, lead_no_more, answer)
+        return answer
+
+    def lead_no_more(answer):
+        member.lead(is_leader=False)
+        answer.callback(0)
+
+    member.confirm_leadership = deposed
+    got = []
+    member.clock.rightNow += 10
+    Deferred.fromCoroutine(member.times.renew([7])).addErrback(
+        lambda failure: got.append(failure.value)
+    )
+    member.run(5)
+    assert isinstance(got[0], PeerError)
+    assert member.requests("lease_revoke") == []
+
+
+def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
+    member = counting()
+    member.grant(7, 2)
+    member.run(1.9)
+    confirm, confirmation = member.confirm_leadership, Deferred()
+    member.confirm_leadership = lambda: confirmation
+    results = []
+    Deferred.fromCoroutine(member.times.renew([7])).addCallback(results.append)
+    member.confirm_leadership = confirm
+    member.run(0.9)
+    confirmation.callback(member.commit_index)
+    assert results == [[2]]
+    assert member.requests("lease_revoke") == []
+
+
+def test_time_in_which_the_process_stood_still_does_not_count():
+    member = counting()
+    member.grant(7, 5)
+    member.run(1)
+    member.clock.advance(60)
+    assert renew(member, 7) == [5]
+    member.run(5.7)
+    assert 7 not in member.machine.leases
+
+
+def renew_while_lagging(member, *lease_ids):
+    """Renew leases, allowing time for the brief wait for apply."""
+    results = []
+    Deferred.fromCoroutine(member.times.renew(lease_ids)).addCallback(results.append)
+    member.run(0.3)
+    return results[0]
+
+
+def test_leases_are_renewed_and_expire_while_apply_lags():
+    member = counting()
+    member.grant(7, 2)
+    member.grant(8, 2)
+    member.run(0.1)
+    member.lagging = True
+    member.grant(9, 60)
+    for _ in range(3):
+        member.run(0.8)
+        assert renew(member, 7, 10) == [2, GONE]
+    assert [revoke.ID for revoke in member.requests("lease_revoke")] == [8]
+    assert renew_while_lagging(member, 7, 8, 9) == [2, LATER, LATER]
+    member.apply_all()
+    assert renew(member, 7, 8, 9) == [2, GONE, 60]
+
+
+def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
+    member = counting()
+    member.grant(7, 60)
+    member.lagging = True
+    member.revoke(7)  # a faster member may have acknowledged this already
+    assert renew_while_lagging(member, 7) == [LATER]
+
+
+def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
+    member = counting()
+    member.grant(7, 2)
+    member.lagging = True
+    member.revoke(7, user="intruder")
+    for _ in range(10):
+        assert renew_while_lagging(member, 7) == [LATER]
+    member.apply_all()
+    assert renew(member, 7) == [2]
+
+
+def test_denied_revocations_do_not_keep_a_lease_from_expiring():
+    member = counting()
+    member.grant(7, 2)
+    member.lagging = True
+    member.revoke(7, user="intruder")
+    member.run(2.5)
+    member.apply_all()
+    assert 7 not in member.machine.leases
+
+
+@pytest.mark.parametrize("committed", [True, False])
+@pytest.mark.parametrize("revoked_by_client", [True, False])
+def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
+    committed, revoked_by_client
+):
+    member = counting()
+    member.grant(7, 2)
+    member.lagging, member.committed = True, committed
+    if revoked_by_client:
+        member.revoke(7)
+    else:
+        member.run(2.5)
+    member.grant(7, 60)
+    member.run(10)
+    member.apply_all()
+    assert member.machine.leases[7].ttl == 60
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
+    committed,
+):
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.grant(8, 5)
+    member.lagging, member.committed = True, committed
+    for _ in range(2):
+        assert renew_while_lagging(member, 7, 8) == [1000 if committed else LATER, 5]
+    assert len(member.log) == 1
+
+
+def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
+    member = counting(checkpoints=True)
+    member.grant(7, 700)
+    member.grant(8, 700)
+    member.run(299)
+    member.lagging = True
+    member.revoke(7)
+    member.grant(7, 5000)
+    member.run(2)
+    member.apply_all()
+    member.lead(is_leader=False)
+    member.lead()
+    assert left(member, 7) >= 5000
+    assert left(member, 8) < 500
+
+
+def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.lagging = True
+    assert renew_while_lagging(member, 7) == [1000]
+    member.lead(is_leader=False)
+    member.lead()
+    member.run(0.1)
+    member.apply_all()
+    assert left(member, 7) == 1000
+
+
+def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
+    """Two members have lease 7 with 20 of its 60 seconds left; the second takes over."""
+    old = counting()
+    new = counting(FakeMember(clock=old.clock), leads=False)
+    new.lead(is_leader=False)
+    for member in (old, new):
+        member.grant(7, 60)
+    old.run(40.1)
+    prepare(old)
+    new.peer, new.term = old, old.term + terms - 1
+    old.is_transferring_leadership = transfer
+    old.lead(is_leader=False)
+    new.lead()
+    return old, new
+
+
+def test_a_transfer_extends_a_lease_by_one_election_timeout_only():
+    _, new = change_leader()
+    new.run(20.9)
+    assert 7 in new.machine.leases
+    new.run(0.4)
+    assert 7 not in new.machine.leases
+
+
+def grant_again_without_applying(old):
+    old.lagging = True
+    old.revoke(7)
+    old.grant(7, 60)
+
+
+@pytest.mark.parametrize(
+    "how",
+    [
+        {"transfer": False},
+        {"terms": 2},
+        {"prepare": grant_again_without_applying},
+        {"prepare": lambda old: (old.revoke(7), old.grant(7, 60))},
+        {"prepare": lambda old: renew(old, 7)},
+    ],
+)
+def test_a_lease_keeps_its_full_ttl_unless_the_former_leader_knows_better(how):
+    _, new = change_leader(**how)
+    new.run(0.2)
+    assert left(new, 7) == 60
+
+
+def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
+    _, new = change_leader()
+    ask = new.ask_member
+    new.ask_member = lambda *request: deferLater(new.clock, 0.5, ask, *request)
+    new.run(0.2)
+    assert renew(new, 7) == [60]
+    new.run(1)
+    assert left(new, 7) in {58, 59}
+
+
+def test_a_former_leader_frees_its_deadlines_eventually():
+    old, _ = change_leader()
+    old.run(RETAIN_SECONDS + 1)
+    assert old.times._final is None
+    assert old.times._freed == []
+
+
+def test_another_term_is_another_leadership_even_if_nobody_tells():
+    member = counting()
+    member.grant(7, 5)
+    member.run(4)
+    member.term += 2
+    assert isinstance(renew(member, 7), PeerError)
+    member.run(0.1)
+    assert left(member, 7) in {5, 6}
+
+
+def test_t23_after_a_revoke_no_keep_alive_succeeds():
+    member = counting()
+    for lease_id in range(1, 10_001):
+        member.grant(lease_id, 60)
+        assert renew(member, lease_id) == [60]
+        # Another member has applied the revoke already, this one has not.
+        member.held = True
+        member.revoke(lease_id)
+        assert renew(member, lease_id) == [GONE]
+        member.held = False
+
+
+def test_a_revoke_amid_a_renewal_wins():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.held = True
+    got = []
+    Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
+    assert got == []
+    member.revoke(7)
+    member.apply_all()
+    assert got == [[GONE]]
+
+
+def test_t24_a_lease_that_was_just_granted_elsewhere_is_found():
+    member = counting()
+    renew(member)
+    member.held = True
+    member.grant(7, 60)
+    assert 7 not in member.machine.leases
+    assert renew(member, 7) == [60]
+
+
+def test_t26_checkpoints_survive_changes_of_the_leader():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.grant(8, 200)  # too short for a checkpoint
+    member.run(601)
+    assert left(member, 7) in {398, 399}
+    for _ in range(3):
+        member.lead(is_leader=False)
+        member.lead()
+        assert left(member, 7) in {399, 400, 401}
+    assert len(member.requests("lease_checkpoint")) == 2
+
+
+@pytest.mark.parametrize("first_end", [298.0, 298.1, 298.2, 298.3, 298.4])
+def test_slow_checks_of_leases_that_end_do_not_keep_a_checkpoint_out(first_end):
+    """Each check takes five ticks, so that all of them begin at the same one of five."""
+    member = counting(checkpoints=True, election_timeout=5000)
+    member.grant(7, 1000)
+    member.confirm_leadership = lambda: deferLater(member.clock, 0.45, int)
+    member.run(first_end - 10)
+    for lease_id in range(100, 180):
+        member.grant(lease_id, 10)
+        member.run(0.1)
+    member.run(6)
+    assert 179 in member.machine.leases
+    assert member.machine.leases[7].remaining
+
+
+def test_a_renewal_clears_the_checkpoint_before_it_is_answered():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    assert member.machine.leases[7].remaining == 701  # 700.1, rounded up
+    member.held = True
+    got = []
+    Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
+    assert got == []
+    member.apply_all()
+    assert got == [[1000]]
+    assert member.machine.leases[7].remaining == 0
+    member.lead(is_leader=False)
+    member.lead()
+    assert left(member, 7) == 1001
+
+
+def test_a_checkpoint_on_its_way_is_cleared_too():
+    member = counting(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(299)
+    member.held, member.committed = True, False
+    member.run(1.5)
+    assert len(member.log) == 1  # the checkpoint
+    assert member.machine.leases[7].remaining == 0
+    got = []
+    Deferred.fromCoroutine(member.times.renew([7])).addCallback(got.append)
+    assert got == []
+    member.apply_all()
+    assert got == [[1000]]
+    assert member.machine.leases[7].remaining == 0
+
+
+def test_checkpoints_that_cannot_be_cleared_are_no_endless_loop():
+    member = counting()
+    member.grant(7, 1000)
+    member.machine.leases[7].remaining = 5
+    member.machine.lease_checkpoint = lambda _: None
+    assert renew(member, 7) == [LATER]
+
+
+def test_a_checkpoint_that_cannot_be_cleared_costs_neither_its_lease_nor_others():
+    """As when too many requests wait, or the disk is full."""
+    member = counting(checkpoints=True)
+    for lease_id, ttl in ((7, 400), (8, 60)):
+        member.grant(lease_id, ttl)
+    propose = member.propose
+    member.run(59)
+    renew(member, 8)
+    member.machine.leases[7].remaining = 5  # a checkpoint of an earlier leader
+    full = Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)
+    member.propose = lambda *_: fail(full)
+    assert renew(member, 7, 8, 9) == [LATER, 60, GONE]
+    member.run(59)
+    assert renew(member, 8) == [60]
+    assert left(member, 7) == 341, "it was renewed, though its client does not know yet"
+    member.propose = propose
+    assert renew(member, 7) == [400]
+
+
+def test_checkpoints_are_off_by_default():
+    member = counting()
+    member.grant(7, 1000)
+    member.run(700)
+    assert member.requests("lease_checkpoint") == []
+
+
+def test_many_checkpoints_take_several_entries():
+    member = counting(checkpoints=True)
+    for lease_id in range(1, 2501):
+        member.grant(lease_id, 1000)
+    member.run(303)
+    entries = [len(each.checkpoints) for each in member.requests("lease_checkpoint")]
+    assert entries == [1000, 1000, 500]
+    assert all(lease.remaining for lease in member.machine.leases.values())
+
+
+def test_after_an_election_few_leases_end_in_one_second():
+    member = counting(leads=False)
+    for lease_id in range(1, 5001):
+        member.grant(lease_id, 10)
+    member.lead()
+    for second in range(20):
+        before = len(member.machine.leases)
+        member.run(1)
+        ended = before - len(member.machine.leases)
+        assert ended <= (
+            0 if second < 10 else ENDS_A_SECOND_MAX + 100
+        )  # and one tick's
+    assert len(member.machine.leases) == 0
+
+
+def test_t27_negative_ids_are_ids():
+    member = counting()
+    member.grant(-1, 5)
+    member.grant(-(2**63), 6)
+    member.grant(2**63 - 1, 7)
+    member.run(0.1)
+    assert ids(member) == [-1, -(2**63), 2**63 - 1]
+    assert renew(member, -1) == [5]
+    member.run(8)
+    assert [each.ID for each in member.requests("lease_revoke")] == [
+        -1,
+        -(2**63),
+        2**63 - 1,
+    ]
+
+
+def test_a_fault_is_logged_and_the_clock_goes_on(logged_failures):
+    member = counting()
+    member.grant(7, 2)
+    place = member.times._place_some
+    member.times._place_some = lambda: 1 / 0
+    member.run(0.2)
+    member.times._place_some = place
+    assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
+    logged_failures.clear()
+    member.run(3)
+    assert 7 not in member.machine.leases
+
+
+def test_a_stopped_clock_counts_no_more():
+    member = counting()
+    member.grant(7, 2)
+    member.times.stop()
+    member.times.stop()
+    member.run(5)
+    assert 7 in member.machine.leases
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_t40_leases_that_are_revoked_leave_nothing_behind(leads):
+    member = counting(leads=leads)
+    for start in range(0, 100_000, 5_000):
+        for lease_id in range(start + 1, start + 5_001):
+            member.machine.lease_grant(_Grant(lease_id))
+        member.run(0.1)
+        for lease_id in range(start + 1, start + 5_001):
+            member.machine.lease_revoke(_Grant(lease_id))
+    member.run(1)
+    times = member.times
+    assert not len(times._deadlines)
+    assert not times._deadlines._order.runs()
+    assert not (times._revoking or times._unapplied or member.machine.lease_changes)
+
+
+class _Grant:
+    TTL = 100_000
+
+    def __init__(self, lease_id):
+        self.ID = lease_id
+
+
+MANY = 300_000
+
+
+@pytest.mark.slow
+def test_many_leases_cost_a_new_leader_no_long_turn():
+    def run(turn):
+        member = counting(leads=False)
+        for lease_id in range(MANY):
+            member.machine.lease_grant(_Grant(lease_id + 1))
+        turn(member.lead)
+        for _ in range(1001):
+            turn(lambda: member.clock.advance(0.1))
+        assert member.times._unplaced is None
+        assert len(member.times._deadlines) == MANY
+        turn(lambda: member.lead(is_leader=False))
+        for _ in range(510):
+            turn(lambda: member.clock.advance(0.1))
+        assert member.times._freed == []
+
+    assert longest_turn_ms(run) < TURN_MAX_MS
+
+
+def test_deadlines_in_order():
+    deadlines = LeaseDeadlines()
+    for lease_id, seconds in ((3, 2.5), (1, 2.5), (2, 1.25), (4, 9.0)):
+        deadlines.set(lease_id, seconds)
+    deadlines.set(4, 0.5)
+    assert 4 in deadlines
+    assert deadlines.get(4) == 0.5
+    assert deadlines.get(5) is None
+    assert [id_at(place) for place in deadlines.places()] == [4, 2, 1, 3]
+    assert deadlines.due(0.5, 10) == []
+    assert deadlines.due(2.6, 3) == [4, 2, 1]
+    page, cursor = deadlines.page(LeaseDeadlines.cursor(1.0), 2)
+    assert page == [(2, 1.25), (1, 2.5)]
+    assert deadlines.page(cursor, 2) == ([(3, 2.5)], 0)
+    deadlines.forget(4)
+    deadlines.forget(4)
+    assert len(deadlines) == 3
+    while deadlines.free(1):
+        pass
+    assert len(deadlines) == 0
+    assert LeaseDeadlines().due(9, 9) == []
+
+
+def test_a_spread_is_never_early_and_never_crowded():
+    spread = Spread()
+    placed = [(wanted, spread.place(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
+    assert all(wanted <= at for wanted, at in placed)
+    seconds = [int(at) for _, at in placed]
+    assert max(map(seconds.count, set(seconds))) <= ENDS_A_SECOND_MAX
+    assert max(seconds) - min(seconds) <= 6000 // ENDS_A_SECOND_MAX

@@ -1,0 +1,304 @@
+"""Locks and elections, on a store of a few keys."""
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.elections import Elections
+from kvd.frontend.v3.locks import Locks
+from kvd.frontend.v3.service_client import ServiceClient
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.refusals import (
+    ELECTION_NO_KEY,
+    ELECTION_NO_LEADER,
+    ELECTION_NOT_LEADER,
+    LEASE_NOT_FOUND,
+    LOCK_SESSION_EXPIRED,
+    NO_LEADER,
+    Status,
+)
+from tests.frontend.v3.small_store import SmallStore
+
+CALLER = Caller(metadata={"token": b"x"})
+
+
+class Calls:
+    """Calls of both services, and what became of them."""
+
+    def __init__(self):
+        self.store = SmallStore()
+        self.clock = Clock()
+        client = ServiceClient(self.store.rpcs, self.clock)
+        self.rpcs = {
+            **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
+            **coroutine_rpcs("v3electionpb.Election", Elections(client)),
+        }
+
+    def begin(self, path, request):
+        """A call's result: a message, a refusal, or nothing yet."""
+        outcome = Outcome()
+        outcome.calling = self.rpcs[path].answer(CALLER, request)
+        kind = self.rpcs[path].method.response
+        outcome.calling.addCallbacks(
+            lambda data: outcome.ended(kind.FromString(data)), outcome.failed
+        )
+        return outcome
+
+    def lock(self, lease=7, name=b"a"):
+        return self.begin("/v3lockpb.Lock/Lock", pb.LockRequest(name=name, lease=lease))
+
+    def campaign(self, lease=7, value=b"1"):
+        request = pb.CampaignRequest(name=b"e", lease=lease, value=value)
+        return self.begin("/v3electionpb.Election/Campaign", request)
+
+    def ask(self, method, /, **request):
+        path = f"/v3electionpb.Election/{method}"
+        return self.begin(path, getattr(pb, f"{method}Request")(**request))
+
+    def observe(self):
+        watching = Observer()
+        rpc = self.rpcs["/v3electionpb.Election/Observe"]
+        watching.requests = rpc.open(CALLER, watching)
+        watching.requests.received(pb.LeaderRequest(name=b"e"))
+        watching.requests.half_closed()
+        return watching
+
+
+class Outcome:
+    result = None
+    refusal = None
+
+    def ended(self, result):
+        self.result = result
+
+    def failed(self, failure):
+        self.refusal = failure.value.refusal
+
+
+class Observer:
+    """The client of an observation."""
+
+    def __init__(self):
+        self.told = []
+        self.blocked = False
+        self.refusal = None
+
+    def send(self, response):
+        self.told.append(pb.LeaderResponse.FromString(response).kv.value)
+
+    def end(self, refusal=None):
+        self.refusal = refusal
+
+
+@pytest.fixture
+def calls():
+    return Calls()
+
+
+# -- locks --------------------------------------------------------------------------------
+
+
+def test_a_lock_belongs_to_the_oldest_key(calls):
+    first = calls.lock(7)
+    assert first.result.key == b"a/7"
+    assert first.result.header.revision == 2
+    second, third = calls.lock(8), calls.lock(9)
+    assert second.result is third.result is None
+    calls.store.delete(b"a/7")
+    calls.clock.advance(0)
+    assert second.result.key == b"a/8"
+    assert third.result is None
+    calls.store.delete(b"a/8")
+    calls.clock.advance(0)
+    assert third.result.key == b"a/9"
+    assert not calls.store.watches
+
+
+def test_the_same_lease_has_the_same_lock_at_once(calls):
+    calls.lock(7)
+    calls.lock(8)
+    assert calls.lock(7).result.key == b"a/7"
+
+
+def test_a_client_without_a_lease_is_granted_one(calls):
+    assert calls.lock(0).result.key == b"a/a0"  # 160: 60 seconds in this store
+    assert calls.store.records[b"a/a0"].lease == 160
+
+
+def test_a_lock_waits_for_older_keys_only_in_its_own_line(calls):
+    calls.lock(7, b"a/b")
+    assert calls.lock(7, b"b").result
+    assert calls.lock(8, b"a").result is None, "a/b lies in the line of a, as in etcd"
+
+
+def test_an_unknown_lease_is_refused_without_its_status(calls):
+    refusal = calls.lock(99).refusal
+    assert refusal.text == LEASE_NOT_FOUND.text
+    assert refusal.status == Status.UNKNOWN
+
+
+def test_a_lock_whose_lease_ends_while_it_waits_is_not_owned(calls):
+    calls.lock(7)
+    waiting = calls.lock(8)
+    calls.store.delete(b"a/8")
+    calls.store.delete(b"a/7")
+    calls.clock.advance(0)
+    assert waiting.refusal.text == LOCK_SESSION_EXPIRED.text
+
+
+def test_a_client_that_gives_up_leaves_the_line(calls):
+    calls.lock(7)
+    second, third = calls.lock(8), calls.lock(9)
+    second.calling.cancel()
+    assert second.refusal.status == Status.CANCELLED
+    assert list(calls.store.records) == [b"a/7", b"a/9"]
+    calls.store.delete(b"a/7")
+    calls.clock.advance(0)
+    assert third.result
+    assert not calls.store.watches
+
+
+def test_a_lock_survives_a_compaction_of_what_it_waits_for(calls):
+    calls.lock(7)
+    second = calls.lock(8)
+    (watch,) = calls.store.watches
+    calls.store.records.pop(b"a/7")
+    lost = pb.WatchResponse(canceled=True, compact_revision=9)
+    watch.outlet.send(lost.SerializeToString())
+    calls.clock.advance(0)
+    assert second.result
+
+
+@pytest.mark.parametrize("end", ["refused", "ended"])
+def test_a_watch_that_ends_ends_the_lock(calls, end):
+    calls.lock(7)
+    second = calls.lock(8)
+    (watch,) = calls.store.watches
+    if end == "refused":
+        denied = pb.WatchResponse(created=True, canceled=True, cancel_reason="no")
+        watch.outlet.send(denied.SerializeToString())
+    else:
+        watch.outlet.end(NO_LEADER)
+    calls.clock.advance(0)
+    assert second.refusal.text in {"no", NO_LEADER.text}
+    assert list(calls.store.records) == [b"a/7"]
+
+
+def test_the_identity_of_the_client_goes_with_every_call(calls):
+    calls.lock(7)
+    calls.lock(8)
+    assert set(calls.store.callers) == {CALLER}
+
+
+def test_unlock_deletes_the_key(calls):
+    calls.lock(7)
+    path = "/v3lockpb.Lock/Unlock"
+    for _ in range(2):
+        unlocked = calls.begin(path, pb.UnlockRequest(key=b"a/7"))
+        assert unlocked.result.header.revision == 3
+    assert calls.begin(path, pb.UnlockRequest()).refusal.status == Status.UNKNOWN
+
+
+# -- elections ----------------------------------------------------------------------------
+
+
+def test_a_campaign_ends_with_leadership(calls):
+    leader = calls.campaign(7).result.leader
+    assert leader == pb.LeaderKey(name=b"e", key=b"e/7", rev=2, lease=7)
+    second = calls.campaign(8, b"2")
+    assert calls.ask("Leader", name=b"e").result.kv.value == b"1"
+    assert calls.ask("Resign", leader=leader).result
+    calls.clock.advance(0)
+    assert second.result.leader.key == b"e/8"
+    assert calls.ask("Leader", name=b"e").result.kv.value == b"2"
+
+
+def test_a_second_campaign_changes_the_value(calls):
+    calls.campaign(7)
+    assert calls.campaign(7, b"2").result.leader.rev == 2
+    assert calls.store.records[b"e/7"].value == b"2"
+
+
+def test_only_the_leader_proclaims(calls):
+    leader = calls.campaign(7).result.leader
+    assert calls.ask("Proclaim", leader=leader, value=b"2").result.header.revision == 3
+    calls.store.delete(b"e/7")
+    refused = calls.ask("Proclaim", leader=leader, value=b"3")
+    assert refused.refusal == ELECTION_NOT_LEADER
+    assert calls.ask("Resign", leader=leader).result
+    assert calls.ask("Leader", name=b"e").refusal == ELECTION_NO_LEADER
+
+
+@pytest.mark.parametrize("name", ["Proclaim", "Resign"])
+def test_a_request_without_a_leader_is_refused(calls, name):
+    assert calls.ask(name).refusal == ELECTION_NO_KEY
+
+
+def test_an_observer_hears_of_every_leader_and_value(calls):
+    observer = calls.observe()
+    assert not observer.told
+    leader = calls.campaign(7).result.leader
+    calls.clock.advance(0)
+    calls.ask("Proclaim", leader=leader, value=b"2")
+    calls.clock.advance(0)
+    calls.campaign(8, b"3")
+    assert observer.told == [b"1", b"2"]
+    calls.ask("Resign", leader=leader)
+    calls.clock.advance(0)
+    assert observer.told == [b"1", b"2", b"3"]
+    observer.requests.stop()
+    assert not calls.store.watches
+
+
+def test_an_observer_that_does_not_read_holds_no_events(calls):
+    calls.campaign(7)
+    observer = calls.observe()
+    observer.blocked = True
+    for value in (b"2", b"3", b"4"):
+        calls.campaign(7, value)
+        calls.clock.advance(0)
+    assert observer.told == [b"1", b"2"]
+    (watch,) = calls.store.watches
+    assert watch.outlet.blocked, "the store keeps its place"
+    observer.blocked = False
+    observer.requests.resume()
+    calls.clock.advance(0)
+    assert observer.told == [b"1", b"2", b"3", b"4"]
+    observer.requests.stop()
+
+
+def test_observers_share_a_long_value(calls):
+    sent = []
+    for _ in range(2):
+        calls.observe().send = sent.append
+    value = b"x" * 300_000
+    calls.campaign(7, value)
+    calls.clock.advance(0)
+    first, second = [list(each.pieces) for each in sent]
+    assert first[-1] is second[-1]
+    assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
+
+
+def test_an_observation_ends_with_what_it_failed_with(calls, logged_failures):
+    observer = calls.observe()
+    (watch,) = calls.store.watches
+    watch.outlet.end(NO_LEADER)
+    calls.clock.advance(0)
+    assert observer.refusal.text == NO_LEADER.text
+    calls.store.rpcs.clear()
+    observer = calls.observe()
+    assert observer.refusal.status == Status.INTERNAL
+    assert [failure.type for failure in logged_failures] == [KeyError]
+    logged_failures.clear()
+
+
+def test_a_call_that_is_given_up_while_it_joins_asks_no_more(calls):
+    calls.store.slow = True
+    joining = calls.lock(7)
+    assert isinstance(joining.calling, Deferred)
+    joining.calling.cancel()
+    calls.store.turn()
+    assert joining.refusal.status == Status.CANCELLED
+    assert not calls.store.waiting

@@ -1,0 +1,139 @@
+"""Long responses, whose lists share a limited memory, and the permits for it."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.internet.task import Clock
+
+from kvd.frontend.v3 import long_responses
+from kvd.frontend.v3.calls import Caller, LongMessage
+from kvd.frontend.v3.key_responses import list_response
+from kvd.frontend.v3.long_responses import SHORT_MAX, LongResponses
+from kvd.frontend.v3.permits import Permits
+from kvd.net.http.exchange import Client
+from kvd.net.http.slices import SliceQueue
+
+LONG = SHORT_MAX + 1
+
+
+class World:
+    """Responses of one size, of which four have room at one time, two for each client."""
+
+    def __init__(self):
+        self.clock = Clock()
+        self.responses = LongResponses(SliceQueue(self.clock), self.clock)
+        self.begun = []
+        self.made = {}
+
+    def ask(self, name, items=LONG, steps=99):
+        """The first letter of a name is the address."""
+
+        def make():
+            for _ in range(steps):
+                yield
+            return LongMessage(3, iter([b"abc"]))
+
+        def begin():
+            self.begun.append(name)
+            return make()
+
+        answer = self.responses.make(Caller(Client(name[0])), items, begin)
+        answer.addCallback(lambda response: self.made.update({name: response}))
+        return answer
+
+    def run(self):
+        self.clock.pump([0] * 9)
+
+
+@pytest.fixture
+def world(monkeypatch):
+    monkeypatch.setattr(
+        long_responses, "KEPT_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
+    )
+    gc.disable()  # nothing waits for it
+    yield World()
+    gc.enable()
+
+
+def test_a_long_response_waits_until_others_are_sent(world):
+    for name in ("a1", "a2", "a3", "b1"):
+        world.ask(name)
+    world.run()
+    assert world.begun == ["a1", "a2", "b1"]
+    for name in ("a1", "b1"):
+        assert b"".join(world.made[name].pieces) == b"abc"
+    world.run()
+    assert world.begun == ["a1", "a2", "b1", "a3"]
+
+
+@pytest.mark.parametrize("when", ["waiting", "being made", "unsent"])
+def test_a_response_that_is_given_up_leaves_its_room_at_once(world, when):
+    given_up = [world.ask(f"a{number}") for number in range(40)]
+    if when != "waiting":
+        world.clock.advance(0)
+    if when == "unsent":
+        world.run()
+        assert len(world.made) == 2
+    for answer in given_up:
+        answer.addErrback(lambda failure: failure.trap(CancelledError))
+        answer.cancel()
+    world.made.clear()
+    world.run()
+    world.begun.clear()
+    world.ask("a-last")
+    world.run()
+    assert "a-last" in world.made
+
+
+def test_a_response_that_fails_leaves_its_room_at_once(world):
+    def fail_later():
+        yield from [None] * 9
+        raise ZeroDivisionError
+
+    def fail():
+        raise ZeroDivisionError
+
+    failures = []
+    for begin in (fail, fail_later) * 9:
+        answer = world.responses.make(Caller(), LONG, begin)
+        answer.addErrback(failures.append)
+        world.run()
+    assert len(failures) == 18
+
+
+def test_a_short_response_waits_for_nobody(world):
+    world.ask("a1")
+    world.ask("a2")
+    short = world.responses.make(
+        Caller(),
+        SHORT_MAX,
+        lambda: list_response(b"", b"\x12", [b"a"]),
+    )
+    assert short == b"\x12\x01a"
+
+
+def test_a_large_permit_does_not_wait_until_it_is_alone():
+    clock = Clock()
+    permits = Permits(clock, 100)
+    given = []
+    permits.ask("a", 1).addCallback(given.append)
+    permits.ask("b", 1000).addCallback(given.append)
+    assert len(given) == 2
+
+
+def test_a_permit_that_comes_too_late_is_not_lost():
+    clock = Clock()
+    permits = Permits(clock, 1)
+    given = []
+    permits.ask("a", 1).addCallback(given.append)
+    late = permits.ask("a", 1)
+    late.addErrback(lambda failure: failure.trap(CancelledError))
+    given.pop().end()
+    clock.callLater(0, late.cancel)  # its turn has come, and it does not know yet
+    clock.advance(0)
+    permits.ask("a", 1).addCallback(given.append)
+    clock.advance(0)
+    assert given

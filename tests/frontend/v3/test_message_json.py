@@ -1,0 +1,103 @@
+"""Responses as JSON."""
+
+import json
+
+import pytest
+from google.protobuf.json_format import Parse
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.frontend.v3.calls import LongMessage
+from kvd.frontend.v3.message_json import message_json, response_json, response_pieces
+from kvd.store.mvcc import messages as pb
+
+HEADER = pb.ResponseHeader(cluster_id=2**64 - 1, revision=5)
+
+
+def kv(key, value):
+    return pb.KeyValue(
+        key=key, value=value, create_revision=2, mod_revision=3, version=1
+    )
+
+
+@pytest.mark.parametrize(
+    ("message", "text"),
+    [
+        (pb.RangeResponse(), "{}"),
+        (
+            pb.RangeResponse(header=HEADER, kvs=[kv(b"a", b"\xff\xef")], count=1),
+            (
+                '{"header":{"cluster_id":"18446744073709551615","revision":"5"},'
+                '"kvs":[{"key":"YQ==","create_revision":"2","mod_revision":"3",'
+                '"version":"1","value":"/+8="}],"count":"1"}'
+            ),
+        ),
+        (pb.HashKVResponse(hash=7), '{"hash":7}'),
+        (
+            pb.AlarmResponse(alarms=[pb.AlarmMember(memberID=5, alarm=1)]),
+            '{"alarms":[{"memberID":"5","alarm":"NOSPACE"}]}',
+        ),
+        (pb.AlarmMember(alarm=7), '{"alarm":7}'),
+        (
+            pb.TxnResponse(
+                succeeded=True,
+                responses=[pb.ResponseOp(response_put=pb.PutResponse())],
+            ),
+            '{"succeeded":true,"responses":[{"response_put":{}}]}',
+        ),
+        (
+            pb.Member(name='<"\u2028', peerURLs=["a", "b"]),
+            '{"name":"\\u003c\\"\\u2028","peerURLs":["a","b"]}',
+        ),
+    ],
+)
+def test_a_message_is_written_as_etcd_does(message, text):
+    assert message_json(message) == text
+    encoded = message.SerializeToString()
+    assert response_json(type(message), encoded) == text.encode()
+    assert b"".join(response_pieces(type(message), encoded)) == text.encode()
+
+
+@given(
+    sizes=st.lists(
+        st.sampled_from([0, 5, 24_575, 24_576, 24_577, 100_000]), max_size=5
+    ),
+    cuts=st.lists(st.booleans(), min_size=7, max_size=7),
+    count=st.integers(0, 3),
+)
+def test_a_long_message_is_the_same_in_pieces(sizes, cuts, count):
+    records = [kv(b"%d" % at, b"x" * size) for at, size in enumerate(sizes)]
+    fields = [
+        pb.RangeResponse(header=HEADER),
+        *(pb.RangeResponse(kvs=[each]) for each in records),
+        pb.RangeResponse(count=count),
+    ]
+    parts = [b""]
+    for field, cut in zip(fields, cuts, strict=False):
+        parts[-1] += field.SerializeToString()
+        if cut:
+            parts.append(b"")
+    whole = b"".join(parts)
+    written = b"".join(
+        response_pieces(pb.RangeResponse, LongMessage(len(whole), iter(parts)))
+    )
+    assert written == response_json(pb.RangeResponse, whole)
+    message = Parse(written, pb.RangeResponse())
+    assert message == pb.RangeResponse.FromString(whole)
+
+
+def test_no_piece_is_long():
+    inner = pb.RangeResponse(kvs=[kv(b"a", b"x" * 200_000), kv(b"b", b"")])
+    response = pb.TxnResponse(responses=[pb.ResponseOp(response_range=inner)] * 2)
+    pieces = list(response_pieces(pb.TxnResponse, response.SerializeToString()))
+    assert max(map(len, pieces)) < 70_000
+    assert json.loads(b"".join(pieces))["responses"][1]["response_range"]["kvs"][1] == {
+        "key": "Yg==",
+        "create_revision": "2",
+        "mod_revision": "3",
+        "version": "1",
+    }
+    text = pb.AuthenticateResponse(token="\x00" * 100_000)
+    pieces = list(response_pieces(pb.AuthenticateResponse, text.SerializeToString()))
+    assert max(map(len, pieces)) < 70_000
+    assert json.loads(b"".join(pieces))["token"] == "\x00" * 100_000

@@ -1,0 +1,52 @@
+"""The Migration service, through the gateway and all its checks."""
+
+import pytest
+
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.importing import BAD_REVISIONS
+from tests.frontend.v3.test_audit import Audited, base64, put
+
+
+@pytest.fixture
+def member(tmp_path):
+    return Audited(tmp_path)
+
+
+def import_key(member, **fields):
+    kv = put("a", create_revision=5, mod_revision=2**60 + 1, version=2) | fields
+    return member.ask("kvd/import", {"kvs": [kv]})
+
+
+def test_an_import_is_applied_and_audited_without_its_values(member):
+    assert import_key(member)["header"]["revision"] == str(2**60 + 1)
+    (line,) = member.lines.take()
+    assert line["what"] == "kvdpb.Migration/ImportKeys"
+    assert (line["keys"], line["revision"], line["result"]) == (["a"], 2**60 + 1, "ok")
+    assert "secret" not in member.lines.text
+
+
+def test_an_invalid_import_is_rejected(member):
+    assert import_key(member, version=0)["message"] == BAD_REVISIONS.text
+
+
+def test_an_import_counts_against_the_quota(member):
+    member.api.quota.bytes_max = 2000
+    for _ in range(10):  # neither reservations nor replaced values add up
+        assert "header" in import_key(member)
+    response = import_key(member, value=base64("x" * 2000))
+    assert response["message"] == refusals.NO_SPACE.text
+
+
+def test_a_user_who_may_write_all_keys_may_not_import(member):
+    everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
+    member.ask("auth/role/add", {"name": "ann"})
+    member.ask("auth/role/grant", {"name": "ann", "perm": everything})
+    for user in ("root", "ann"):
+        member.ask("auth/user/add", {"name": user, "password": f"{user}'s"})
+        member.ask("auth/user/grant", {"user": user, "role": user})
+    member.ask("auth/enable", {})
+    member.become("ann")
+    assert "header" in member.ask("kv/put", put("a"))
+    assert import_key(member)["message"] == refusals.PERMISSION_DENIED.text
+    member.become("root")
+    assert "header" in import_key(member)

@@ -1,0 +1,179 @@
+"""A slow or waiting read does not keep a compaction from freeing memory."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+
+from kvd.frontend.v3 import long_responses
+from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.maintenance import Maintenance
+from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
+from kvd.frontend.v3.quota import Quota
+from kvd.store.bbolt.saving import database_of
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Status
+from tests.frontend.v3.asked import Asked
+
+QUOTA_BYTES = 10 << 20
+EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
+READ = pb.RequestOp(request_range=EVERYTHING)
+WRITE = pb.RequestOp(request_put=pb.PutRequest(key=b"written"))
+
+
+class Store(Asked):
+    """A KV service in which every range over an interval needs the only permit."""
+
+    def __init__(self):
+        super().__init__(quota_backend_bytes=QUOTA_BYTES)
+        service = Keys(self.context, Quota(self.context), self.authorization)
+        self.rpcs = service_rpcs("etcdserverpb.KV", service)
+        for key in (b"a", b"b"):
+            self.ask("Put", pb.PutRequest(key=key))
+
+    def take_permit(self):
+        return self.context.responses._permits.ask("", 1).result
+
+    def overwrite_and_compact(self, megabytes):
+        for _ in range(megabytes + 1):
+            self.apply(put=pb.PutRequest(key=b"a", value=bytes(1 << 20)))
+        self.apply(compaction=pb.CompactionRequest(revision=self.v3.revision))
+
+    def apply(self, **request):
+        self.v3.apply(
+            index=1, time_ns=0, body=pb.Request(**request).SerializeToString()
+        )
+
+    def history_bytes(self):
+        """The size of the history once everything that can be freed is freed."""
+        while self.v3.publish() or self.v3.has_garbage:
+            self.v3.forget(100)
+        return self.v3.size - self.v3.live_size
+
+
+@pytest.fixture
+def store(monkeypatch):
+    monkeypatch.setattr(long_responses, "KEPT_BYTES_MAX", 1)
+    monkeypatch.setattr(long_responses, "SHORT_MAX", 1)
+    gc.disable()  # the revision must be released without a garbage collection
+    yield Store()
+    gc.enable()
+
+
+def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
+    _permit = store.take_permit()
+    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    store.overwrite_and_compact(5)
+    assert store.history_bytes() > 4 << 20
+    store.clock.advance(CHECK_SECONDS)
+    assert outcome == [refusals.COMPACTED]
+    assert store.history_bytes() == 0
+    assert not store.clock.getDelayedCalls()
+
+
+def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
+    _permit = store.take_permit()
+    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    store.clock.pump([GRACE_SECONDS] * 3)  # nothing is compacted yet
+    store.overwrite_and_compact(1)
+    store.clock.pump([CHECK_SECONDS, GRACE_SECONDS - 1])
+    assert not outcome
+    store.clock.advance(1)
+    assert outcome == [refusals.COMPACTED]
+    assert store.history_bytes() == 0
+
+
+def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
+    permit = store.take_permit()
+    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    store.overwrite_and_compact(1)
+    store.clock.advance(CHECK_SECONDS)
+    store.history_bytes()
+    permit.end()
+    store.clock.advance(0)
+    assert [kv.value for kv in outcome[0].responses[0].response_range.kvs] == [b"", b""]
+    assert not store.clock.getDelayedCalls()
+
+
+def test_an_aborted_transaction_that_wrote_says_that_it_was_applied(store):
+    _permit = store.take_permit()
+    outcome = store.begin("Txn", pb.TxnRequest(success=[WRITE, READ]))
+    store.member.turn()
+    store.overwrite_and_compact(5)
+    store.clock.advance(CHECK_SECONDS)
+    assert outcome[0].status == Status.UNKNOWN
+    assert "was applied at revision 4" in outcome[0].text
+    assert store.history_bytes() == 0
+
+
+class Outlet:
+    blocked = False
+
+    def __init__(self, outcome):
+        self.end = outcome.append
+
+
+@pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
+def test_a_read_behind_a_long_queue_of_slices_is_aborted(store, method):
+    queued = []
+    store.slices.later = queued.append
+    store.slices.has_time = lambda _size: False
+    request = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True, revision=3)
+    if method == "RangeStream":
+        outcome = []
+        rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
+        rpc.open(Caller(), Outlet(outcome)).received(request)
+    else:
+        txn = pb.TxnRequest(success=[READ])
+        outcome = store.begin(method, txn if method == "Txn" else request)
+    store.overwrite_and_compact(5)
+    assert store.history_bytes() > 4 << 20
+    store.clock.advance(CHECK_SECONDS)
+    assert outcome == [refusals.COMPACTED]
+    queued.pop()()
+    assert store.history_bytes() == 0
+
+
+@pytest.mark.parametrize("method", ["Range", "RangeStream"])
+def test_a_range_that_waits_for_a_permit_pins_nothing_and_is_not_aborted(store, method):
+    store.overwrite_and_compact(0)  # a large value, so that the response is long
+    permit = store.take_permit()
+    if method == "RangeStream":
+        outcome = []
+        rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
+        outlet = Outlet(outcome)
+        outlet.blocked = True
+        rpc.open(Caller(), outlet).received(EVERYTHING)
+    else:
+        outcome = store.begin(method, EVERYTHING)
+    store.overwrite_and_compact(1)
+    assert store.history_bytes() == 0
+    store.clock.pump([CHECK_SECONDS, 2 * GRACE_SECONDS])
+    assert not outcome
+    if method == "Range":
+        permit.end()
+        store.clock.advance(0)
+        assert outcome[0].header.revision == store.v3.revision
+
+
+def test_an_unread_snapshot_is_aborted_only_when_it_threatens_the_quota(store):
+    outcome = []
+    outlet = Outlet(outcome)
+    outlet.blocked = True
+    maintenance = Maintenance(
+        store.context, lambda: database_of(store.v3, ClusterMachine(), index=1, term=1)
+    )
+    maintenance.snapshot(Caller(), outlet).received(pb.SnapshotRequest())
+    store.overwrite_and_compact(1)
+    store.clock.pump([0, CHECK_SECONDS, 10 * GRACE_SECONDS])
+    assert not outcome
+    store.overwrite_and_compact(4)
+    assert store.history_bytes() > 4 << 20
+    store.clock.advance(CHECK_SECONDS)
+    assert [error.status for error in outcome] == [Status.RESOURCE_EXHAUSTED]
+    assert store.history_bytes() == 0
+    assert not store.clock.getDelayedCalls()

@@ -1,0 +1,175 @@
+"""The quota of the v3 store, and its alarm."""
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, untaken_bytes_max
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.leases import LEASE_BYTES
+from kvd.store.mvcc.machine import V3
+from tests.frontend.v3.asked import Asked
+
+PUT = pb.PutRequest(key=b"a", value=b"v" * 1000)
+
+
+def asked_with(quota_bytes):
+    asked = Asked(quota_backend_bytes=quota_bytes)
+    quota = Quota(asked.context)
+    asked.rpcs = service_rpcs(
+        "etcdserverpb.KV", Keys(asked.context, quota, asked.authorization)
+    )
+    asked.check_lease = quota.check_lease
+    return asked
+
+
+def refused(asked, method, request):
+    try:
+        return asked.ask(method, request)
+    except refusals.Refused as error:
+        return error.refusal
+
+
+def test_the_alarm_is_raised_whoever_may_write():
+    asked = asked_with(100)
+    assert refused(asked, "Put", PUT) == refusals.NO_SPACE
+    ((_, _, body),) = asked.member.proposals
+    assert pb.Request.FromString(body).requester.is_member
+
+
+def test_a_store_that_is_full_takes_no_puts_until_the_alarm_is_disarmed():
+    asked = asked_with(3000)
+    while (answer := refused(asked, "Put", PUT)) != refusals.NO_SPACE:
+        assert isinstance(answer, pb.PutResponse)
+    asked.member.turn()
+    alarm = (asked.member.member_id, 1)
+    assert asked.v3.alarms == [alarm], "raised once, through the log"
+    size = asked.v3.size
+    assert size < 3000
+    txn = pb.TxnRequest(success=[pb.RequestOp(request_put=PUT)])
+    grant = pb.LeaseGrantRequest(TTL=60)
+    for method, request in (("Put", PUT), ("Txn", txn)):
+        assert refused(asked, method, request) == refusals.NO_SPACE
+    # What makes room goes on.
+    assert refused(asked, "DeleteRange", pb.DeleteRangeRequest(key=b"a")).deleted == 1
+    asked.v3.publish()
+    compaction = pb.CompactionRequest(revision=asked.v3.revision, physical=True)
+    refused(asked, "Compact", compaction)
+    assert asked.v3.size < size
+    assert refused(asked, "Put", pb.PutRequest(key=b"b")) == refusals.NO_SPACE
+    disarm = pb.AlarmRequest(action=2, memberID=alarm[0], alarm=alarm[1])
+    asked.member.propose("v3", pb.Request(alarm=disarm).SerializeToString())
+    asked.member.turn()
+    assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
+    assert grant.TTL == 60
+
+
+def change(asked, **request):
+    asked.member.propose("v3", pb.Request(**request).SerializeToString())
+    asked.member.turn()
+
+
+def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
+    """Any user may grant them, also for 285 years, and one who may write nothing."""
+    quota = 100_000
+    asked = asked_with(quota)
+    size, live_size = asked.v3.size, asked.v3.live_size
+    granted = 0
+    with pytest.raises(refusals.Refused, match="space exceeded"):
+        while True:
+            asked.check_lease()
+            granted += 1
+            change(asked, lease_grant=pb.LeaseGrantRequest(ID=granted, TTL=1 << 33))
+    assert granted == quota // 4 // LEASE_BYTES
+    taken = granted * LEASE_BYTES
+    assert (asked.v3.size, asked.v3.live_size) == (size + taken, live_size + taken)
+    assert asked.v3.alarms == []
+    assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
+    change(asked, lease_revoke=pb.LeaseRevokeRequest(ID=7))
+    asked.check_lease()
+
+
+def test_a_lease_finds_no_room_where_keys_have_taken_it():
+    asked = asked_with(3000)
+    while refused(asked, "Put", pb.PutRequest(key=b"a")) != refusals.NO_SPACE:
+        pass
+    with pytest.raises(refusals.Refused, match="space exceeded"):
+        asked.check_lease()
+
+
+@pytest.mark.parametrize("quota_bytes", [0, -1])
+def test_the_default_is_large_and_a_negative_quota_is_none(quota_bytes):
+    asked = asked_with(quota_bytes)
+    assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
+
+
+def test_t37_a_transaction_costs_its_dearer_branch_with_what_is_nested_in_it():
+    put = pb.RequestOp(request_put=PUT)
+    nested = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put, put]))
+    txn = pb.TxnRequest(success=[put], failure=[nested, put])
+    store = V3()
+    assert txn_cost(txn, store) == 3 * put_cost(PUT, store) == 3 * (256 + 1001)
+    assert txn_cost(pb.TxnRequest(), store) == 0
+
+
+def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
+    asked = asked_with(3000)
+    put = asked.rpcs["/etcdserverpb.KV/Put"].answer
+    for _ in range(2):
+        answer = put(Caller(), PUT).deferred()
+        answer.addErrback(lambda failure: failure.trap(CancelledError))
+        answer.cancel()
+    with pytest.raises(refusals.Refused, match="space exceeded"):
+        put(Caller(), PUT)
+    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
+
+
+@pytest.mark.parametrize("method", ["Put", "Txn"])
+def test_puts_that_leave_a_long_value_do_not_pass_the_quota_together(method):
+    """Each of them has the value stored once more, and is 20 bytes long."""
+    asked = asked_with(100_000)
+    asked.begin("Put", pb.PutRequest(key=b"a", value=bytes(10_000)))
+    request = pb.PutRequest(key=b"a", ignore_value=True)
+    if method == "Txn":
+        inner = pb.TxnRequest(success=[pb.RequestOp(request_put=request)])
+        request = pb.TxnRequest(success=[pb.RequestOp(request_txn=inner)])
+    answers = [asked.begin(method, request) for _ in range(20)]
+    for _ in range(50):
+        asked.member.turn()
+        asked.clock.advance(0)
+    assert 80_000 < asked.v3.size < 100_000
+    assert [refusals.NO_SPACE] in answers
+    assert all(answers)
+
+
+def test_puts_that_wait_for_each_other_do_not_add_up_their_times():
+    """Without a majority none is answered: the last one hears of it when the first one does."""
+    asked = asked_with(100_000)
+    asked.ask("Put", PUT)
+    request = pb.PutRequest(key=b"a", ignore_value=True)
+    answers = [asked.begin("Put", request) for _ in range(3)]
+    asked.clock.advance(8.9)
+    assert answers == [[], [], []]
+    asked.clock.advance(0.1)
+    assert answers == [[], [refusals.TIMEOUT], [refusals.TIMEOUT]]
+
+
+def test_what_is_under_way_is_refused_its_room_but_raises_no_alarm():
+    asked = asked_with(3000)
+    answers = [asked.begin("Put", PUT) for _ in range(30)]
+    assert [refusals.NO_SPACE] in answers
+    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    asked.member.turn()
+    assert asked.v3.alarms == []
+    assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
+
+
+@pytest.mark.parametrize(
+    ("quota", "most"), [(0, 128 << 20), (-1, 128 << 20), (80_000, 10_000)]
+)
+def test_slow_watchers_do_not_fill_a_small_quota(quota, most):
+    assert untaken_bytes_max(quota) == most

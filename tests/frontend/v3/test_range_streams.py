@@ -1,0 +1,126 @@
+"""Ranges in chunks: the method RangeStream."""
+
+import pytest
+
+from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.quota import Quota
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refused
+from tests.frontend.v3.asked import Asked
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+class Outlet:
+    def __init__(self):
+        self.blocked = False
+        self.chunks, self.ends = [], []
+
+    def send(self, response):
+        self.chunks.append(pb.RangeStreamResponse.FromString(response).range_response)
+
+    def end(self, refusal=None):
+        self.ends.append(refusal)
+
+
+@pytest.fixture
+def asked():
+    asked = Asked(max_request_bytes=4000)
+    service = Keys(asked.context, Quota(asked.context), asked.authorization)
+    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
+    for number in range(100):
+        asked.ask("Put", pb.PutRequest(key=b"%03d" % number, value=b"v" * 100))
+    return asked
+
+
+def stream(asked, outlet, **request):
+    call = asked.rpcs["/etcdserverpb.KV/RangeStream"].open(Caller(), outlet)
+    call.received(pb.RangeRequest(**EVERYTHING, **request))
+    call.half_closed()
+    return call
+
+
+def run(asked):
+    for _ in range(50):
+        asked.member.turn()
+        asked.clock.advance(0)
+
+
+def merged(chunks):
+    whole = pb.RangeResponse()
+    for chunk in chunks:
+        whole.MergeFromString(chunk.SerializeToString())
+    return whole
+
+
+@pytest.mark.parametrize("request_", [{}, {"limit": 30}, {"keys_only": True}])
+def test_all_chunks_together_are_the_answer_of_a_range(asked, request_):
+    outlet = Outlet()
+    stream(asked, outlet, **request_)
+    run(asked)
+    assert outlet.ends == [None]
+    assert merged(outlet.chunks) == asked.ask(
+        "Range", pb.RangeRequest(**EVERYTHING, **request_)
+    )
+    assert len(outlet.chunks[0].kvs) == 10
+    for chunk in outlet.chunks[:-1]:
+        assert not (chunk.HasField("header") or chunk.count or chunk.more)
+    assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
+
+
+def test_long_values_behind_many_short_ones_come_in_chunks_of_their_own(asked):
+    for number in range(20):
+        asked.ask("Put", pb.PutRequest(key=b"z%02d" % number, value=b"v" * 3000))
+    outlet = Outlet()
+    stream(asked, outlet)
+    run(asked)
+    assert len(merged(outlet.chunks).kvs) == 120
+    assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
+
+
+def test_the_chunks_show_one_revision_whatever_is_written_meanwhile(asked):
+    outlet = Outlet()
+    call = stream(asked, outlet)
+    asked.member.turn()
+    asked.clock.advance(0)
+    outlet.blocked = True
+    run(asked)
+    sent = len(outlet.chunks)
+    asked.ask("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
+    asked.ask("Compact", pb.CompactionRequest(revision=102, physical=True))
+    run(asked)
+    assert len(outlet.chunks) == sent, "the client takes nothing"
+    outlet.blocked = False
+    call.resume()
+    run(asked)
+    assert len(merged(outlet.chunks).kvs) == merged(outlet.chunks).count == 100
+
+
+@pytest.mark.parametrize(
+    ("request_", "refusal"),
+    [
+        ({"sort_target": pb.RangeRequest.MOD}, refusals.STREAM_SORT),
+        ({"sort_order": pb.RangeRequest.DESCEND}, refusals.STREAM_SORT),
+        ({"min_mod_revision": 5}, refusals.STREAM_FILTER),
+    ],
+)
+def test_what_cannot_be_streamed_is_refused(asked, request_, refusal):
+    with pytest.raises(Refused) as refused:
+        stream(asked, Outlet(), **request_)
+    assert refused.value.refusal == refusal
+
+
+def test_a_revision_that_is_yet_to_come_ends_the_call(asked):
+    outlet = Outlet()
+    stream(asked, outlet, revision=1000)
+    run(asked)
+    assert (outlet.chunks, outlet.ends) == ([], [refusals.FUTURE_REV])
+
+
+def test_a_cancelled_call_sends_nothing_more(asked):
+    outlet = Outlet()
+    stream(asked, outlet).stop()
+    run(asked)
+    assert (outlet.chunks, outlet.ends) == ([], [])

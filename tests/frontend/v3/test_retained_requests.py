@@ -1,0 +1,123 @@
+"""A call that stays open does not retain the padding of its request."""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.v3.calls import Caller
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.records import varint
+from tests.frontend.grpc.calls import OBSERVE, WATCH, GrpcClient, framed
+from tests.frontend.v3.test_audit import Audited
+
+PADDING_BYTES = 100_000
+LOCK = "/v3lockpb.Lock/Lock"
+CAMPAIGN = "/v3electionpb.Election/Campaign"
+RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+
+
+def field(number, content):
+    return varint(number << 3 | 2) + varint(len(content)) + content
+
+
+@pytest.fixture
+def member(tmp_path):
+    return Audited(tmp_path)
+
+
+def retained_bytes(action):
+    """Python memory that kvd has allocated during an action and still holds."""
+    tracemalloc.start()
+    try:
+        kept = action()
+        gc.collect()
+        snapshot = tracemalloc.take_snapshot()
+    finally:
+        tracemalloc.stop()
+    del kept
+    traces = snapshot.filter_traces([tracemalloc.Filter(True, "*/kvd/*")]).traces
+    return sum(trace.size for trace in traces)
+
+
+def test_a_watcher_keeps_no_reference_to_its_request(member):
+    class Outlet:
+        blocked = False
+
+        def send(self, response): ...
+
+    stream = member.api.watches.watch(Caller(), Outlet())
+    stream.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    (watcher,) = stream._watchers.values()
+    assert not any(isinstance(value, pb.Message) for value in vars(watcher).values())
+
+
+@pytest.mark.parametrize("path", [WATCH, OBSERVE, LOCK, CAMPAIGN, RANGE_STREAM])
+def test_the_parser_drops_unknown_fields_for_long_lived_calls(path):
+    method = pb.METHODS[path]
+    known = field(1, field(1, b"key"))
+    request = RequestParser(method).parse(known + field(100, bytes(PADDING_BYTES)))
+    assert request.SerializeToString() == known
+
+
+def test_the_parser_frees_overwritten_fields_for_long_lived_calls():
+    """Protobuf's memory is invisible to tracemalloc, so this reads the process size."""
+
+    def resident_bytes():
+        pages = int(Path("/proc/self/statm").read_text().split()[1])
+        return pages * os.sysconf("SC_PAGE_SIZE")
+
+    parser = RequestParser(pb.METHODS[LOCK])
+    body = field(1, b"x" * (1 << 20)) + field(1, b"name")
+    before = resident_bytes()
+    requests = [parser.parse(body) for _ in range(200)]
+    assert requests[-1].name == b"name"
+    assert resident_bytes() - before < 20 << 20
+
+
+@pytest.mark.parametrize("path", [WATCH, OBSERVE])
+def test_an_idle_grpc_stream_keeps_no_buffer(member, path):
+    client = GrpcClient(member.port)
+    body = field(1, field(1, b"key")) + field(100, bytes(PADDING_BYTES))
+
+    def open_stream():
+        stream_id = client.open(path)
+        client.send(stream_id, framed(body))
+        client.settle()
+        assert not client.answers[stream_id].ended
+
+    open_stream()
+    assert retained_bytes(open_stream) < PADDING_BYTES / 3
+
+
+@pytest.mark.parametrize("http2", [False, True])
+@pytest.mark.parametrize(
+    ("path", "request_"),
+    [
+        ("/v3/watch", {"create_request": {"key": "YQ=="}}),
+        ("/v3/election/observe", {"name": "YQ=="}),
+        ("/v3/lock/lock", {"name": "YQ=="}),
+    ],
+)
+def test_an_idle_gateway_call_keeps_no_body(member, path, request_, http2):
+    body = json.dumps(request_ | {"padding": "x" * PADDING_BYTES}).encode()
+
+    def call():
+        if http2:
+            client = GrpcClient(member.port)
+            head = [(":method", "POST"), (":scheme", "http"), (":authority", "kvd")]
+            client.send(client.begin([*head, (":path", path)]), body, last=True)
+        else:
+            head = f"POST {path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n"
+            client = member.port.connect().send(head.encode() + b"\r\n" + body)
+        member.port.settle()
+        return client
+
+    call()  # takes the lock, so that the next call waits
+    assert retained_bytes(call) < PADDING_BYTES / 2

@@ -1,0 +1,168 @@
+"""Signed tokens of the v3 API."""
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from twisted.internet.defer import Deferred
+
+from kvd.config import TokenSigning
+from kvd.errors import ConfigError
+from kvd.frontend.v3.signed_tokens import SignedTokens
+from kvd.store.mvcc.accounts import Principal
+from kvd.store.mvcc.refusals import Refused
+
+NOW = 1_700_000_000
+ANN = Principal("ann", 7)
+
+
+def write_keys(folder, key):
+    """Files with a private key, and with its public part."""
+    private, public = folder / "private.pem", folder / "public.pem"
+    private.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+    )
+    public.write_bytes(
+        key.public_key().public_bytes(
+            serialization.Encoding.PEM,
+            serialization.PublicFormat.SubjectPublicKeyInfo,
+        )
+    )
+    return str(private), str(public)
+
+
+@pytest.fixture(scope="module")
+def keys(tmp_path_factory):
+    made = {
+        "RS": rsa.generate_private_key(65537, 2048),
+        "ES256": ec.generate_private_key(ec.SECP256R1()),
+        "ES384": ec.generate_private_key(ec.SECP384R1()),
+        "ES512": ec.generate_private_key(ec.SECP521R1()),
+        "EdDSA": ed25519.Ed25519PrivateKey.generate(),
+    }
+    files = {
+        name: write_keys(tmp_path_factory.mktemp(name), key)
+        for name, key in made.items()
+    }
+    secret = tmp_path_factory.mktemp("secret") / "secret"
+    secret.write_bytes(b"a secret that is long enough for all of them" * 2)
+    for bits in (256, 384, 512):
+        files[f"RS{bits}"] = files[f"PS{bits}"] = files["RS"]
+        files[f"HS{bits}"] = (str(secret), "")
+    return files
+
+
+class Clock:
+    seconds = NOW
+
+    def wall_time_ns(self):
+        return self.seconds * 10**9
+
+
+def made(method, private="", public=""):
+    clock = Clock()
+    signing = TokenSigning(method, public, private, 300)
+    return clock, SignedTokens(signing, wall_time_ns=clock.wall_time_ns)
+
+
+def issue(tokens, principal=ANN):
+    issued = []
+    Deferred.fromCoroutine(tokens.issue(principal)).addCallback(issued.append)
+    return issued[0]
+
+
+METHODS = [
+    f"{kind}{bits}" for kind in ("RS", "PS", "ES", "HS") for bits in (256, 384, 512)
+]
+
+
+@pytest.mark.parametrize("method", [*METHODS, "EdDSA"])
+def test_members_with_the_keys_know_each_others_tokens(keys, method):
+    private, public = keys[method]
+    clock, issuer = made(method, private)
+    token = issue(issuer)
+    _, other = made(method, "" if public else private, public)
+    assert issuer.find(token) == other.find(token) == ANN
+    assert issuer.find(token[:-9] + "AAAAAAAAA") is None
+    clock.seconds += 299
+    assert issuer.find(token)
+    clock.seconds += 1
+    assert issuer.find(token) is None
+
+
+def test_who_can_only_check_issues_none(keys):
+    _, tokens = made("RS256", public=keys["RS"][1])
+    outcome = []
+    Deferred.fromCoroutine(tokens.issue(ANN)).addErrback(
+        lambda failure: outcome.append(failure.check(Refused))
+    )
+    assert outcome == [Refused]
+
+
+@pytest.mark.parametrize(
+    "claims",
+    [
+        {"revision": 7, "exp": NOW + 9},
+        {"username": "ann", "exp": NOW + 9},
+        {"username": "ann", "revision": 7},
+        {"username": 5, "revision": 7, "exp": NOW + 9},
+        {"username": "ann", "revision": "7", "exp": NOW + 9},
+        {"username": "ann", "revision": 7, "exp": "later"},
+        {"username": "ann", "revision": -1, "exp": NOW + 9},
+        {"username": "ann", "revision": 1e30, "exp": NOW + 9},
+        {"username": "ann", "revision": float("inf"), "exp": NOW + 9},
+    ],
+)
+def test_t32_a_signed_token_without_its_claims_is_none(keys, claims):
+    private = keys["RS"][0]
+    _, tokens = made("RS256", private)
+    with open(private) as file:
+        key = file.read()
+    complete = {
+        "username": "ann",
+        "revision": 7.0,
+        "exp": NOW + 9,
+        "aud": "x",
+        "sub": 5,
+    }
+    assert tokens.find(jwt.encode(complete, key, "RS256")) == ANN
+    assert tokens.find(jwt.encode(claims, key, "RS256")) is None
+
+
+def test_a_token_of_another_method_is_none(keys):
+    private, _ = keys["RS"]
+    _, tokens = made("RS256", private)
+    _, other = made("RS512", private)
+    assert tokens.find(issue(other)) is None
+    assert tokens.find(jwt.encode({"username": "ann"}, None, "none")) is None
+    assert tokens.find("") is None
+
+
+def test_a_key_that_cannot_be_read_is_named(tmp_path):
+    with pytest.raises(ConfigError, match=r"auth-token: .*none: No such file"):
+        made("RS256", str(tmp_path / "none"))
+    other = tmp_path / "other"
+    other.write_text("no key")
+    with pytest.raises(
+        ConfigError, match=r"auth-token: .*other contains no PEM key for RS256"
+    ):
+        made("RS256", str(other))
+
+
+def test_keys_that_do_not_fit_together_are_found_at_the_start(keys, tmp_path):
+    private, public = keys["RS256"]
+    elliptic, _ = keys["ES256"]
+    _, foreign = write_keys(tmp_path, ec.generate_private_key(ec.SECP256R1()))
+    for method, signing, checking, problem in (
+        ("RS256", public, "", "public.pem contains no PEM private key for RS256"),
+        ("RS256", elliptic, "", "private.pem contains no PEM key for RS256"),
+        ("ES256", elliptic, foreign, "no PEM public key that matches"),
+    ):
+        with pytest.raises(ConfigError, match=problem):
+            made(method, signing, checking)
+    _, tokens = made("RS256", private, private)
+    assert tokens.find(issue(tokens)) == ANN, "a private key has a public part"

@@ -1,0 +1,256 @@
+"""Copies of the store for etcd's tools."""
+
+import hashlib
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.frontend.v3 import maintenance, snapshot_stream
+from kvd.frontend.v3.calls import Caller
+from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
+from kvd.frontend.v3.maintenance import Maintenance
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.bbolt.bolt_file import BoltFile
+from kvd.store.bbolt.saving import database_of
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.refusals import Refused
+from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.bolt_reader import PAGE, BoltReader
+
+SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+names = st.binary(min_size=1, max_size=9)
+
+
+def steps(items, size=7):
+    """Items as the writer wants them: in their order, some in each step."""
+    ordered = sorted(items.items())
+    return lambda: (
+        ordered[at : at + size] for at in range(0, len(ordered) + size, size)
+    )
+
+
+def written(buckets):
+    file = BoltFile({name: steps(items) for name, items in buckets.items()})
+    for _ in file.measure():
+        pass
+    data = b"".join(file.pages())
+    assert len(data) == file.size
+    return data
+
+
+@settings(max_examples=50)
+@given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
+def test_a_file_has_its_buckets(buckets):
+    assert BoltReader(written(buckets)).buckets == buckets
+
+
+@pytest.mark.parametrize("count", [0, 1, 300, 40_000])
+def test_any_number_of_items_is_found(count):
+    bucket = {b"%017d" % number: b"v" for number in range(count)}
+    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+
+
+@pytest.mark.parametrize("size", [PAGE - 36, PAGE - 35, PAGE - 34, 3 * PAGE, 1 << 20])
+def test_a_long_value_takes_several_pages(size):
+    bucket = {b"a": b"1", b"b": b"x" * size, b"c": b"3"}
+    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+
+
+def test_long_names_are_found():
+    bucket = {b"%d" % number * 3000: b"" for number in range(1, 9)}
+    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+
+
+# -- the method -------------------------------------------------------------------------------
+
+
+class Outlet:
+    """:ivar room: so many responses are taken until the client reads again."""
+
+    def __init__(self, room=1 << 30):
+        self.room = room
+        self.responses, self.ended = [], []
+
+    @property
+    def blocked(self):
+        return len(self.responses) >= self.room
+
+    def send(self, response):
+        self.responses.append(pb.SnapshotResponse.FromString(response))
+
+    def end(self, refusal=None):
+        self.ended.append(refusal)
+
+
+@pytest.fixture
+def asked():
+    asked = Asked()
+    cluster = ClusterMachine()
+    founder = encode_record(MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",)))
+    cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, founder))
+    asked.rpcs = coroutine_rpcs(
+        "etcdserverpb.Maintenance",
+        Maintenance(
+            asked.context, lambda: database_of(asked.v3, cluster, index=7, term=2)
+        ),
+    )
+    return asked
+
+
+def apply(asked, **request):
+    body = pb.Request(**request).SerializeToString()
+    value = asked.v3.apply(index=1, time_ns=0, body=body)
+    assert not isinstance(value, refusals.Refusal)
+
+
+def put(asked, key, value=b"", lease=0):
+    apply(asked, put=pb.PutRequest(key=key, value=value, lease=lease))
+
+
+def begin(asked, outlet=None):
+    outlet = outlet or Outlet()
+    call = asked.rpcs[SNAPSHOT].open(Caller(), outlet)
+    call.received(pb.SnapshotRequest())
+    call.half_closed()
+    return outlet, call
+
+
+def finish(asked, outlet):
+    for _ in range(10_000):
+        if outlet.ended:
+            break
+        asked.clock.advance(0)
+    *blobs, last = outlet.responses
+    assert outlet.ended == [None]
+    data = b"".join(each.blob for each in blobs)
+    left = len(data)
+    for each in blobs:
+        left -= len(each.blob)
+        assert each.remaining_bytes == left
+    assert (last.remaining_bytes, last.blob) == (0, hashlib.sha256(data).digest())
+    return BoltReader(data).buckets
+
+
+def test_a_copy_has_all_that_etcd_would_have(asked):
+    apply(asked, lease_grant=pb.LeaseGrantRequest(ID=-7, TTL=60))
+    apply(asked, lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
+    put(asked, b"a", b"1", lease=7)
+    put(asked, b"b", b"1")
+    apply(asked, user_add=pb.AuthUserAddRequest(name="nop"))
+    apply(asked, role_add=pb.AuthRoleAddRequest(name="web"))
+    permission = pb.Permission(key=b"a", permType=2)
+    grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
+    apply(asked, role_grant_permission=grant)
+    alarm = pb.AlarmRequest(action="ACTIVATE", memberID=5, alarm="NOSPACE")
+    apply(asked, alarm=alarm)
+    outlet, _ = begin(asked)
+    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))  # too late
+    found = finish(asked, outlet)
+    records = [pb.KeyValue.FromString(each) for each in found[b"key"].values()]
+    assert [(kv.key, kv.mod_revision, kv.lease) for kv in records] == [
+        (b"a", 2, 7),
+        (b"b", 3, 0),
+    ]
+    assert [name.hex() for name in found[b"lease"]] == [
+        "0000000000000007",
+        "fffffffffffffff9",
+    ]
+    (user,) = found[b"authUsers"].values()
+    assert pb.User.FromString(user).options.no_password
+    (role,) = found[b"authRoles"].values()
+    assert list(pb.Role.FromString(role).keyPermission) == [permission]
+    assert found[b"auth"] == {
+        b"authEnabled": b"\0",
+        b"authRevision": (4).to_bytes(8, "big"),
+    }
+    (alarm,) = found[b"alarm"]
+    assert pb.AlarmMember.FromString(alarm).memberID == 5
+    assert b'"peerURLs": ["http://a:1"]' in found[b"members"][b"a1"]
+    assert found[b"meta"][b"consistent_index"] == (7).to_bytes(8, "big")
+
+
+def test_what_was_compacted_is_not_in_it(asked):
+    for value in (b"1", b"2", b"3"):
+        put(asked, b"a", value)
+        put(asked, b"b", value)
+    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))
+    put(asked, b"c")
+    apply(asked, compaction=pb.CompactionRequest(revision=5))
+    for forgotten in (0, 3, 100):
+        asked.v3.forget(forgotten)
+        found = finish(asked, begin(asked)[0])
+        assert [int(name[:8].hex(), 16) for name in found[b"key"]] == [4, 5, 6, 7, 8, 9]
+        assert [name for name in found[b"key"] if name.endswith(b"t")] == [
+            (8).to_bytes(8, "big") + b"_" + bytes(8) + b"t"
+        ]
+
+
+def test_it_is_sent_as_fast_as_the_client_takes_it(asked):
+    for number in range(100):
+        put(asked, b"%d" % number, b"x" * 10_000)
+    outlet, call = begin(asked, Outlet(room=3))
+    asked.clock.pump([0] * 1000)
+    assert 3 <= len(outlet.responses) < 40, "no more than one step makes"
+    outlet.room = 1 << 30
+    call.resume()
+    assert len(finish(asked, outlet)[b"key"]) == 100
+
+
+def test_copies_at_one_time_are_limited(asked):
+    for _ in range(9):  # who asks for nothing takes no place
+        asked.rpcs[SNAPSHOT].open(Caller(), Outlet())
+    calls = [begin(asked)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
+    with pytest.raises(Refused) as refused:
+        begin(asked)
+    assert refused.value.refusal == refusals.TOO_MANY_REQUESTS
+    calls[0].stop()
+    calls[0].stop()
+    finish(asked, begin(asked)[0])
+
+
+def test_a_copy_that_takes_too_long_ends(asked):
+    """Or a client that does not read would keep all that is compacted."""
+    put(asked, b"a", b"x" * 100_000)
+    slow, _ = begin(asked, Outlet(room=1))
+    quick, _ = begin(asked)
+    finish(asked, quick)
+    asked.clock.advance(snapshot_stream.SECONDS_MAX)
+    (refusal,) = slow.ended
+    assert refusal.text.endswith("took more than an hour")
+    assert quick.ended == [None]
+    apply(asked, compaction=pb.CompactionRequest(revision=2))
+    put(asked, b"a")
+    apply(asked, compaction=pb.CompactionRequest(revision=3))
+    asked.v3.forget(100)
+    assert asked.v3.first_watched_revision == 3
+
+
+@pytest.mark.parametrize("responses", [0, 1, 5])
+def test_a_cancelled_copy_sends_nothing_more(asked, responses):
+    for number in range(50):
+        put(asked, b"%d" % number, b"x" * 100_000)
+    outlet, call = begin(asked, Outlet(room=responses))
+    asked.clock.pump([0] * 100)
+    outlet.room = 1 << 30
+    call.stop()
+    sent = len(outlet.responses)
+    assert sent >= responses
+    asked.clock.pump([0] * 100)
+    assert (len(outlet.responses), outlet.ended) == (sent, [])
+
+
+def test_a_bug_of_ours_ends_the_call(asked, monkeypatch, logged_failures):
+    put(asked, b"a")
+    for method in ("measure", "pages"):
+        with monkeypatch.context() as patch:
+            patch.setattr(BoltFile, method, lambda _self: (1 / 0 for _ in "a"))
+            outlet, _ = begin(asked)
+            asked.clock.pump([0] * 100)
+            assert outlet.ended == [refusals.INTERNAL_ERROR]
+    assert len(logged_failures) == 2
+    logged_failures.clear()

@@ -1,0 +1,96 @@
+"""No transaction blocks the reactor, however its work is divided among operations."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.keys import Keys
+from kvd.frontend.v3.quota import Quota
+from kvd.replica.node.interfaces import Applied
+from kvd.store.mvcc import messages as pb
+from kvd.store.state_machine import Applying, at_once
+from tests.frontend.v3.asked import Asked
+from tests.turns import lines_of
+
+STEP_LINES_MAX = 100_000
+OLD_REVISION = 2
+PREFIX = {"key": b"a", "range_end": b"b"}
+
+
+def apply(asked, **request):
+    body = pb.Request(**request).SerializeToString()
+    value = asked.v3.apply(index=1, time_ns=0, body=body)
+    return at_once(value.steps) if isinstance(value, Applying) else value
+
+
+@pytest.fixture
+def asked():
+    """A store with 200 keys under the prefix, and 200 other keys that came later."""
+    asked = Asked()
+    service = Keys(asked.context, Quota(asked.context), asked.authorization)
+    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
+    for prefix in (b"a", b"x"):
+        puts = [pb.PutRequest(key=b"%b%d" % (prefix, number)) for number in range(200)]
+        apply(asked, txn=txn_of([pb.RequestOp(request_put=put) for put in puts]))
+    return asked
+
+
+def txn_of(operations):
+    return pb.TxnRequest(success=operations)
+
+
+def nested(txn, times):
+    return txn_of([pb.RequestOp(request_txn=txn)] * times)
+
+
+def read(**fields):
+    return pb.RequestOp(request_range=pb.RangeRequest(revision=OLD_REVISION, **fields))
+
+
+def longest_step_lines(asked):
+    """Run the queued slices one by one."""
+    queue, longest = asked.slices._slices, 0
+    while queue:
+        longest = max(longest, lines_of(queue.popleft()))
+    return longest
+
+
+@pytest.mark.parametrize(
+    "txn",
+    [
+        txn_of([read(**PREFIX, limit=1)] * 60),
+        txn_of([read(**PREFIX, count_only=True)] * 60),
+        txn_of([read(key=b"m", range_end=b"n")] * 60),
+        txn_of([read(key=b"missing")] * 128),
+        nested(txn_of([read(**PREFIX, limit=1)] * 3), 20),
+        nested(txn_of([read(key=b"a1")] * 30), 30),
+    ],
+    ids=["limit", "count", "empty", "missing key", "nested", "nested keys"],
+)
+def test_the_ranges_of_a_transaction_are_evaluated_in_steps(asked, txn):
+    outcome = asked.begin("Txn", txn)
+    if asked.member.proposals:
+        ((waiting, _, _),) = asked.member.proposals
+        applied = Applied(1, 1, apply(asked, txn=txn))
+        assert lines_of(lambda: waiting.callback(applied)) < STEP_LINES_MAX
+    else:
+        assert lines_of(asked.member.turn) < STEP_LINES_MAX
+    assert longest_step_lines(asked) < STEP_LINES_MAX
+    assert len(outcome[0].responses) == len(txn.success)
+
+
+def test_responses_that_start_together_share_the_iteration(asked):
+    request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
+    responses = [
+        asked.rpcs["/etcdserverpb.KV/Range"].answer(Caller(), request)
+        for _ in range(100)
+    ]
+    assert isinstance(responses[0], bytes)
+    assert sum(isinstance(response, bytes) for response in responses) <= 32
+
+
+def test_a_transaction_that_reads_a_few_keys_never_waits_for_a_slice(asked):
+    txn = txn_of([read(key=b"a1", serializable=True)] * 8)
+    for _ in range(100):
+        assert len(asked.begin("Txn", txn)[0].responses) == 8

@@ -1,0 +1,113 @@
+"""Calls of v3 while the v2 API has users: only its root changes anything."""
+
+from base64 import b64encode
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import fail, succeed
+from twisted.internet.task import Clock
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.frontend.v3.calls import HARMLESS, Caller, Rpc, joined
+from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.v2_users import REFUSAL, V2Users
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.messages import METHODS
+from kvd.store.mvcc.refusals import Refused, Status
+from tests.service_context import service_context
+
+ROOT = b"Basic " + b64encode(b"root:pw")
+PUT = "/etcdserverpb.KV/Put"
+AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+
+
+class Guarded:
+    """Every unary method of a member, which answers with its own name."""
+
+    def __init__(self, *, v2=True, v3=False, prove=None):
+        self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
+        member = SimpleNamespace(member_id=1, cluster_id=2, term=3)
+        users = V2Users(
+            service_context(member, self.machine, Clock()),
+            SimpleNamespace(enabled=v2),
+            prove or (lambda proof, _: "root" if proof == ROOT else None),
+        )
+        self.rpcs = users.protect(
+            {
+                path: Rpc(path, answer=lambda _, __, path=path: path.encode())
+                for path in METHODS
+            }
+        )
+
+    def ask(self, path, request=None, **metadata):
+        """The answer, or the refusal."""
+        outcome = []
+        answer = self.rpcs[path].answer(Caller(metadata=metadata), request)
+        if isinstance(answer, bytes):
+            return answer
+        answer.addCallbacks(outcome.append, lambda why: outcome.append(why.value))
+        return outcome[0]
+
+
+def refused(answer):
+    return isinstance(answer, Refused) and answer.refusal == REFUSAL
+
+
+def test_while_only_v2_has_users_its_root_alone_writes():
+    guarded = Guarded()
+    for path in METHODS.keys() - {AUTHENTICATE}:
+        changes = not METHODS[path].traits & HARMLESS
+        assert refused(guarded.ask(path)) == changes
+        assert guarded.ask(path, authorization=ROOT) == path.encode()
+        assert guarded.ask(path, token=ROOT) == path.encode()
+    assert REFUSAL.status == Status.PERMISSION_DENIED
+
+
+def test_any_client_sees_whether_a_member_is_healthy():
+    alarm = "/etcdserverpb.Maintenance/Alarm"
+    assert Guarded().ask(alarm, pb.AlarmRequest()) == alarm.encode()
+    assert refused(Guarded().ask(alarm, pb.AlarmRequest(action="ACTIVATE")))
+
+
+def test_members_and_leader_stay_his_when_v3_has_users():
+    guarded = Guarded(v3=True)
+    for path, method in METHODS.items():
+        is_shared = "members" in method.traits
+        assert refused(guarded.ask(path, token=b"abc.7")) == is_shared
+
+
+@pytest.mark.parametrize("v3", [False, True])
+def test_without_users_of_v2_nothing_is_asked(v3):
+    guarded = Guarded(v2=False, v3=v3)
+    for path in METHODS:
+        assert guarded.ask(path) == path.encode()
+
+
+def test_streams_go_on():
+    """A lease that nobody may keep alive would take its keys with it."""
+    path = "/etcdserverpb.Lease/LeaseKeepAlive"
+    rpc = Rpc(path, open_=lambda *_: None)
+    users = V2Users(None, None, None)
+    assert users.protect({path: rpc})[path] is rpc
+
+
+def test_root_gets_a_token_that_every_member_understands():
+    """So ``etcdctl --user`` makes the users of v3."""
+    guarded = Guarded()
+    request = pb.AuthenticateRequest(name="root", password="pw")
+    answer = guarded.ask(AUTHENTICATE, request)
+    token = pb.AuthenticateResponse.FromString(joined(answer)).token
+    assert guarded.ask(PUT, token=token.encode()) == PUT.encode()
+
+
+def test_others_are_told_that_there_are_no_users():
+    request = pb.AuthenticateRequest(name="ann", password="pw")
+    assert Guarded().ask(AUTHENTICATE, request) == AUTHENTICATE.encode()
+
+
+def test_a_password_may_take_its_time_or_not_be_checked_at_all():
+    assert Guarded(prove=lambda *_: succeed("root")).ask(PUT) == PUT.encode()
+    assert refused(Guarded(prove=lambda *_: succeed(None)).ask(PUT))
+    busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
+    answer = Guarded(prove=lambda *_: fail(busy)).ask(PUT)
+    assert answer.refusal == refusal_of(busy)

@@ -1,0 +1,804 @@
+"""Watches: what a client hears, in which order, and what it costs the member."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+import pytest
+
+from kvd.errors import WatchersFailed
+from kvd.frontend.v3 import watch_responses, watches
+from kvd.frontend.v3.calls import Caller, LongMessage, joined, size_of
+from kvd.frontend.v3.watches import PROGRESS_SECONDS, SHORT_PREVIOUS, Watches
+from kvd.net.http.exchange import Client
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.accounts import Accounts
+from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.snapshot import encode_history
+from kvd.store.mvcc.watchers import Round
+from kvd.store.state_machine import Applying, at_once
+from tests.frontend.v3.asked import Asked
+
+
+class Outlet:
+    """Takes what the client is sent; a client that takes nothing is ``blocked``."""
+
+    def __init__(self):
+        self.blocked = False
+        self.told = []
+        self.ended = []
+
+    def send(self, response):
+        if self.told is None:
+            raise ZeroDivisionError
+        self.told.append(pb.WatchResponse.FromString(joined(response)))
+
+    def end(self, refusal=None):
+        self.ended.append(refusal)
+
+
+class Watching:
+    """A store that is written and watched in a line each."""
+
+    def __init__(self):
+        self.asked = Asked(watchers_max=600)
+        self.v3 = self.asked.v3
+        self.clock = self.asked.clock
+        self.service = Watches(self.asked.context, self.asked.authorization)
+        self.service.response_bytes_max = 100
+        self.outlet, self.call = self.open()
+
+    def open(self):
+        outlet = Outlet()
+        return outlet, self.service.watch(Caller(), outlet)
+
+    def send(self, **request):
+        return self.call.received(pb.WatchRequest(**request))
+
+    def watch(self, key=b"a", end=b"", **more):
+        create = pb.WatchCreateRequest(key=key, range_end=end, **more)
+        return self.send(create_request=create)
+
+    def cancel(self, watch_id):
+        self.send(cancel_request=pb.WatchCancelRequest(watch_id=watch_id))
+
+    def ask_for_progress(self):
+        return self.send(progress_request=pb.WatchProgressRequest())
+
+    def apply(self, **request):
+        body = pb.Request(**request).SerializeToString()
+        value = self.v3.apply(index=1, time_ns=0, body=body)
+        assert not isinstance(value, refusals.Refusal)
+        if isinstance(value, Applying):
+            for _ in value.steps:
+                pass
+
+    def put(self, *keys, value=b""):
+        puts = [pb.PutRequest(key=key, value=value) for key in keys]
+        success = [pb.RequestOp(request_put=put) for put in puts]
+        self.apply(txn=pb.TxnRequest(success=success))
+
+    def delete(self, key, end=b""):
+        self.apply(delete_range=pb.DeleteRangeRequest(key=key, range_end=end))
+
+    def compact(self, revision):
+        self.apply(compaction=pb.CompactionRequest(revision=revision))
+
+    def let_time_pass(self):
+        """More than a compaction waits for clients that take nothing."""
+        for _ in range(2):
+            self.v3.release_untaken()
+
+    def turn(self):
+        """The member does all that it can do without more time."""
+        while self.v3.publish() or self.v3.has_garbage:
+            self.v3.forget(100)
+        for _ in range(100):
+            self.clock.advance(0)
+
+    def heard(self, outlet=None):
+        """Responses since the last look: in short, by watcher."""
+        self.turn()
+        outlet = outlet or self.outlet
+        told, outlet.told = outlet.told, []
+        return [(each.watch_id, in_short(each)) for each in told]
+
+
+def in_short(response):
+    """``created``, ``canceled`` with its reason, ``progress``, or the events."""
+    if response.created and not response.canceled:
+        return "created"
+    if response.canceled:
+        return f"canceled {response.cancel_reason or response.compact_revision or ''}"
+    if not response.events:
+        return f"progress {response.header.revision}"
+    events = " ".join(
+        f"{'-' if event.type else '+'}{event.kv.key.decode()}{event.kv.mod_revision}"
+        for event in response.events
+    )
+    return f"{events} ..." if response.fragment else events
+
+
+@pytest.fixture
+def watching():
+    return Watching()
+
+
+@pytest.fixture
+def _long_revisions(monkeypatch):
+    """Two changes take several turns to encode."""
+    monkeypatch.setattr(watches, "SHORT_CHANGES", 1)
+    monkeypatch.setattr(watch_responses, "_PIECE_EVENTS", 1)
+
+
+def test_a_watcher_is_created_before_it_hears_anything(watching):
+    watching.put(b"a")
+    watching.watch(start_revision=2)
+    assert watching.heard() == [(0, "created"), (0, "+a2")]
+
+
+def test_t19_changes_of_one_revision_come_in_one_response(watching):
+    watching.watch(b"a", b"\0")
+    watching.put(b"b", b"a", b"c")
+    watching.delete(b"a", b"c")
+    assert watching.heard() == [(0, "created"), (0, "+b2 +a2 +c2 -a3 -b3")]
+
+
+def test_t20_transactions_in_a_row_are_heard_once_each(watching):
+    watching.watch(b"a", b"\0")
+    watching.watch(b"b")
+    watching.heard()
+    heard = []
+    for _ in range(3):
+        watching.put(b"a", b"b")
+        heard += watching.heard()
+    events = {
+        watcher: " ".join(e for w, e in heard if w == watcher) for watcher in (0, 1)
+    }
+    assert events == {0: "+a2 +b2 +a3 +b3 +a4 +b4", 1: "+b2 +b3 +b4"}
+
+
+def test_t16_a_watcher_of_a_revision_to_come_hears_nothing_before_it(watching):
+    watching.watch(start_revision=5, progress_notify=True)
+    watching.put(b"a")
+    watching.put(b"a")
+    watching.ask_for_progress()
+    watching.clock.advance(700)
+    assert watching.heard() == [(0, "created")]
+    watching.put(b"a")
+    watching.turn()
+    watching.clock.advance(1)
+    # Everything below 5 counts as told: whoever resumes behind it misses nothing.
+    assert watching.heard()[:1] == [(-1, "progress 4")]
+    watching.put(b"a")
+    assert watching.heard() == [(0, "+a5")]
+
+
+def test_t18_a_refused_watcher_has_no_id_to_cancel(watching):
+    watching.watch()
+    watching.watch(b"b", b"a")
+    watching.cancel(-1)
+    watching.put(b"a")
+    reason = f"canceled {refusals.WATCH_EMPTY_RANGE}"
+    assert watching.heard() == [(0, "created"), (-1, reason), (0, "+a2")]
+
+
+def test_t11_progress_is_told_behind_the_events_of_all_watchers(watching):
+    watching.watch(b"a")
+    watching.watch(b"b", start_revision=2)
+    watching.heard()
+    watching.put(b"a")
+    watching.put(b"b")
+    watching.ask_for_progress()
+    watching.clock.advance(PROGRESS_SECONDS)
+    assert watching.outlet.told == []
+    watching.heard()
+    watching.clock.advance(PROGRESS_SECONDS)
+    assert watching.heard() == [(-1, "progress 3")]
+
+
+def test_t11_progress_waits_for_a_client_that_takes_nothing(watching):
+    watching.watch(b"a")
+    watching.heard()
+    watching.outlet.blocked = True
+    watching.put(b"a")
+    assert watching.heard() == []
+    watching.ask_for_progress()
+    watching.clock.advance(1)
+    assert watching.heard() == []
+    watching.outlet.blocked = False
+    watching.call.resume()
+    heard = watching.heard()
+    watching.clock.advance(1)
+    assert heard + watching.heard() == [(0, "+a2"), (-1, "progress 2")]
+
+
+def test_t12_progress_comes_without_any_event(watching):
+    watching.watch(progress_notify=True)
+    watching.watch()
+    watching.heard()
+    watching.put(b"b")
+    watching.heard()
+    for _ in range(11):
+        watching.clock.advance(60)
+    assert watching.heard() == [(0, "progress 2")]
+
+
+def test_an_event_puts_off_the_next_notice_of_progress(watching):
+    watching.watch(progress_notify=True)
+    for minutes in range(1, 21):
+        watching.clock.advance(60)
+        if minutes == 9:
+            watching.put(b"a")
+            assert watching.heard() == [(0, "created"), (0, "+a2")]
+    assert watching.heard() == [(0, "progress 2")]
+
+
+def test_t14_a_client_that_is_too_slow_for_a_compaction_is_told(watching):
+    watching.watch()
+    watching.heard()
+    watching.outlet.blocked = True
+    for _ in range(5):
+        watching.put(b"a")
+        watching.turn()
+    watching.compact(5)
+    watching.let_time_pass()
+    watching.turn()
+    watching.outlet.blocked = False
+    watching.call.resume()
+    assert watching.heard() == [(0, "canceled 5")]
+    watching.put(b"a")
+    assert watching.heard() == []
+
+
+def test_t21_watchers_behind_a_compaction_are_cancelled_once_each(watching):
+    for _ in range(600):
+        watching.watch()
+    watching.heard()
+    watching.outlet.blocked = True
+    watching.put(b"a")
+    watching.put(b"a")
+    watching.turn()
+    watching.compact(3)
+    watching.let_time_pass()
+    watching.turn()
+    watching.outlet.blocked = False
+    watching.call.resume()
+    assert sorted(watching.heard()) == [(number, "canceled 3") for number in range(600)]
+    assert watching.service.open_now == 0
+
+
+def test_t15_a_deletion_at_the_compaction_is_heard(watching):
+    watching.put(b"a")
+    watching.delete(b"a")
+    watching.put(b"b")
+    watching.compact(3)
+    watching.turn()
+    assert not watching.v3.has_garbage
+    watching.watch(start_revision=3)
+    assert watching.heard() == [(0, "created"), (0, "-a3")]
+
+
+@pytest.mark.parametrize("told", [0, 2, 5])
+def test_t13_a_snapshot_neither_repeats_nor_skips_events(watching, told):
+    """This member heard of some changes; the rest comes in the snapshot of another one."""
+    other = Watching()
+    watching.watch(b"a", b"\0")
+    watching.watch(b"a", start_revision=6)
+    watching.heard()
+    events = []
+    for number in range(5):
+        other.put(b"a", b"b")
+        if number < told:
+            watching.put(b"a", b"b")
+            events += watching.heard()
+    section = other.v3.snapshot()
+    at_once(watching.v3.restoring(version=section.version, chunks=section.chunks))()
+    events += watching.heard()
+    watching.put(b"a")
+    events += watching.heard()
+    heard = {
+        watcher: " ".join(e for w, e in events if w == watcher) for watcher in (0, 1)
+    }
+    assert heard[0] == "+a2 +b2 +a3 +b3 +a4 +b4 +a5 +b5 +a6 +b6 +a7"
+    assert heard[1] == "+a6 +a7"
+
+
+def test_t13_a_snapshot_from_behind_a_compaction_ends_those_who_missed_something(
+    watching,
+):
+    other = Watching()
+    watching.watch()
+    watching.watch(start_revision=9)
+    watching.heard()
+    for _ in range(7):
+        other.put(b"a")
+    other.compact(6)
+    other.turn()
+    section = other.v3.snapshot()
+    at_once(watching.v3.restoring(version=section.version, chunks=section.chunks))()
+    watching.put(b"a")
+    assert watching.heard() == [(0, "canceled 6"), (1, "+a9")]
+
+
+def test_a_watcher_of_everything_outlives_a_compaction_of_nothing(watching):
+    watching.compact(1)
+    watching.watch(start_revision=1)
+    watching.put(b"a")
+    assert watching.heard() == [(0, "created"), (0, "+a2")]
+
+
+def test_a_watcher_finds_its_way_in_a_store_that_was_restored(watching):
+    """The revision that it is told to begin with is one that it can begin with."""
+    history = encode_history(
+        revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
+    )
+    at_once(watching.v3.restoring(version=1, chunks=history))()
+    watching.watch(start_revision=9)
+    watching.watch(start_revision=10)
+    watching.put(b"a")
+    assert watching.heard() == [
+        (0, "created"),
+        (0, "canceled 10"),
+        (1, "created"),
+        (1, "+a10"),
+    ]
+
+
+def test_events_tell_the_record_before_them(watching):
+    watching.put(b"a", value=b"1")
+    watching.watch(prev_kv=True)
+    watching.watch()
+    watching.put(b"a", value=b"2")
+    watching.delete(b"a")
+    watching.put(b"a", value=b"3")
+    watching.turn()
+    events = {0: [], 1: []}
+    for response in watching.outlet.told:
+        events[response.watch_id] += response.events
+    assert [event.prev_kv.value for event in events[0]] == [b"1", b"2", b""]
+    assert not events[0][2].HasField("prev_kv")
+    assert not any(event.HasField("prev_kv") for event in events[1])
+
+
+def test_many_events_tell_the_records_before_them_although_a_compaction_follows(
+    watching,
+):
+    """They are encoded in later turns, when the compaction has freed what it covers."""
+    keys = [b"a%d" % each for each in range(SHORT_PREVIOUS + 1)]
+    watching.put(*keys, value=b"1")
+    watching.watch(b"a", b"b", prev_kv=True)
+    watching.turn()
+    del watching.outlet.told[:]
+    for key in keys:
+        watching.put(key, value=b"2")
+    watching.delete(b"a", b"b")
+    watching.compact(watching.v3.revision)
+    watching.turn()
+    events = [event for each in watching.outlet.told for event in each.events]
+    before = [event.prev_kv.value for event in events]
+    assert before == [b"1"] * len(keys) + [b"2"] * len(keys)
+    watching.turn()
+    assert watching.v3.size == watching.v3.live_size
+
+
+def test_unwanted_events_are_left_out(watching):
+    watching.watch(filters=["NOPUT"])
+    watching.watch(filters=["NODELETE"])
+    watching.heard()
+    watching.put(b"a")
+    assert watching.heard() == [(1, "+a2")]
+    watching.delete(b"a")
+    assert watching.heard() == [(0, "-a3")]
+
+
+@pytest.fixture
+def _short_responses(monkeypatch):
+    """A response of several revisions has 100 bytes at most."""
+    monkeypatch.setattr(watches, "SHORT_BYTES", 50)
+    monkeypatch.setattr(watch_responses, "RESPONSE_BYTES", 100)
+
+
+@pytest.mark.usefixtures("_short_responses")
+def test_a_long_response_comes_in_fragments_if_the_client_takes_them(watching):
+    watching.watch(b"a", b"\0", fragment=True)
+    watching.heard()
+    watching.put(b"a", b"b", b"c", b"d", value=b"x" * 30)
+    assert watching.heard() == [(0, "+a2 +b2 ..."), (0, "+c2 +d2")]
+    watching.put(b"a", value=b"x" * 200)
+    assert watching.heard() == [(0, "+a3")]
+
+
+@pytest.mark.usefixtures("_short_responses")
+def test_a_long_history_comes_in_responses_that_end_with_a_revision(watching):
+    """Each says how far the watcher is with it, and a long revision stays whole."""
+    for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
+        watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
+    watching.put(b"0")
+    watching.turn()
+    watching.watch(b"a", b"z", start_revision=2)
+    watching.turn()
+    revisions = [each.header.revision for each in watching.outlet.told]
+    assert revisions == [7, 2, 3, 4, 7]
+    assert [events for _, events in watching.heard()] == [
+        "created",
+        "+a2 +b2",
+        "+c3 +d3",
+        "+e4 +f4 +g4 +h4 +i4 +j4 +k4 +l4",
+        "+m5 +n6",
+    ]
+
+
+@pytest.mark.usefixtures("_short_responses")
+def test_only_what_is_long_by_itself_comes_in_fragments(watching):
+    for keys in (b"ab", b"cdefg", b"h"):
+        watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
+    watching.watch(b"a", b"z", start_revision=2, fragment=True)
+    assert [events for _, events in watching.heard()] == [
+        "created",
+        "+a2 +b2",
+        "+c3 +d3 +e3 ...",
+        "+f3 +g3 +h4",
+    ]
+
+
+def test_a_client_that_takes_4_mib_catches_up(watching):
+    """It also wants the records before its changes."""
+    for _ in range(8):
+        watching.put(b"a", value=b"x" * 700_000)
+    sizes = []
+    watching.outlet.send = lambda response: sizes.append(size_of(response))
+    watching.watch(start_revision=2, prev_kv=True)
+    watching.turn()
+    assert sum(sizes) > 15 * 700_000
+    assert max(sizes) < 4 << 20
+
+
+def test_watchers_that_take_their_time_share_long_values(watching):
+    """A deletion of large values does not cost their size for each that hears of it."""
+    value = b"x" * 300_000
+    watching.put(b"a", value=value)
+    watching.put(b"b", value=value)
+    messages = []
+    watching.outlet.send = messages.append
+    for _ in range(2):
+        watching.watch(b"a", b"\0", prev_kv=True)
+    watching.delete(b"a", b"\0")
+    watching.turn()
+    responses = messages[-2:]
+    assert all(isinstance(each, LongMessage) for each in responses)
+    for response in responses:
+        pieces = list(response.pieces)
+        assert sum(map(len, pieces)) == response.size
+        assert max(map(len, pieces)) < 301_000
+        whole = pb.WatchResponse.FromString(b"".join(pieces))
+        assert [event.prev_kv.value for event in whole.events] == [value, value]
+        for piece in pieces:
+            pb.WatchResponse.FromString(piece)
+
+
+def test_what_many_watchers_hear_of_large_records_is_there_once(watching):
+    """They are 20, and each is told of eight deletions with the records before them."""
+    keys = [b"a%d" % number for number in range(SHORT_PREVIOUS)]
+    for key in keys:
+        watching.put(key, value=b"x" * 300_000)
+    for _ in range(20):
+        watching.watch(b"a", b"b", prev_kv=True)
+    sent = []
+    watching.outlet.send = sent.append
+    watching.delete(b"a", b"b")
+    tracemalloc.start()
+    try:
+        watching.turn()
+        waiting, _ = tracemalloc.get_traced_memory()
+        being_sent = [[next(each.pieces), next(each.pieces)] for each in sent]
+        begun, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert len(being_sent) == 20
+    assert waiting < 300_000
+    assert begun < 2 * 300_000
+
+
+def test_an_event_that_is_long_by_itself_comes_whole(watching):
+    watching.watch(fragment=True)
+    watching.put(b"a", value=b"x" * 10_000)
+    assert watching.heard() == [(0, "created"), (0, "+a2")]
+
+
+@pytest.mark.usefixtures("_long_revisions")
+def test_a_long_revision_is_encoded_in_turns_and_nothing_overtakes_it(watching):
+    watching.watch(b"a", b"\0")
+    watching.heard()
+    watching.put(b"a", b"b", b"c")
+    while watching.v3.publish():
+        pass
+    watching.put(b"a")
+    while watching.v3.publish():
+        pass
+    watching.ask_for_progress()
+    assert watching.outlet.told == []
+    heard = watching.heard()
+    watching.clock.advance(PROGRESS_SECONDS)
+    assert heard + watching.heard() == [
+        (0, "+a2 +b2 +c2"),
+        (0, "+a3"),
+        (-1, "progress 3"),
+    ]
+
+
+@pytest.mark.usefixtures("_long_revisions")
+def test_unwanted_events_of_a_long_revision_are_left_out_in_turns(
+    watching, monkeypatch
+):
+    looks = []
+    monkeypatch.setattr(
+        watches, "is_deletion", lambda each: looks.append(each) or is_deletion(each)
+    )
+    watching.watch(b"a", b"\0", filters=["NOPUT"])
+    watching.watch(b"a", b"\0", filters=["NODELETE"])
+    watching.heard()
+    watching.put(b"a", b"b", b"c")
+    while watching.v3.publish():
+        pass
+    assert not looks
+    assert watching.heard() == [(1, "+a2 +b2 +c2")]
+    assert len(looks) == 6
+
+
+@pytest.mark.usefixtures("_long_revisions")
+def test_a_watcher_that_is_cancelled_while_its_events_are_encoded_hears_none(watching):
+    watching.watch(b"a", b"\0")
+    watching.heard()
+    watching.put(b"a", b"b", b"c")
+    while watching.v3.publish():
+        pass
+    watching.cancel(0)
+    assert watching.heard() == [(0, "canceled ")]
+
+
+@pytest.mark.usefixtures("_long_revisions")
+def test_a_client_that_takes_nothing_while_its_events_are_encoded_hears_all(watching):
+    watching.watch(b"a", b"\0")
+    watching.heard()
+    watching.put(b"a", b"b", b"c")
+    while watching.v3.publish():
+        pass
+    watching.put(b"a")
+    while watching.v3.publish():
+        pass
+    watching.call.resume()  # amid the encoding
+    watching.outlet.blocked = True
+    assert watching.heard() == [(0, "+a2 +b2 +c2")]
+    watching.outlet.blocked = False
+    watching.call.resume()
+    assert watching.heard() == [(0, "+a3")]
+
+
+def test_a_client_that_takes_nothing_cannot_ask_on(watching):
+    """Each response to it would be kept for it."""
+    watching.outlet.blocked = True
+    next_ = watching.ask_for_progress()
+    assert not next_.called
+    watching.outlet.blocked = False
+    watching.call.resume()
+    assert next_.called
+    assert watching.ask_for_progress() is None
+
+
+def test_there_is_a_limit_to_watchers(monkeypatch):
+    monkeypatch.setattr(watches, "INTERVAL_BYTES_MAX", 6_000)
+    watching = Watching()
+    for _ in range(600):
+        watching.watch()
+    watching.watch()
+    too_many = (-1, "canceled etcdserver: too many watchers")
+    assert watching.heard()[-2:] == [(599, "created"), too_many]
+    watching.cancel(5)
+    watching.watch(b"x" * 5_000)
+    watching.watch()
+    assert watching.heard() == [(5, "canceled "), too_many, (600, "created")]
+
+
+def test_a_host_has_no_more_watchers_than_it_leaves_to_others(watching):
+    for address, count in (("a", 300), ("b", 150), ("a", 0)):
+        outlet = Outlet()
+        call = watching.service.watch(Caller(Client(address)), outlet)
+        create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
+        for _ in range(400):
+            call.received(create)
+        created = sum(not each.canceled for each in outlet.told)
+        assert created == count
+        if not count:
+            break
+    watching.watch()  # of this host
+    assert watching.heard() == [(0, "created")]
+
+
+def test_the_end_of_a_call_frees_its_watchers(watching):
+    watching.watch(progress_notify=True)
+    watching.watch()
+    watching.put(b"b")
+    watching.ask_for_progress()
+    watching.call.stop()
+    assert watching.service.open_now == 0
+    watching.put(b"a")
+    watching.clock.advance(1000)
+    assert watching.heard() == [(0, "created"), (1, "created")]
+    assert not watching.clock.getDelayedCalls()
+
+
+def test_a_bug_of_ours_costs_a_client_its_call_only(watching, logged_failures):
+    other, call = watching.open()
+    watching.watch()
+    call.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    watching.heard()
+    watching.heard(other)
+    watching.outlet.told = None
+    watching.put(b"a")
+    assert watching.heard(other) == [(0, "+a2")]
+    assert watching.outlet.ended[0].status == refusals.Status.INTERNAL
+    assert watching.service.open_now == 1
+    logged_failures.clear()
+
+
+def test_a_bug_that_shows_twice_does_not_reach_the_member(watching, logged_failures):
+    watching.watch()
+    watching.heard()
+    watching.outlet.told = watching.outlet.ended = None
+    watching.put(b"a")
+    watching.turn()
+    assert watching.service.open_now == 0
+    assert len(logged_failures) == 2
+    logged_failures.clear()
+
+
+def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
+    watching, logged_failures, monkeypatch
+):
+    """Their clients begin again from where they were: nothing is lost silently."""
+    other, call = watching.open()
+    watching.put(b"a")
+    watching.turn()
+    watching.watch()
+    with monkeypatch.context() as broken:
+        broken.setattr(Round, "_gather", lambda *_: 1 // 0)
+        watching.watch(start_revision=2)
+        watching.watch(start_revision=2)
+        watching.turn()
+    assert [each.status for each in watching.outlet.ended] == [refusals.Status.INTERNAL]
+    assert watching.service.open_now == 0
+    (failure,) = logged_failures
+    assert failure.check(WatchersFailed)
+    logged_failures.clear()
+    create = pb.WatchCreateRequest(key=b"a", start_revision=2)
+    call.received(pb.WatchRequest(create_request=create))
+    assert watching.heard(other) == [(0, "created"), (0, "+a2")]
+
+
+def test_a_member_that_stops_looks_at_nothing_more(watching):
+    watching.watch(progress_notify=True, start_revision=9)
+    watching.heard()
+    watching.ask_for_progress()
+    watching.service.stop()
+    watching.service.stop()
+    assert not watching.clock.getDelayedCalls()
+
+
+def test_a_long_revision_is_not_copied_for_each_watcher(watching):
+    """They are 20 that are told of 3,000 deletions, and take their time."""
+    for number in range(3000):
+        watching.put(b"%0100d" % number)
+    watching.turn()
+    outlet = watching.outlet
+    for _ in range(20):
+        watching.watch(b"0", b"1", prev_kv=True)
+    sent = []
+    outlet.send = sent.append
+    watching.delete(b"0", b"1")
+    tracemalloc.start()
+    try:
+        watching.turn()
+        kept, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    size = sum(response.size for response in sent)
+    assert len(sent) == 20
+    assert size > 20 * 3000 * 200
+    assert kept < size / 5
+    assert len(joined(sent[0])) == sent[0].size
+    assert len(pb.WatchResponse.FromString(joined(sent[1])).events) == 3000
+
+
+@pytest.fixture
+def looks(monkeypatch):
+    """Two watchers are very many; counts how often one is looked at."""
+    monkeypatch.setattr(watches, "LOOKS_MAX", 2)
+    monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
+    counted = []
+    is_up_to_date = watches._OpenWatcher.is_up_to_date.fget
+
+    def look(watcher):
+        counted.append(watcher.watch_id)
+        return is_up_to_date(watcher)
+
+    monkeypatch.setattr(watches._OpenWatcher, "is_up_to_date", property(look))
+    return counted
+
+
+def test_requests_for_the_progress_of_many_watchers_share_an_answer(watching, looks):
+    for _ in range(10):
+        watching.watch()
+    watching.clock.advance(PROGRESS_SECONDS)
+    watching.heard()
+    for _ in range(100):
+        watching.ask_for_progress()
+    assert not looks
+    for _ in range(5):
+        watching.clock.advance(PROGRESS_SECONDS)
+    assert watching.heard() == [(-1, "progress 1")]
+    assert len(looks) == 11
+
+
+def test_progress_waits_for_a_watcher_that_falls_behind_after_it_was_seen(
+    watching, looks
+):
+    for _ in range(6):
+        watching.watch()
+    watching.clock.advance(PROGRESS_SECONDS)
+    watching.heard()
+    watching.ask_for_progress()
+    watching.clock.advance(PROGRESS_SECONDS)
+    assert looks == [5, 4]
+    watching.outlet.blocked = True
+    watching.put(b"a")
+    watching.turn()
+    watching.outlet.blocked = False
+    for _ in range(9):
+        watching.clock.advance(PROGRESS_SECONDS)
+    assert watching.heard() == []
+    watching.call.resume()
+    for _ in range(9):
+        watching.clock.advance(PROGRESS_SECONDS)
+    *events, progress = watching.heard()
+    assert sorted(events) == [(each, "+a2") for each in range(6)]
+    assert progress == (-1, "progress 2")
+
+
+def test_a_watcher_of_the_future_is_looked_at_alone(watching, looks):
+    for revision in (0, 0, 0, 0, 9):
+        watching.watch(start_revision=revision)
+    watching.clock.advance(PROGRESS_SECONDS)
+    watching.ask_for_progress()
+    for _ in range(10):
+        watching.clock.advance(PROGRESS_SECONDS)
+    assert looks == [4] * 10
+
+
+def test_very_many_watchers_end_in_several_turns(watching, looks):
+    for _ in range(5):
+        watching.watch()
+    watching.call.stop()
+    assert watching.service.open_now == 3
+    watching.turn()
+    assert watching.service.open_now == 0
+
+
+def test_very_many_watchers_hear_of_their_progress_in_several_turns(
+    watching, looks, monkeypatch
+):
+    for _ in range(5):
+        watching.watch(progress_notify=True)
+    watching.heard()
+    watching.clock.advance(590)
+    told = []
+    call_later = watching.clock.callLater
+
+    def count(*call):
+        told.append(len(watching.outlet.told))
+        return call_later(*call)
+
+    monkeypatch.setattr(watching.clock, "callLater", count)
+    watching.clock.advance(60)
+    assert told == [2, 4, 5]

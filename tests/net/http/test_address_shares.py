@@ -1,0 +1,123 @@
+"""No address keeps the others out, and none loses what it is using."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.net.http.address_shares import LOOKS_MAX
+from kvd.net.http.port import REJECTIONS_MAX
+
+GET = "GET /version HTTP/1.1\r\nHost: k\r\n\r\n"
+WATCH = "GET /v2/keys/a?wait=true&stream=true HTTP/1.1\r\nHost: k\r\n\r\n"
+
+
+def ends(clients) -> list[str]:
+    return [client.end for client in clients]
+
+
+def test_an_address_with_all_connections_makes_room_for_others(make_port):
+    port = make_port(connections_max=4)
+    greedy = [port.connect("a").send(WATCH) for _ in range(4)]
+    assert all(client.said for client in greedy)
+    assert port.connect("a").said.startswith(b"HTTP/1.1 503 ")
+    others = [port.connect("b"), port.connect("b")]
+    assert ends(greedy) == ["closed", "closed", "open", "open"]
+    assert greedy[0].said == b"0\r\n\r\n"  # its client asks again with an index
+    assert all(client.send(GET).said for client in others)
+    # Now both have as many.
+    assert port.connect("b").said.startswith(b"HTTP/1.1 503 ")
+    assert len(port.site.connections) == 4
+    for client in (*greedy, *others):
+        client.lose()
+    assert not port.site.connections
+    assert not port.site._shares._of
+
+
+def test_many_addresses_with_one_connection_each_lose_none(make_port):
+    port = make_port(connections_max=3)
+    clients = [port.connect(address) for address in "abc"]
+    assert port.connect("d").said.startswith(b"HTTP/1.1 503 ")
+    assert ends(clients) == ["open"] * 3
+
+
+def test_busy_connections_are_spared_for_idle_ones(make_port):
+    port = make_port(connections_max=3)
+    busy, idle, also_busy = (port.connect("a") for _ in range(3))
+    busy.send(GET)
+    also_busy.send(GET)
+    assert port.connect("b").end == "open"
+    assert ends([busy, idle, also_busy]) == ["open", "closed", "open"]
+
+
+def test_where_all_were_at_work_one_goes_all_the_same(make_port):
+    port = make_port(connections_max=3)
+    clients = [port.connect("a").send(GET) for _ in range(3)]
+    assert port.connect("b").end == "open"
+    assert ends(clients) == ["closed", "open", "open"]
+
+
+PUT = (
+    "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
+    "Content-Type: application/x-www-form-urlencoded\r\n"
+    "Content-Length: 7\r\n\r\nvalue="
+)
+
+
+def test_what_is_being_answered_is_never_cut_off(make_port):
+    port = make_port(connections_max=2)
+    clients = [port.connect("a").send(PUT + "1") for _ in range(2)]
+    other = port.connect("b").send(GET)
+    assert other.said.startswith(b"HTTP/1.1 200 ")
+    assert ends(clients) == ["open"] * 2
+    port.settle()
+    assert all(client.said.startswith(b"HTTP/1.1 20") for client in clients)
+    assert ends(clients) == ["closed", "open"]
+
+
+@pytest.mark.parametrize("begun", [PUT, GET[:20]])
+def test_requests_without_an_end_keep_nobody_out(make_port, begun):
+    port = make_port(connections_max=3)
+    clients = [port.connect("a").send(begun) for _ in range(2)]
+    idle = port.connect("a")
+    assert port.connect("b").end == "open"
+    assert ends([*clients, idle]) == ["open", "open", "closed"]
+    idle.lose()
+    port = make_port(connections_max=3)
+    clients = [port.connect("a").send(begun) for _ in range(3)]
+    assert port.connect("b").end == "open"
+    assert ends(clients) == ["closed", "open", "open"]
+
+
+def test_new_connections_of_one_address_keep_nobody_out(make_port):
+    # Each is told that there is no room, and need not go for a while.
+    port = make_port(connections_max=4)
+    clients = [port.connect("a") for _ in range(4 + REJECTIONS_MAX)]
+    other = port.connect("b").send(GET)
+    assert other.said.startswith(b"HTTP/1.1 200 ")
+    assert ends(clients[:4]) == ["aborted", "open", "open", "open"]
+
+
+def test_answers_that_are_not_taken_keep_nobody_out(make_port):
+    port = make_port(connections_max=3 * REJECTIONS_MAX)
+    clients = [port.connect("a").send(PUT + "1") for _ in range(3 * REJECTIONS_MAX)]
+    for client in clients:
+        client.protocol.pauseProducing()
+    others = [port.connect("b") for _ in range(REJECTIONS_MAX + 2)]
+    assert ends(others) == ["open"] * len(others)
+    assert ends(clients).count("aborted") == 2
+
+
+def test_only_some_are_looked_at(make_port):
+    port = make_port(connections_max=3 * LOOKS_MAX)
+    clients = [port.connect("a").send(GET) for _ in range(3 * LOOKS_MAX)]
+    assert port.connect("b").end == "open"
+    assert ends(clients).count("closed") == 1
+
+
+def test_those_that_are_answered_do_not_hide_the_others(make_port):
+    port = make_port(connections_max=2 * LOOKS_MAX)
+    clients = [port.connect("a").send(PUT + "1") for _ in range(LOOKS_MAX)]
+    clients += [port.connect("a") for _ in range(LOOKS_MAX)]
+    for _ in range(2):
+        assert port.connect("b").end == "open"
+    assert "closed" in ends(clients[LOOKS_MAX:])

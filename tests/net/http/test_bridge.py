@@ -1,0 +1,159 @@
+"""Klein applications behind kvd's own listener."""
+
+from __future__ import annotations
+
+import pytest
+from klein import Klein
+from twisted.internet.defer import Deferred
+from twisted.web.server import Request
+
+from kvd.frontend.v2.audit import Audit
+from kvd.frontend.v3.calls import Rpc, service_rpcs
+from kvd.frontend.v3.health import Health
+from kvd.net.http.exchange import Response
+from kvd.net.http.resources import default_errors, endpoint, parsed
+from tests.audit_lines import AuditLines
+from tests.client_port import Port, read_answers
+from tests.embedding.test_mounted import Outer
+from tests.frontend.v3.test_gateway import LOCK, Service, post
+
+
+class Example:
+    app = Klein()
+
+    def __init__(self):
+        self.requests = []
+        self.result = Deferred()
+
+    @app.route("/v2/auth/plain", methods=["PUT"])
+    def plain(self, request):
+        request.setResponseCode(201)
+        request.setHeader(b"X-Seen", request.getHeader(b"X-Sent"))
+        host = request.getClientAddress().host.encode()
+        return b" ".join((host, request.uri, request.content.read()))
+
+    @app.route("/echo/<name>", methods=["GET"])
+    @endpoint
+    def echo(self, request, name):
+        self.requests.append(request)
+        self.names = [name for name, _ in request.requestHeaders.getAllRawHeaders()]
+        return Response(200, b"", name.encode("utf-8", "surrogateescape"))
+
+    @app.route("/later")
+    @endpoint
+    def later(self, request):
+        self.finished = request.notifyFinish()
+        return self.result
+
+    app.handle_errors(default_errors)
+
+
+@pytest.fixture
+def example(monkeypatch):
+    example = Example()
+    monkeypatch.setattr(Port, "make_root", lambda *_: example.app.resource())
+    return example
+
+
+def test_ordinary_klein_route_reads_and_writes_its_request(example):
+    client = Port().connect("::1")
+    client.send(
+        "PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n"
+        "Content-Length: 4\r\n\r\nbody"
+    )
+    (response,) = read_answers(client.said)
+    assert (response.status, response["X-Seen"]) == (201, "1")
+    assert response.body == b"::1 /v2/auth/plain?a=b body"
+
+
+@pytest.mark.parametrize(
+    ("sent", "name"),
+    [("%ff", b"\xff"), ("a%0Ab", b"a\nb"), ("%2541", b"%41"), ("%C4%80", b"\xc4\x80")],
+)
+def test_path_variables_keep_their_bytes(example, sent, name):
+    assert Port().request("GET", f"/echo/{sent}").body == name
+    (response,) = read_answers(Outer().below("GET", f"/echo/{sent}"))
+    assert response.body == name
+
+
+@pytest.mark.parametrize("method", ["HEAD", "get", "PUT"])
+def test_methods_are_matched_exactly(example, method):
+    response = Port().request(method, "/echo/a")
+    assert (response.status, response["Allow"]) == (405, "GET")
+
+
+@pytest.mark.parametrize("path", ["//v2/keys/a", "/%2Fv2/members", "//metrics"])
+def test_extra_leading_slashes_reach_no_route(path):
+    """Only CONNECT skips the redirect to a clean path."""
+    assert Port().request("CONNECT", path).body == b"404 page not found\n"
+
+
+def test_long_header_names_stay_out_of_twisteds_cache(example):
+    Port().request("GET", "/echo/a", headers=f"{'a' * 65}: 1\r\nShort: 2\r\n")
+    assert sorted(example.names) == [b"Host", b"Short"]
+
+
+def test_finished_request_retains_nothing_that_the_client_sent(example):
+    Port().request("GET", "/echo/secret?secret", headers="Short: secret\r\n")
+    (request,) = example.requests
+    assert "secret" not in repr(vars(request))
+    assert request.finished
+    assert request.content is None
+    with pytest.raises(AttributeError):
+        parsed(request)
+
+
+def test_disconnect_cancels_the_route_and_notifies_it(example):
+    client = Port().connect().send("GET /later HTTP/1.1\r\nHost: k\r\n\r\n")
+    lost = []
+    example.finished.addErrback(lost.append)
+    client.lose()
+    assert example.result.called
+    assert len(lost) == 1
+
+
+@pytest.mark.parametrize("host", ["kvd", "a..b", "x" * 80])
+def test_mounted_route_gets_the_sites_own_request(example, host):
+    class SiteRequest(Request):
+        pass
+
+    outer = Outer()
+    outer.web.requestFactory = SiteRequest
+    said = outer.below("GET", "/echo/a", f"Host: {host}\r\n")
+    assert said.startswith(b"HTTP/1.1 200 ")
+    (request,) = example.requests
+    assert isinstance(request, SiteRequest)
+    assert request.getHeader("Host") == host
+
+
+@pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
+def test_only_the_listener_takes_the_fast_path(example, path):
+    outer = Outer(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
+    own, site = outer.both("GET", path)
+    assert b"404 page not found" not in own
+    assert b"404 page not found" in site  # The example application has no such route.
+
+
+def test_mounted_requests_are_audited_once(tmp_path):
+    lines = AuditLines(tmp_path)
+    outer = Outer(audit=Audit(lines.log))
+    outer.below("PUT", "/v2/keys/a?value=1")
+    outer.below("DELETE", "/v2/keys/none")
+    outer.below("DELETE", "/v2/auth/roles/none")
+    assert [(line["what"], line["result"]) for line in lines.take()] == [
+        ("PUT /v2/keys", "ok"),
+        ("DELETE /v2/keys", "failed"),
+        ("DELETE /v2/auth/roles/none", "failed"),
+    ]
+
+
+def test_draining_cancels_a_mounted_lock_request_and_responds():
+    service = Service()
+    service.wait()
+    outer = Outer(rpcs={LOCK: Rpc(LOCK, answer=service)})
+    channel, transport = outer.connect()
+    channel.dataReceived(post("/kvd/v3/lock/lock", "{}"))
+    assert outer.site.drain(5).called
+    assert service.cancelled == 1
+    (response,) = read_answers(transport.value())
+    assert response["Content-Type"] == "application/json"

@@ -1,0 +1,117 @@
+"""Requests without a connection, and clients that cancel them while an answer is written."""
+
+from __future__ import annotations
+
+from kvd.net.http.call_queue import CallQueue
+from kvd.net.http.calls import Call, CallRequest, header_lines
+from tests.frontend.v2.accounts import basic, guard
+
+
+class Client:
+    """Makes a call and remembers what is written to it; ``then`` runs at each write."""
+
+    def __init__(self, target, then=lambda _: None, fields=()):
+        self.written = []
+        self.then = then
+        head = [(b"Host", b"x"), *fields]
+        self.call = Call(CallRequest(method=b"GET", target=target, fields=head), self)
+
+    def _note(self, *what):
+        self.written.append(what)
+        self.then(self)
+
+    def write_response(self, response, cors):
+        self._note("response", response.status)
+
+    def write_head(self, status, headers, cors):
+        self._note("head", status)
+
+    def write_piece(self, piece):
+        self._note("piece", piece.count(b"action"))
+
+    def finish(self):
+        self._note("end")
+
+    def refuse(self, why):
+        self._note("refusal", why)
+
+    def abort(self):
+        self._note("abort")
+
+
+def test_a_client_may_cancel_its_call_while_the_answer_begins(port):
+    for then in ([b"head"], [b"piece"]):
+        word = then[0].decode()
+        client = Client(
+            b"/v2/keys/?wait=true&stream=true&recursive=true",
+            lambda client, word=word: (
+                client.written[-1][0] == word and client.call.cancel()
+            ),
+        )
+        port.site.submit(client.call)
+        port.request("PUT", "/v2/keys/a", "value=1")
+        assert port.site.watches.open_now == 0
+        assert client.written[-1][0] == word
+        assert not port.site.calls
+
+
+def test_a_stream_that_would_begin_while_the_port_drains_ends_at_once(port):
+    guard(port)  # whose look at a password takes a while
+    name, _, value = basic("root").encode().partition(b": ")
+    client = Client(b"/v2/keys/a?wait=true&stream=true", fields=[(name, value)])
+    port.site.submit(client.call)
+    drained = port.site.drain(5)
+    assert not drained.called
+    port.settle()
+    assert client.written == [("head", 200), ("end",)]
+    assert drained.called
+
+
+def test_the_answer_to_one_call_may_cancel_another_one(make_port):
+    for entry_of in (lambda port: port.site, lambda _: CallQueue(waiting_max=5)):
+        port = make_port(is_open=False)
+        entry = entry_of(port)
+        second = Client(b"/v2/keys/?quorum=true")
+        first = Client(b"/v2/keys/", lambda _, second=second: second.call.cancel())
+        for client in (first, second):
+            entry.submit(client.call)
+        port.site.start_answering()
+        if entry is not port.site:
+            entry.connect(port.site)
+        assert first.written == [("response", 200)]
+        assert second.written == []
+        assert not port.member.reads
+        assert not port.site.calls
+
+
+def test_some_calls_do_not_wait_for_the_port_to_open(make_port):
+    port = make_port(is_open=False)
+    port.site.early = (b"GET /v2/keys/?quorum",)
+    early, other = Client(b"/v2/keys/?quorum=true"), Client(b"/v2/keys/")
+    for client in (early, other):
+        port.site.submit(client.call)
+    assert len(port.member.reads) == 1
+    port.site.start_answering()
+    assert other.written == [("response", 200)]
+    assert len(port.member.reads) == 1
+    port.settle()
+    assert early.written == [("response", 200)]
+
+
+def test_nothing_is_written_for_a_cancelled_call(port):
+    client = Client(b"/v2/keys/?quorum=true")
+    port.site.submit(client.call)
+    client.call.cancel()
+    client.call.cancel()
+    client.call.refuse("no")
+    client.call.abort()
+    client.call.send(b"piece")
+    client.call.end(b"piece")
+    port.settle()
+    assert client.written == []
+    assert port.member.cancelled == 1
+
+
+def test_the_lines_of_a_head_are_names_and_values():
+    head = b"A: b\r\nC: d: e\r\nEmpty: \r\n"
+    assert header_lines(head) == [(b"A", b"b"), (b"C", b"d: e"), (b"Empty", b"")]

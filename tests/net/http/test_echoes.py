@@ -1,0 +1,89 @@
+"""Answers that repeat what clients sent keep no turn long."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.permissions import Permissions
+from tests.frontend.v2.accounts import HASH, change
+from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
+
+KIB = 1 << 10
+MIB = 1 << 20
+WORST = b"%01%08%3C%F0%9F%98%80"  # grows most, and makes all of a text wide
+
+
+def longest(make_port, data: bytes, prepare=lambda _port: None, **options) -> float:
+    """The longest turn of a port that answers this."""
+
+    def run(turn: Turn) -> None:
+        port = make_port(**options)
+        prepare(port)
+        client = port.connect()
+        turn(lambda: client.send(data))
+        turn(port.member.turn)
+        while port.is_due:
+            turn(port.next_turn)
+        assert client.said.startswith(b"HTTP/1.1 ")
+
+    return longest_turn_ms(run)
+
+
+def get(target: bytes, fields: bytes = b"Host: k\r\n") -> bytes:
+    return b"GET %b HTTP/1.1\r\n%b\r\n" % (target, fields)
+
+
+def filled(size: int) -> bytes:
+    return WORST * (size // len(WORST))
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        b"/v2/keys/" + filled(190 * KIB),
+        b"/v2/keys/a?wait=" + filled(MIB - 100),
+        b"/v2/keys/a?prevValue=" + filled(MIB - 100),
+        b"/v2/auth/users/" + filled(MIB - 100),
+        b"/v2/auth/roles/" + filled(MIB - 100),
+        b"/v2/members/" + filled(MIB - 100),
+        b"//v2/keys/" + filled(MIB - 100),
+        b"/" + filled(MIB - 100),
+    ],
+    ids=lambda target: target[:20].decode(),
+)
+def test_a_refused_target_is_told_again_within_a_turn(make_port, target):
+    assert longest(make_port, get(target)) < TURN_MAX_MS
+
+
+@pytest.mark.parametrize("letter", [b"a", b"\xff", b"'", b"\\"])
+def test_a_host_that_is_not_ours_is_told_again_within_a_turn(make_port, letter):
+    data = get(b"/version", b"Host: " + letter * (MIB - 200) + b"\r\n")
+    assert longest(make_port, data, host_whitelist=("k",)) < TURN_MAX_MS
+
+
+def test_all_members_are_shown_within_a_turn(make_port):
+    def add(port) -> None:
+        url = "http://" + "<" * 8000
+        port.cluster.records = tuple(
+            MemberRecord(number, "\x01" * KIB, (url,) * 8, (url,) * 8)
+            for number in range(1, 8)
+        )
+
+    for target in (b"/v2/members", b"/v2/machines"):
+        assert longest(make_port, get(target), add) < TURN_MAX_MS
+
+
+def test_all_accounts_are_shown_within_a_turn(make_port):
+    """Each as large as one may be."""
+    patterns = tuple(f"/{'<' * 90}{number}" for number in range(5000))
+
+    def add(port) -> None:
+        for number in range(5):
+            change(port, PutRole(f"r{number}", Permissions(patterns, patterns)))
+            roles = tuple(f"r{each}" for each in range(number + 1))
+            change(port, PutUser(f"u{number}", HASH, roles=roles))
+
+    for target in (b"/v2/auth/roles", b"/v2/auth/users", b"/v2/auth/users/u4"):
+        assert longest(make_port, get(target), add) < TURN_MAX_MS

@@ -1,0 +1,234 @@
+"""Answers that take more than one turn: the same bytes, and one moment of the store."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvd.frontend.v2.key_json import event_json
+from kvd.store.v2.commands import Command, Op, encode_command
+from tests.client_port import NOW_NS
+
+LONG = "\x01<é\udcff" * 50_000
+KEYS = 3000
+
+
+def get(target: str = "/a", version: str = "1.1", method: str = "GET") -> str:
+    return f"{method} /v2/keys{target} HTTP/{version}\r\nHost: k\r\n\r\n"
+
+
+def put(port, key: str, value: str = "") -> None:
+    """Without a request."""
+    body = encode_command(Command(Op.SET, key, value))
+    port.v2.apply(index=1, time_ns=0, body=body)
+    port.v2.publish()
+
+
+def shown(port, path: str, **how: bool) -> bytes:
+    """The answer to a get, written in one piece."""
+    options = {"recursive": False, "sorted": False} | how
+    return event_json(port.v2.get(path, **options), now_ns=NOW_NS)
+
+
+@pytest.fixture
+def full(make_port, monkeypatch):
+    """
+    A port whose store has a long value and a directory of many keys.
+
+    A turn has time for two of the slices.
+    """
+    monkeypatch.setattr("kvd.net.http.slices.TURN_BYTES", 64 << 10)
+    port = make_port()
+    put(port, "/a", LONG)
+    for number in range(KEYS):
+        put(port, f"/d/{number % 7}/{number}", "1")
+    return port
+
+
+@pytest.mark.parametrize(
+    ("target", "path", "how"),
+    [
+        ("/a", "/a", {}),
+        ("/?recursive=true", "/", {"recursive": True}),
+        ("/d?recursive=true&sorted=true", "/d", {"recursive": True, "sorted": True}),
+    ],
+)
+def test_a_long_answer_has_the_bytes_of_a_short_one(full, read, target, path, how):
+    body = shown(full, path, **how)
+    client = full.connect().send(get(target) + get("/a/b"))
+    assert client.said == b""
+    full.settle()
+    long, short = read(client.said)
+    assert (long.status, long.body) == (200, body)
+    assert long["Transfer-Encoding"] == "chunked"
+    assert long["Content-Length"] is None
+    assert long["X-Etcd-Index"] == str(full.v2.index)
+    assert short.status == 400
+    assert client.end == "open"
+
+
+def test_http_1_0_sees_the_end_of_a_long_answer_by_the_end_of_the_connection(full):
+    client = full.connect().send(get(version="1.0"))
+    full.settle()
+    head, _, body = client.said.partition(b"\r\n\r\n")
+    assert b"chunked" not in head
+    assert body == shown(full, "/a")
+    assert client.end == "closed"
+
+
+@pytest.mark.parametrize("target", ["/a", "/d?recursive=true"])
+def test_head_gets_no_length_for_a_long_body(full, read, target):
+    client = full.connect().send(get(target, method="HEAD") + get("/x"))
+    full.settle()
+    long, short = read(client.said, ["HEAD", "GET"])
+    assert long.status == 200
+    assert long["Content-Length"] is None
+    assert long["Transfer-Encoding"] is None
+    assert short.status == 404
+
+
+def test_a_body_that_turns_out_to_be_short_has_a_length(full, read):
+    """Of all its children none is visible."""
+    for number in range(10_000):
+        put(full, f"/e/_{number}")
+    client = full.connect().send(get("/e"))
+    assert client.said == b""
+    full.settle()
+    (answer,) = read(client.said)
+    assert answer.body == shown(full, "/e")
+    assert answer["Content-Length"] == str(len(answer.body))
+
+
+def test_a_long_value_that_was_there_before_is_shown_by_the_answer_to_a_write(
+    full, read
+):
+    client = full.connect()
+    client.send(
+        "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
+        "Content-Type: application/x-www-form-urlencoded\r\n"
+        "Content-Length: 7\r\n\r\nvalue=1"
+    )
+    full.settle()
+    (answer,) = read(client.said)
+    event = json.loads(answer.body)
+    assert event["node"]["value"] == "1"
+    assert event["prevNode"]["value"] == LONG.replace("\udcff", "\ufffd")
+
+
+def test_a_refusal_that_shows_a_long_value_is_written_in_slices(full, read):
+    form = "value=1&prevValue=2"
+    client = full.connect().send(
+        "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
+        "Content-Type: application/x-www-form-urlencoded\r\n"
+        f"Content-Length: {len(form)}\r\n\r\n{form}"
+    )
+    full.member.turn()
+    assert client.said == b""
+    full.settle()
+    (answer,) = read(client.said)
+    assert answer.status == 412
+    error = json.loads(answer.body)
+    assert error["cause"] == f"[2 != {LONG}]".replace("\udcff", "\ufffd")
+    assert error["errorCode"] == 101
+    assert error["index"] == full.v2.index
+
+
+@pytest.mark.parametrize("query", ["", "&sorted=true"])
+def test_a_listing_shows_one_moment_however_long_it_takes(full, read, query):
+    body = shown(full, "/", recursive=True, sorted=bool(query))
+    client = full.connect().send(get(f"/?recursive=true{query}"))
+    number = 0
+    while full.is_due:
+        put(full, "/d/1/1", "2")
+        put(full, f"/d/{number}/new")
+        full.v2.apply(
+            index=1,
+            time_ns=0,
+            body=encode_command(Command(Op.DELETE, f"/d/{number % 7}", recursive=True)),
+        )
+        number += 1
+        full.next_turn()
+    assert number > 2
+    (answer,) = read(client.said)
+    assert answer.body == body
+    assert shown(full, "/", recursive=True) != body
+
+
+def test_others_are_answered_while_a_long_answer_is_written(full):
+    client = full.connect().send(get("/?recursive=true"))
+    other = full.connect()
+    served = 0
+    while full.is_due:
+        assert other.send(get("/d")).said.startswith(b"HTTP/1.1 200")
+        full.next_turn()
+        served += 1
+    assert served > 3
+    assert client.said.endswith(b"0\r\n\r\n")
+
+
+def test_what_a_client_does_not_take_is_not_made(full):
+    client = full.connect()
+    client.wire.room = 100_000
+    client.send(get())
+    full.settle()
+    assert len(client.wire.written) < 500_000 < len(shown(full, "/a"))
+    assert not full.is_due
+    client.wire.client_reads()
+    full.settle()
+    assert client.said.endswith(b"0\r\n\r\n")
+
+
+def test_nothing_is_written_for_a_client_that_is_gone(full):
+    waiting = full.connect().send(get())
+    waiting.lose()
+    begun = full.connect().send(get())
+    while not begun.said:
+        full.next_turn()
+    begun.lose()
+    full.settle()
+    assert waiting.said == begun.said == b""
+
+
+@pytest.mark.parametrize("turns", [0, 1, 3])
+def test_a_long_answer_comes_to_its_end_though_its_client_says_no_more(full, turns):
+    client = full.connect().send(get())
+    for _ in range(turns):
+        full.next_turn()
+    client.protocol.readConnectionLost()
+    full.settle()
+    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.end == "closed"
+
+
+def test_a_long_answer_comes_to_its_end_though_the_server_stops(full):
+    client = full.connect().send(get())
+    full.next_turn()
+    drained = full.site.drain(5.0)
+    assert not drained.called
+    full.settle()
+    assert client.said.endswith(b"0\r\n\r\n")
+    client.lose()
+    assert drained.called
+
+
+@pytest.mark.parametrize("good", [0, 1, 20])
+def test_a_bug_amid_a_long_answer_does_not_look_like_its_end(
+    full, monkeypatch, logged_failures, good
+):
+    pieces = iter([b"x" * 3000] * good)
+
+    def broken(*_: object, **__: object):
+        yield from pieces
+        raise RuntimeError("a bug")
+
+    monkeypatch.setattr("kvd.frontend.v2.key_responses.event_pieces", broken)
+    client = full.connect().send(get())
+    full.settle()
+    if good:
+        assert not client.said.endswith(b"0\r\n\r\n")
+        assert client.end == "aborted"
+    else:
+        assert client.said.startswith(b"HTTP/1.1 500 ")
+    assert len(logged_failures) == 1
+    logged_failures.clear()

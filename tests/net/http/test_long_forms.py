@@ -1,0 +1,112 @@
+"""Forms that are read in slices: what they say, and what may happen meanwhile."""
+
+from __future__ import annotations
+
+import json
+import tracemalloc
+from urllib.parse import quote
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from twisted.internet.task import Clock
+
+from kvd.net.http import long_forms
+from kvd.net.http.exchange import Request
+from kvd.net.http.headers import HeaderBlocks
+from kvd.net.http.query import add_fields
+from kvd.net.http.slices import SliceQueue
+
+FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
+BLOCK = HeaderBlocks(count_max=9).judge(f"Host: k\r\n{FORM}".strip().encode(), False)
+LONG = "Gr\u00f6\u00dfe+%= \U0001f600" * 20_000
+GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
+
+
+def put(value: str = LONG) -> str:
+    form = f"value={quote(value)}"
+    head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n{FORM}"
+    return f"{head}Content-Length: {len(form)}\r\n\r\n{form}"
+
+
+@settings(
+    max_examples=200,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
+)
+@given(st.text(alphabet="%%%%&&==+;4aF\n", max_size=40), st.integers(3, 9))
+def test_a_long_form_says_what_a_short_one_says(monkeypatch, text, size):
+    data = text.encode()
+    clock = Clock()
+    request = Request("PUT", "/v2/keys/a", "", BLOCK)
+    request.body = data
+    with monkeypatch.context() as patched:
+        patched.setattr(long_forms, "SLICE_BYTES", size)
+        read = long_forms.read_long_form(SliceQueue(clock), request)
+        clock.advance(0)
+    assert read.result is request
+    assert request.body == b""
+    fields: dict[bytes, bytes] = {}
+    problem = add_fields(fields, data)
+    assert request.form_problem == problem
+    assert problem or request.form == fields
+
+
+def test_a_long_value_is_written_as_it_was_sent(port, read):
+    answer, after = read(port.ask(put() + GET)[0])
+    assert answer.status == 201
+    # What is asked behind it on its connection waits, and reads what it wrote.
+    for each in (answer, after):
+        assert json.loads(each.body)["node"]["value"] == LONG
+
+
+def test_the_query_counts_beside_a_long_form(port, read):
+    (answer,) = read(port.ask(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
+    node = json.loads(answer.body)["node"]
+    assert (node["value"], node["ttl"]) == (LONG, 5)
+
+
+def test_others_are_answered_while_a_long_form_is_read(port):
+    slow = port.connect().send(put())
+    assert port.connect().send(GET).said.startswith(b"HTTP/1.1 404 ")
+    assert not port.member.proposals
+    assert not slow.said
+    port.settle()
+    assert slow.said.startswith(b"HTTP/1.1 201 ")
+
+
+def test_nothing_is_written_for_a_client_that_leaves(port):
+    client = port.connect().send(put())
+    client.lose()
+    port.settle()
+    assert not port.member.proposals
+    assert port.request("GET", "/v2/keys/a").status == 404
+
+
+def test_a_form_that_is_being_read_is_answered_before_the_port_is_closed(port):
+    client = port.connect().send(put())
+    drained = port.site.drain(5.0)
+    assert client.end == "open"
+    port.settle()
+    assert client.said.startswith(b"HTTP/1.1 201 ")
+    assert client.end == "closed"
+    client.lose()
+    assert drained.called
+
+
+@pytest.mark.parametrize("value", [b"a", b"%41", b"%F0%9F%98%80", b"\xff"])
+def test_a_long_value_takes_a_few_times_its_size_in_memory(port, value):
+    form = b"value=" + value * (1_000_000 // len(value))
+    head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n{FORM}"
+    data = f"{head}Content-Length: {len(form)}\r\n\r\n".encode() + form
+    client = port.connect()
+    tracemalloc.start()
+    try:
+        for at in range(0, len(data), 65536):
+            client.send(data[at : at + 65536])
+        port.clock.advance(0)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert port.member.proposals
+    assert peak < 4_000_000

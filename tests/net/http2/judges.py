@@ -1,0 +1,115 @@
+"""Our frame layer and the library h2 as judges of the same bytes."""
+
+from __future__ import annotations
+
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.exceptions import ProtocolError
+
+from kvd.net.http.admission import Admission
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http2 import frames
+from kvd.net.http2.answer_memory import AnswerMemory
+from kvd.net.http2.arrivals import Arrivals
+from kvd.net.http2.frame_layer import FrameLayer
+from kvd.net.http2.frames import HeaderFrame
+from kvd.net.http2.header_encoder import block
+from kvd.net.http2.places import ALL_COUNT, Places
+from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.stream import Stream, StreamReceiver
+from tests.net.http2.wire import read_frames
+
+EMPTY = HeaderFrame(block(200, []), ends_stream=True)
+
+
+class Listener(StreamReceiver):
+    """Notes what comes; answers when it is told to."""
+
+    def __init__(self) -> None:
+        self.heads: list[RequestHead] = []
+        self.bodies: dict[int, bytes] = {}
+        self.ended: list[int] = []
+        self.lost: list[int] = []
+
+    def route(self, head: RequestHead) -> None:
+        head.receiver = self
+
+    def opened(self, stream: Stream) -> None:
+        self.heads.append(stream.head)
+        self.bodies[stream.id] = b""
+
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+        self.bodies[stream.id] += data
+        if ended:
+            self.ended.append(stream.id)
+        elif data:
+            stream.layer.allow(stream, len(data), now=True)
+
+    def closed(self, stream: Stream) -> None:
+        self.lost.append(stream.id)
+
+
+def make_layer(
+    listener: Listener | None = None, seconds: list[float] | None = None
+) -> FrameLayer:
+    """A layer without a connection; ``seconds`` holds the time."""
+    time = seconds or [0.0]
+    admission = Admission(lambda: time[0], lambda each: each.resume())
+    return FrameLayer(
+        (listener or Listener()).route,
+        Arrivals(admission, "1"),
+        places=Places(ClientShares(ALL_COUNT), "1", 100),
+        memory=AnswerMemory(),
+        pipelined_max=100,
+        flush=lambda: None,
+        seconds=lambda: time[0],
+    )
+
+
+class OurJudge:
+    """Says what our layer thinks of frames."""
+
+    def __init__(self) -> None:
+        self.listener = Listener()
+        self.layer = make_layer(self.listener)
+        self.layer.take_output()
+
+    def judge(self, data: bytes) -> str:
+        self.layer.receive(data)
+        return _verdict(self.layer.take_output())
+
+    def answer(self, stream_id: int) -> None:
+        self.layer.send_head(self.layer.streams[stream_id], EMPTY)
+        self.layer.take_output()
+
+
+class H2Judge:
+    """Says what h2 thinks of them."""
+
+    def __init__(self) -> None:
+        self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding=None))
+        self.h2.initiate_connection()
+        self.h2.data_to_send()
+
+    def judge(self, data: bytes) -> str:
+        try:
+            events = self.h2.receive_data(data)
+        except ProtocolError:
+            return "fault"
+        for event in events:
+            size = getattr(event, "flow_controlled_length", 0)
+            if size:
+                self.h2.increment_flow_control_window(size)
+        return _verdict(self.h2.data_to_send())
+
+    def answer(self, stream_id: int) -> None:
+        self.h2.send_headers(stream_id, [(":status", "200")], end_stream=True)
+        self.h2.data_to_send()
+
+
+def _verdict(said: bytes) -> str:
+    """``fault``: the connection ends; ``reset``: a stream does; else ``fine``."""
+    kinds = {each.kind for each in read_frames(said)}
+    if frames.GOAWAY in kinds:
+        return "fault"
+    return "reset" if frames.RST_STREAM in kinds else "fine"

@@ -1,0 +1,341 @@
+"""Clients that send or hold more than they need: each meets a limit."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+
+from kvd.frontend.v3.calls import LongMessage
+from kvd.net.http.stalled_clients import BUSY_SECONDS
+from kvd.net.http2 import frames
+from kvd.net.http2.answer_memory import ALL_BYTES_MAX, HELD_BYTES_MAX
+from kvd.net.http2.connection import STREAMS_MAX, WAITING_FRAMES_MAX
+from kvd.net.http2.frame_layer import ALLOWANCE
+from kvd.net.http2.frames import END_HEADERS, SETTING, frame, settings, window_update
+from kvd.net.http2.stream import Stream
+from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
+from tests.net.http2.wire import REQUEST, RawClient, block, headers
+
+WAIT = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
+CALL = [
+    (":method", "POST"),
+    *REQUEST[1:2],
+    (":path", PUT),
+    ("content-type", "application/grpc"),
+]
+PING = frame(frames.PING, 0, 0, bytes(8))
+EMPTY = frame(frames.DATA, 0, 1)
+
+
+def calm(said: list) -> bool:
+    """Tell whether the connection ended because of too much."""
+    last = said[-1]
+    return last.kind == frames.GOAWAY and last.content[7] == frames.ENHANCE_YOUR_CALM
+
+
+def begun_and_reset(number: int) -> bytes:
+    stream_id = 2 * number + 1
+    return headers(stream_id, WAIT) + frames.reset(stream_id, frames.CANCEL)
+
+
+@pytest.mark.parametrize(
+    ("first", "each", "cost"),
+    [
+        (b"", PING, 1),
+        (b"", settings({}), 10),
+        (headers(1, flags=END_HEADERS), EMPTY, 1),
+        (b"", frame(frames.PRIORITY, 0, 1, bytes(5)), 1),
+        (b"", frame(0x20, 0, 0), 1),
+    ],
+    ids=["PING", "SETTINGS", "empty DATA", "PRIORITY", "unknown"],
+)
+def test_a_flood_of_frames_ends_the_connection(port, first, each, cost):
+    client = RawClient(port)
+    client.send(first)
+    client.send(each * (ALLOWANCE // cost - 20))
+    assert client.end == "open"
+    assert calm(client.send(each * 50))
+    assert not port.site.calls
+
+
+def test_as_many_frames_in_more_time_are_no_flood(port):
+    client = RawClient(port)
+    for _ in range(5):
+        client.send(PING * (ALLOWANCE - 50))
+        port.clock.advance(1)
+    assert client.end == "open"
+
+
+def test_streams_that_are_begun_and_reset_have_a_limit(port):
+    client = RawClient(port)
+    for start in range(0, ALLOWANCE, 1000):
+        sent = b"".join([begun_and_reset(each) for each in range(start, start + 1000)])
+        said = client.send(sent)
+        assert not port.site.calls  # each was cancelled at once
+        if client.end != "open":
+            break
+    assert calm(said)
+    assert start >= ALLOWANCE // 4
+
+
+def test_a_head_without_an_end_has_a_limit(port):
+    client = RawClient(port)
+    client.send(frame(frames.HEADERS, 1, 1, b""))
+    for _ in range(2):
+        assert client.send(frame(frames.CONTINUATION, 0, 1, bytes(16_000))) == []
+    assert calm(client.send(frame(frames.CONTINUATION, 0, 1, bytes(1000))))
+
+
+def test_a_list_of_fields_has_a_limit(port):
+    client = RawClient(port)
+    bomb = block(REQUEST) + b"\x40\1a\x7f\xa1\x1e" + b"b" * 4000 + b"\xbe" * 10
+    (reset,) = client.send(frame(frames.HEADERS, 5, 1, bomb))
+    assert (reset.kind, reset.stream_id) == (frames.RST_STREAM, 1)
+    assert client.send(headers(3))[0].kind == frames.HEADERS
+    (goodbye,) = client.send(frame(frames.HEADERS, 5, 5, b"\xbe" * 16_000))
+    assert goodbye.kind == frames.GOAWAY
+
+
+def test_streams_have_a_limit(make_port):
+    client = RawClient(make_port(max_concurrent_streams=100))
+    client.send(b"".join([headers(2 * each + 1, WAIT) for each in range(100)]))
+    (refused,) = client.send(headers(201))
+    assert refused.content[3] == frames.REFUSED_STREAM
+    client.send(frames.reset(1, frames.CANCEL))
+    assert client.send(headers(203))[0].kind == frames.HEADERS
+
+
+def test_long_heads_take_the_places_of_several_streams(make_port):
+    client = RawClient(make_port(max_concurrent_streams=100))
+    long = [*WAIT, ("a", "b" * 10_000)]
+    said = client.send(b"".join([headers(2 * each + 1, long) for each in range(100)]))
+    assert [each.kind for each in said[:16]] == [frames.HEADERS] * 16
+    assert {each.kind for each in said[20:]} == {frames.RST_STREAM}
+    client.send(frames.reset(1, frames.CANCEL), frames.reset(3, frames.CANCEL))
+    assert client.send(headers(201, long))[0].kind == frames.HEADERS
+
+
+def test_fields_have_a_limit_however_short_they_are(port):
+    client = RawClient(port)
+    for stream_id, count, kind in ((1, 100, "HEADERS"), (3, 130, "RST_STREAM")):
+        content = block(REQUEST) + b"\x90" * count  # accept-encoding
+        (said,) = client.send(frame(frames.HEADERS, 5, stream_id, content))[:1]
+        assert said.kind == getattr(frames, kind)
+
+
+def test_small_parts_of_a_body_are_not_all_read_in_one_turn():
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.send(headers(1, watch, flags=END_HEADERS))
+    client.client.send(frame(frames.DATA, 0, 1, bytes(5)) * 1000)
+    assert 0 < len(port.watches[0].requests) < 300
+    port.settle()
+    assert len(port.watches[0].requests) == 1000
+
+
+def test_what_comes_while_a_connection_waits_for_its_turn_waits_too():
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.send(headers(1, watch, flags=END_HEADERS))
+    for _ in range(10):  # as TLS does, which reads several records at once
+        client.client.send(frame(frames.DATA, 0, 1, bytes(5)) * 300)
+    assert 0 < len(port.watches[0].requests) < 300
+    port.settle()
+    assert len(port.watches[0].requests) == 3000
+
+
+def test_a_watch_that_begins_while_the_connection_ends_does_not_hold_it_up():
+    port = GrpcPort()
+    client = RawClient(port)
+    client.client.protocol.drain()
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.send(headers(1, watch, flags=END_HEADERS))
+    client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    assert port.watches[0].told == ["stop"]
+    assert client.end != "open"
+
+
+def test_nothing_is_begun_for_a_client_that_does_not_take_its_answers():
+    port = GrpcPort()
+    port.put_answer = b"x" * (1 << 20)
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    begun = HELD_BYTES_MAX >> 20
+    count = 2 * begun
+    for stream_id in range(1, 2 * count, 2):
+        body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
+        client.send(headers(stream_id, CALL, flags=END_HEADERS) + body)
+    assert len(port.requests) == begun
+    client.send(frames.reset(2 * count - 1, frames.CANCEL))
+    # Each answer that is taken makes room for another.
+    client.send(window_update(0, 1 << 30))
+    client.send(window_update(1, 1 << 24))
+    assert len(port.requests) == begun + 1
+    said = client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
+    assert len(port.requests) == count - 1
+    assert frames.RST_STREAM not in {each.kind for each in said}
+
+
+def test_many_clients_that_do_not_take_their_answers_share_a_memory():
+    port = GrpcPort()
+    port.put_answer = b"x" * (1 << 20)  # the same for all: only counted
+    body = [frame(frames.DATA, frames.END_STREAM, each, bytes(5)) for each in range(20)]
+    sent = [headers(i, CALL, flags=END_HEADERS) + body[i] for i in range(1, 20, 2)]
+    clients = [RawClient(port) for _ in range(100)]
+    for each in clients:
+        each.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
+    # Others have one answer each, and get the next one when they take it.
+    full = ALL_BYTES_MAX // HELD_BYTES_MAX
+    assert len(port.requests) == full * 8 + 100 - full
+    begun = len(port.requests)
+    for each in clients[:-1]:
+        each.client.lose()
+    port.settle()
+    clients[-1].send(frames.reset(1, frames.CANCEL))
+    assert len(port.requests) == begun + 8
+
+
+def test_a_client_that_takes_nothing_of_a_very_long_answer_is_cut_off_soon():
+    port = GrpcPort()
+    port.range_answer = LongMessage(1 << 30, iter([b"x" * 1000]))
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    call = [*CALL[:2], (":path", RANGE), CALL[3]]
+    body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
+    client.send(headers(1, call, flags=END_HEADERS) + body)
+    for _ in range(int(BUSY_SECONDS) + 2):
+        port.clock.advance(1)
+    assert client.end == "aborted"
+
+
+def test_a_client_that_takes_a_drop_of_very_much_is_cut_off():
+    port = GrpcPort(body_timeout=60_000)
+    port.put_answer = b"x" * (1 << 20)
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
+    client.send(headers(1, CALL, flags=END_HEADERS) + body)
+    for _ in range(59):
+        port.clock.advance(1)
+        client.send(window_update(1, 10))
+    assert client.end == "open"
+    port.clock.advance(2)
+    assert client.end == "aborted"
+
+
+def test_a_client_that_opens_no_window_is_cut_off():
+    port = GrpcPort(body_timeout=60_000)
+    port.put_answer = b"x" * 1000
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
+    client.send(headers(1, CALL, flags=END_HEADERS) + body)
+    for _ in range(59):
+        port.clock.advance(1)
+    # Who takes something, however little, is not stalled.
+    client.send(window_update(1, 10))
+    for _ in range(59):
+        port.clock.advance(1)
+    assert client.end == "open"
+    port.clock.advance(2)
+    assert client.end == "aborted"
+
+
+def test_a_client_that_takes_no_answers_to_its_pings_is_cut_off(port):
+    client = RawClient(port)
+    client.client.wire.producer.pauseProducing()
+    client.send(PING * (ALLOWANCE - 100))
+    assert client.end == "open"
+    port.clock.advance(1)
+    client.send(PING * (WAITING_FRAMES_MAX - ALLOWANCE + 101))
+    assert client.end == "aborted"
+
+
+def test_a_small_window_costs_no_more_than_it_is_worth():
+    # Frames of one byte each: CVE-2019-9511.
+    port = GrpcPort()
+    port.put_answer = b"x" * 60_000
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
+    client.send(headers(1, CALL, flags=END_HEADERS) + body)
+    said = client.send(window_update(1, 1) * 5000)
+    assert sum(len(each.content) for each in said) == 5000
+    assert len(said) == 1
+
+
+def test_settings_that_change_many_windows_count_for_more():
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    head = [headers(2 * each + 1, watch, flags=END_HEADERS) for each in range(1000)]
+    client.send(b"".join(head))
+    change = [
+        frame(frames.SETTINGS, 0, 0, SETTING.pack(frames.INITIAL_WINDOW_SIZE, size))
+        for size in (1000, 2000)
+    ]
+    assert calm(client.send(b"".join(change) * 10))
+    assert all(each.told == ["stop"] for each in port.watches)
+
+
+def streams_in_memory() -> int:
+    return sum(isinstance(each, Stream) for each in gc.get_objects())
+
+
+@pytest.mark.parametrize("held", [0, HELD_BYTES_MAX + 1], ids=["answered", "parked"])
+def test_streams_that_are_reset_before_they_have_a_turn_are_forgotten(held):
+    port = GrpcPort()
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
+    body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
+    port.put_answer = b"x" * (65_535 - 5 + held)
+    client.send(headers(1, CALL, flags=END_HEADERS) + body)  # takes the whole window
+    port.put_answer = b"x" * 10
+    before = streams_in_memory()
+    for stream_id in range(3, 2003, 2):
+        body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
+        reset = frames.reset(stream_id, frames.CANCEL)
+        client.send(headers(stream_id, CALL, flags=END_HEADERS) + body + reset)
+    assert client.end == "open"
+    assert streams_in_memory() - before < 100
+
+
+@pytest.mark.parametrize("end", ["lost", "drained"])
+def test_thousands_of_calls_end_in_several_turns(end):
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    head = [headers(2 * each + 1, watch, flags=END_HEADERS) for each in range(100)]
+    client.send(*head)
+    if end == "lost":
+        client.client.lose()
+    else:
+        client.client.protocol.drain()
+    assert sum(each.told == ["stop"] for each in port.watches) == STREAMS_MAX
+    port.settle()
+    assert all(each.told == ["stop"] for each in port.watches)
+
+
+def test_a_client_that_takes_nothing_blocks_all_of_its_streams():
+    port = GrpcPort()
+    client = RawClient(port)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.send(*[headers(2 * i + 1, watch, flags=END_HEADERS) for i in range(300)])
+    event = b"x" * 60_000
+    blocked = []
+    for each in port.watches:
+        if each.outlet.blocked:
+            blocked.append(each)
+        else:
+            each.outlet.send(event)
+    assert len(blocked) == 300 - HELD_BYTES_MAX // len(event) - 1
+    client.send(window_update(0, 1 << 30))
+    assert not any(each.told for each in port.watches)
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
+    assert [each.told == ["resume"] for each in port.watches] == [
+        each in blocked for each in port.watches
+    ]

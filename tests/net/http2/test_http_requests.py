@@ -1,0 +1,217 @@
+"""The port's HTTP routes on the streams of HTTP/2."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from OpenSSL import SSL
+from twisted.internet.address import IPv4Address
+from twisted.internet.task import Clock
+
+from kvd.config import Config
+from kvd.frontend.admin.metrics_port import MetricsPort
+from kvd.net.http.common_responses import EMPTY
+from kvd.net.http2.frames import PREFACE
+from kvd.net.tls.contexts import _select_protocol
+from kvd.net.tls.rejections import VerifiedConnection
+from tests.client_port import Wire
+from tests.net.http2.client import Http2Client
+
+FORM = [("content-type", "application/x-www-form-urlencoded")]
+
+
+@pytest.fixture
+def client(port):
+    return Http2Client(port)
+
+
+def test_a_key_is_written_and_read(client):
+    written = client.ask("PUT", "/v2/keys/a", b"value=1", FORM)
+    assert written.status == 201
+    assert written.ended
+    assert json.loads(written.body)["node"]["value"] == "1"
+    read = client.ask("GET", "/v2/keys/a?quorum=true")
+    assert json.loads(read.body)["node"]["value"] == "1"
+    assert read.head["x-etcd-index"] == "1"
+    assert read.head["content-length"] == str(len(read.body))
+    assert read.head["date"] == "Tue, 14 Nov 2023 22:13:20 GMT"
+    assert not {"connection", "transfer-encoding"} & set(read.head)
+
+
+def test_head_has_no_body(client):
+    answer = client.ask("HEAD", "/v2/keys/")
+    assert answer.status == 200
+    assert answer.ended
+    assert not answer.body
+
+
+def test_a_long_poll_is_answered_when_the_key_changes(client):
+    stream = client.begin(
+        [
+            (":method", "GET"),
+            (":scheme", "http"),
+            (":path", "/v2/keys/a?wait=true"),
+            (":authority", "kvd"),
+        ],
+        last=True,
+    )
+    client.settle()
+    assert not client.answers[stream].ended
+    client.ask("PUT", "/v2/keys/a", b"value=1", FORM)
+    assert client.answers[stream].ended
+    assert json.loads(client.answers[stream].body)["action"] == "set"
+
+
+def test_a_watch_ends_with_its_stream(client, port):
+    stream = client.begin(
+        [
+            (":method", "GET"),
+            (":scheme", "http"),
+            (":path", "/v2/keys/a?wait=true&stream=true"),
+            (":authority", "kvd"),
+        ],
+        last=True,
+    )
+    client.settle()
+    for value in (b"value=1", b"value=2"):
+        client.ask("PUT", "/v2/keys/a", value, FORM)
+    assert client.answers[stream].body.count(b'"action":"set"') == 2
+    assert port.site.calls
+    client.h2.reset_stream(stream)
+    client.turn()
+    assert not port.site.calls
+
+
+def test_a_body_that_no_route_wants_is_not_read(client):
+    answer = client.ask("GET", "/version", b"x" * 100_000)
+    assert answer.status == 200
+    assert answer.ended
+
+
+def test_a_form_that_is_too_long_is_refused_before_it_ends(make_port):
+    client = Http2Client(make_port(request_bytes_max=100_000))
+    answer = client.ask("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
+    assert answer.status == 400
+    assert answer.ended
+
+
+def test_a_host_that_is_not_ours_is_refused(make_port):
+    client = Http2Client(make_port(host_whitelist=("elsewhere",)))
+    assert client.ask("GET", "/version").status == 421
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        [],  # RFC 9113, 8.3.1; HAProxy's health check says nothing else
+        [(":authority", "")],
+        [(":authority", "a/b c")],  # etcd judges none in HTTP/2
+        [("host", "kvd")],
+    ],
+)
+def test_a_request_needs_no_host(make_port, host):
+    head = [(":method", "GET"), (":scheme", "http"), (":path", "/health"), *host]
+    for hosts, status in (((), 200), (("kvd",), 200 if "kvd" in str(host) else 421)):
+        client = Http2Client(make_port(host_whitelist=hosts))
+        client.h2.config.validate_outbound_headers = False
+        stream = client.begin(head, last=True)
+        client.settle()
+        assert client.answers[stream].status == status
+
+
+def test_http1_still_needs_a_host_after_a_request_of_http2_without(port):
+    client = Http2Client(port)
+    client.h2.config.validate_outbound_headers = False
+    client.begin(
+        [(":method", "GET"), (":scheme", "http"), (":path", "/version"), ("a", "b")],
+        last=True,
+    )
+    refused = port.connect().send("GET /version HTTP/1.1\r\na: b\r\n\r\n")
+    assert refused.said.startswith(b"HTTP/1.1 400 ")
+
+
+def test_a_page_of_another_origin_gets_the_cors_headers(make_port):
+    client = Http2Client(make_port(cors=("http://a",)))
+    answer = client.ask("GET", "/version", fields=[("origin", "http://a")])
+    assert answer.head["access-control-allow-origin"] == "http://a"
+
+
+def test_a_client_that_asks_first_is_told_to_go_on(client):
+    fields = [
+        (":method", "PUT"),
+        (":scheme", "http"),
+        (":path", "/v2/keys/a"),
+        (":authority", "kvd"),
+        *FORM,
+        ("expect", "100-continue"),
+    ]
+    stream = client.begin(fields)
+    assert client.answers[stream].heads == [{":status": "100"}]
+    client.send(stream, b"value=1", last=True)
+    client.settle()
+    assert client.answers[stream].heads[1][":status"] == "201"
+    # Only HTTP/1 refuses other expectations, as with etcd.
+    other = client.begin([*fields[:-1], ("expect", "something")])
+    client.send(other, b"value=1", last=True)
+    client.settle()
+    assert client.answers[other].status == 200
+
+
+def test_a_port_without_room_says_so(make_port):
+    client = Http2Client(make_port(connections_max=1))
+    watch = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", "/v2/keys/a?wait=true"),
+        (":authority", "kvd"),
+    ]
+    client.begin(watch, last=True)
+    client.settle()
+    assert client.ask("GET", "/version").status == 503
+
+
+def test_a_body_that_does_not_come_is_refused(make_port):
+    port = make_port(body_timeout=5000)
+    client = Http2Client(port)
+    stream = client.begin(
+        [
+            (":method", "PUT"),
+            (":scheme", "http"),
+            (":path", "/v2/keys/a"),
+            (":authority", "kvd"),
+            *FORM,
+        ]
+    )
+    for _ in range(12):
+        port.clock.advance(1)
+    client.turn()
+    assert client.answers[stream].status == 408
+    assert client.ask("GET", "/version").status == 200
+
+
+def test_ports_without_http2_close_on_its_preface():
+    port = MetricsPort(
+        config=Config(),
+        answer=lambda _request: EMPTY,
+        clock=Clock(),
+        wall_time_ns=lambda: 0,
+    )
+    port.start_answering()
+    wire = Wire()
+    connection = port.buildProtocol(IPv4Address("TCP", "", 1))
+    connection.makeConnection(wire)
+    connection.dataReceived(PREFACE)
+    assert (bytes(wire.written), wire.end) == (b"", "closed")
+
+
+def test_tls_clients_are_told_what_a_port_speaks():
+    context = SSL.Context(SSL.TLS_METHOD)
+    for speaks_http2, offered, chosen in (
+        (True, [b"http/1.1", b"h2"], b"h2"),
+        (False, [b"h2", b"http/1.1"], b"http/1.1"),
+        (True, [b"http/1.1"], b"http/1.1"),
+        (False, [b"h2"], SSL.NO_OVERLAPPING_PROTOCOLS),
+    ):
+        connection = VerifiedConnection(context, speaks_http2=speaks_http2)
+        assert _select_protocol(connection, offered) == chosen

@@ -1,0 +1,117 @@
+"""Random frames: our layer and the library h2 judge them alike."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.net.http2 import frames
+from kvd.net.http2.frames import PREFACE, frame
+from tests.net.http2.judges import H2Judge, OurJudge
+from tests.net.http2.wire import REQUEST, block
+
+WRONG_FIELDS = [
+    [("connection", "close")],
+    [("te", "gzip")],
+    [("A", "b")],
+    [("a", " b")],
+    [("a", "b\n")],
+    [(":path", "/")],
+    [(":unknown", "x")],
+    [("content-length", "x")],
+]
+FIELDS = st.one_of(
+    st.just(REQUEST),
+    st.just([*REQUEST, ("te", "trailers"), ("a", "b")]),
+    st.sampled_from(WRONG_FIELDS).map(lambda wrong: REQUEST + wrong),
+    st.sampled_from([REQUEST[1:], REQUEST[:1] + REQUEST[2:], [("a", "b")]]),
+)
+FLAGS = st.sampled_from([0, frames.END_STREAM, frames.END_HEADERS, 5, 5])
+ID = st.sampled_from([0, 1, 3, 5, 7])
+
+
+@st.composite
+def padded(draw, content, flags):
+    """Pad the content, sometimes with more than there is."""
+    if not draw(st.booleans()):
+        return flags, content
+    size = draw(st.sampled_from([0, 3, 200]))
+    padding = bytes(size if size < 200 else 0)
+    return flags | frames.PADDED, bytes((size,)) + content + padding
+
+
+@st.composite
+def heads(draw):
+    flags, content = draw(padded(block(draw(FIELDS)), draw(FLAGS)))
+    return frame(frames.HEADERS, flags, draw(st.sampled_from([1, 3, 5, 7, 9])), content)
+
+
+@st.composite
+def data(draw):
+    body = draw(st.sampled_from([b"", b"abc", b"x" * 10_000, b"x" * 16_384]))
+    flags, content = draw(padded(body, draw(FLAGS) & frames.END_STREAM))
+    return frame(frames.DATA, flags, draw(ID), content)
+
+
+def others(kind, contents, ids=ID):
+    return st.builds(frame, st.just(kind), FLAGS, ids, st.sampled_from(contents))
+
+
+FRAMES = st.one_of(
+    heads(),
+    heads(),
+    data(),
+    data(),
+    others(frames.CONTINUATION, [block(REQUEST), b""]),
+    others(frames.WINDOW_UPDATE, [(5).to_bytes(4), (2**31 - 1).to_bytes(4), b"abc"]),
+    others(frames.PING, [bytes(8), bytes(8), bytes(7)], st.sampled_from([0, 0, 1])),
+    others(frames.PRIORITY, [bytes(5), b"\0\0\0\1\1", bytes(4)]),
+    others(frames.PUSH_PROMISE, [bytes(4)]),
+    others(
+        frames.SETTINGS,
+        [
+            b"",
+            *(
+                frames.SETTING.pack(*each)
+                for each in (
+                    (2, 0),
+                    (2, 2),
+                    (3, 5),
+                    (4, 5),
+                    (4, 1 << 31),
+                    (5, 5),
+                    (99, 5),
+                )
+            ),
+            b"abc",
+        ],
+        st.sampled_from([0, 0, 0, 1]),
+    ),
+    others(0x20, [b"", b"abc"]),  # of a kind that nobody knows
+)
+RESETS = others(frames.RST_STREAM, [bytes(4), bytes(3)], st.just(0))
+
+
+@settings(max_examples=60)
+@given(st.lists(FRAMES | RESETS, max_size=12), st.lists(st.booleans(), max_size=12))
+def test_our_layer_and_h2_judge_alike(sent, answers):
+    ours, theirs = OurJudge(), H2Judge()
+    begin = PREFACE + frames.settings({})
+    assert ours.judge(begin) == theirs.judge(begin) == "fine"
+    given_up: set[int] = set()
+    for number, each in enumerate(sent):
+        said, expected = ours.judge(each), theirs.judge(each)
+        stream_id = int.from_bytes(each[5:9])
+        if stream_id in given_up:
+            return  # we ignore what follows a reset, h2 repeats it
+        assert (said == "fine") == (expected == "fine"), (said, expected)
+        if "fault" in {said, expected}:
+            # Where a stream's error is the connection's is a matter of taste.
+            return
+        if said == "reset":
+            given_up.add(stream_id)
+        if answers[number : number + 1] == [True]:
+            for stream in list(ours.listener.ended):
+                if stream in ours.layer.streams:
+                    ours.answer(stream)
+                    theirs.answer(stream)

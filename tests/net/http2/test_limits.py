@@ -1,0 +1,333 @@
+"""Limits and deadlines of the port, for connections of HTTP/2."""
+
+from __future__ import annotations
+
+from kvd.net.http.admission import BYTES_MAX
+from kvd.net.http.client_shares import ClientShares
+from kvd.net.http2 import frames
+from kvd.net.http2.arrivals import WAITING_BYTES_MAX
+from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
+from kvd.net.http2.places import ALL_COUNT, FREE_COUNT, LOT_COUNT, Places
+from kvd.net.http2.request_head import read_head
+from kvd.net.http2.stream import Stream, StreamReceiver
+from tests.client_port import Client
+from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
+from tests.net.http2.wire import REQUEST, RawClient, headers
+
+CALL = [
+    (":method", "POST"),
+    *REQUEST[1:2],
+    (":path", PUT),
+    ("content-type", "application/grpc"),
+]
+MIB = 1 << 20
+
+
+def begin(client: RawClient, stream_id: int, size: int, sent: int) -> list:
+    """Begin a call with a message of this size, of which some bytes are sent."""
+    data = b"\0" + size.to_bytes(4) + bytes(max(sent - 5, 0))
+    parts = [data[at : at + 16_384] for at in range(0, len(data), 16_384)]
+    return client.send(
+        headers(stream_id, CALL, flags=END_HEADERS),
+        *[frame(frames.DATA, 0, stream_id, part) for part in parts],
+    )
+
+
+def windows(said: list, stream_id: int) -> int:
+    """Bytes by which a stream's window has grown."""
+    return sum(
+        int.from_bytes(each.content)
+        for each in said
+        if each.kind == frames.WINDOW_UPDATE and each.stream_id == stream_id
+    )
+
+
+def test_a_large_message_gets_the_window_that_it_needs_at_once():
+    client = RawClient(GrpcPort())
+    assert windows(begin(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
+    assert windows(begin(client, 3, 60_000, 5), 3) == 0
+
+
+def test_large_messages_of_all_clients_share_a_memory():
+    port = GrpcPort()
+    clients = [RawClient(port) for _ in range(BYTES_MAX // MIB)]
+    granted = [windows(begin(each, 1, MIB, 5), 1) > 0 for each in clients]
+    assert BYTES_MAX // MIB // 4 < sum(granted) < BYTES_MAX // MIB // 2
+    # One waits for each connection; others go on when there is room again.
+    waiting = clients[granted.index(False)]
+    assert windows(begin(waiting, 3, MIB, 5), 3) == 0
+    for client, was_granted in zip(clients, granted, strict=True):
+        if was_granted:
+            client.send(frames.reset(1, frames.CANCEL))
+    assert windows(waiting.said, 1) > 0
+
+
+def test_many_parts_of_a_connection_need_a_place_too():
+    port = GrpcPort()
+    hog = RawClient(port)
+    for number in range(60):
+        begin(hog, 2 * number + 1, 2 * MIB, 5)
+    client = RawClient(port)
+    count = 150
+    refused = 0
+    for number in range(count):
+        said = begin(client, 2 * number + 1, 60_000, 59_000)
+        refused += any(each.kind == frames.RST_STREAM for each in said)
+    assert 0 < refused < count - WAITING_BYTES_MAX // 60_000
+
+
+def test_a_request_that_keeps_others_waiting_ends():
+    port = GrpcPort()
+    clients = [RawClient(port) for _ in range(BYTES_MAX // MIB - 4)]
+    for each in clients:
+        begin(each, 1, MIB, 5)
+    for _ in range(4):
+        port.clock.advance(1)
+    assert b"grpc-status" in clients[0].client.said
+    assert windows(clients[-1].said, 1) > 0
+
+
+def test_a_body_that_takes_too_long_ends_its_call_only():
+    port = GrpcPort(body_timeout=60_000)
+    client = RawClient(port)
+    begin(client, 1, 100, 10)
+    for _ in range(100):
+        port.clock.advance(1)
+    begin(client, 3, 100, 10)
+    for _ in range(30):
+        port.clock.advance(1)
+    said = client.said
+    assert {each.stream_id for each in said} == {1}
+    assert client.end == "open"
+    said = client.send(frame(frames.DATA, frames.END_STREAM, 3, bytes(95)))
+    assert {each.stream_id for each in said} == {3}
+
+
+def test_a_head_that_takes_too_long_ends_the_connection(make_port):
+    port = make_port(header_timeout=5000)
+    silent = RawClient(port, begin=False)
+    silent.send(PREFACE)
+    slow = RawClient(port)
+    slow.send(headers(1)[:-1])
+    busy = RawClient(port)
+    busy.send(headers(1))
+    for _ in range(6):
+        port.clock.advance(1)
+    assert slow.end == "half"
+    assert busy.end == "open"
+
+
+def test_a_client_that_always_sends_is_not_late():
+    """A part of the next frame has always come when the last one is read."""
+    port = GrpcPort(header_timeout=5000, body_timeout=20_000)
+    client = RawClient(port)
+    begin(client, 1, 100, 10)
+    ping = frame(frames.PING, frames.ACK, 0, b"kvd ping")
+    client.send(ping[:4])
+    said = []
+    for _ in range(45):
+        said += client.send(ping[4:] + ping[:4])
+        port.clock.advance(1)
+    assert client.end == "open"
+    assert {each.stream_id for each in said} == {1}, "a body that takes too long"
+    for _ in range(40):
+        port.clock.advance(1)
+    assert client.end != "open", "a frame that takes too long"
+
+
+def test_an_idle_connection_ends_politely(make_port):
+    port = make_port(idle_timeout=5000)
+    client = RawClient(port)
+    client.send(headers(1))
+    for _ in range(6):
+        port.clock.advance(1)
+    assert [each.kind for each in client.said] == [frames.GOAWAY, frames.PING]
+    client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    assert client.end == "closed"
+
+
+def test_a_watch_is_not_idle_time(make_port):
+    port = make_port(idle_timeout=5000)
+    client = RawClient(port)
+    client.send(
+        headers(1, [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]])
+    )
+    for _ in range(20):
+        port.clock.advance(1)
+    assert client.end == "open"
+
+
+def test_connections_count_whatever_they_speak(make_port):
+    port = make_port(connections_max=2)
+    first = RawClient(port)
+    Client(port)
+    full = Client(port).send(PREFACE + settings({}))
+    assert full.said.startswith(b"HTTP/1.1 503")
+    first.client.lose()
+    assert len(port.site.connections) == 1
+    assert RawClient(port).send(headers(1))
+
+
+def test_an_idle_connection_makes_room_for_another_address():
+    port = GrpcPort(connections_max=3)
+    watching, calling, idle = (RawClient(port) for _ in range(3))
+    watching.send(headers(1, [*CALL[:2], (":path", WATCH), CALL[3]], flags=END_HEADERS))
+    begin(calling, 1, 100, 10)
+    other = Client(port, "other")
+    assert not other.said
+    ended = [each for each in (watching, calling, idle) if each.said]
+    assert len(ended) == 1
+    assert ended != [calling]
+
+
+def test_a_port_that_drains_closes_when_all_is_answered(make_port):
+    port = make_port()
+    client = RawClient(port)
+    done = port.site.drain(5)
+    client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    assert client.end == "closed"
+    client.client.lose()
+    assert done.called
+
+
+def test_a_client_that_does_not_answer_the_goodbye_is_cut_off(make_port):
+    port = make_port()
+    client = RawClient(port)
+    port.site.drain(5)
+    port.clock.advance(5)
+    assert client.end == "aborted"
+
+
+def test_a_silent_client_is_asked_for_a_sign_of_life():
+    port = GrpcPort(grpc_keepalive_interval=60_000, grpc_keepalive_timeout=5000)
+    client, other = RawClient(port), RawClient(port)
+    port.clock.advance(60)
+    (ping,) = client.said
+    assert (ping.kind, ping.flags) == (frames.PING, 0)
+    client.send(frame(frames.PING, frames.ACK, 0, ping.content))
+    port.clock.advance(5)
+    assert (client.end, other.end) == ("open", "aborted")
+    port.clock.advance(50)
+    client.send(headers(1))
+    port.clock.advance(59)
+    assert client.said == []
+    port.clock.advance(1)
+    assert len(client.said) == 1
+    client.client.lose()
+    assert not port.clock.getDelayedCalls()
+
+
+def test_no_client_is_asked_for_a_sign_of_life_more_than_once_a_second():
+    port = GrpcPort(grpc_keepalive_interval=1, grpc_keepalive_timeout=5000)
+    client = RawClient(port)
+    port.clock.advance(0.9)
+    assert client.said == []
+    port.clock.advance(0.1)
+    assert [each.kind for each in client.said] == [frames.PING]
+
+
+def test_many_requests_of_one_client_let_others_have_their_turn(make_port):
+    port = make_port(pipelined_max=4)
+    client = RawClient(port)
+    client.client.send(b"".join([headers(2 * each + 1) for each in range(10)]))
+    wire = client.client.wire
+    turns = []
+    while not turns or not wire.reading:
+        turns.append(len({each.stream_id for each in client.said}))
+        port.next_turn()
+    turns.append(len({each.stream_id for each in client.said}))
+    assert max(turns) <= 4
+    assert len(turns) >= 3
+    port.settle()
+    assert client.send(headers(99))[0].kind == frames.HEADERS
+
+
+def test_many_messages_of_one_call_let_others_have_their_turn():
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.client.send(headers(1, watch, flags=END_HEADERS))
+    (called,) = port.watches
+    client.client.send(frame(frames.DATA, frames.END_STREAM, 1, bytes(5 * 200)))
+    assert len(called.requests) == 64
+    port.settle()
+    assert len(called.requests) == 200
+    assert called.told == ["half closed"]
+
+
+def test_one_address_does_not_take_all_places_for_streams():
+    pool = ClientShares(ALL_COUNT)
+    greedy = [Places(pool, "greedy", 1000) for _ in range(ALL_COUNT // 500)]
+    for each in greedy:
+        while each.grow():
+            pass
+    taken = sum(each.count for each in greedy) - FREE_COUNT * len(greedy)
+    assert ALL_COUNT * 0.45 < taken <= ALL_COUNT // 2
+    modest = Places(pool, "modest", 1000)
+    assert modest.count == FREE_COUNT
+    assert modest.grow()
+    assert modest.count == FREE_COUNT + LOT_COUNT
+    for each in (*greedy, modest):
+        each.clear()
+    assert all(Places(pool, "other", 1000).grow() for _ in range(1000))
+
+
+def test_one_address_does_not_take_all_places_for_requests(make_port):
+    port = make_port(connections_max=10)
+    watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
+    greedy = RawClient(port, address="greedy")
+    greedy.send(b"".join([headers(2 * each + 1, watch) for each in range(10)]))
+    assert len(port.site.calls) == 5
+    other = RawClient(port, address="other")
+    other.send(headers(1, watch))
+    assert len(port.site.calls) == 6
+    other.client.lose()
+    greedy.client.lose()
+    port.settle()
+    assert not port.site.calls
+
+
+def test_connections_that_make_room_do_not_stay(make_port):
+    # They would take the places of all that are told that there is no room.
+    port = make_port(connections_max=5)
+    watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
+    put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
+    deaf = [RawClient(port) for _ in range(5)]
+    deaf[1].send(headers(1, watch))
+    deaf[2].send(headers(1, put, flags=END_HEADERS))
+    for number in range(2):
+        Client(port, f"other {number}")
+    for each in deaf:
+        each.client.protocol.drain()
+        each.client.send(frame(frames.PING, 0, 0, bytes(8)))
+    for _ in range(4):
+        port.clock.advance(1)
+    assert {each.end for each in deaf} == {"closed"}
+    for each in deaf:
+        each.client.lose()
+    assert not (port.site._rejected or port.site.calls)
+
+
+def test_a_request_that_is_not_complete_is_refused_at_the_end(make_port):
+    port = make_port()
+    client = RawClient(port)
+    put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
+    client.send(headers(1, put, flags=END_HEADERS), headers(3, put, flags=END_HEADERS))
+    port.site.drain(5)
+    said = client.said + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    refused = [each for each in said if each.kind == frames.RST_STREAM]
+    assert [each.content[3] for each in refused] == [frames.REFUSED_STREAM] * 2
+    assert client.end == "closed"
+
+
+def test_a_long_piece_of_an_answer_counts_until_it_is_sent():
+    head = read_head([(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")])
+    head.receiver = StreamReceiver()
+    stream = Stream(None, 1, head, 0, 0)
+    stream.put(iter([bytes(MIB), b"x"]), MIB + 1)
+    assert stream.held_bytes < MIB
+    stream.take(1)
+    assert stream.held_bytes >= MIB
+    stream.take(MIB - 1)
+    stream.take(1)
+    assert stream.held_bytes == 0

@@ -1,0 +1,80 @@
+"""Frames as bytes, for tests of what no library would send or understand."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from hpack import Encoder
+
+from kvd.net.http2 import frames
+from kvd.net.http2.frames import PREFACE, frame
+from tests.client_port import Client, Port
+
+REQUEST = [
+    (":method", "GET"),
+    (":scheme", "http"),
+    (":path", "/version"),
+    (":authority", "kvd"),
+]
+
+
+class Frame(NamedTuple):
+    kind: int
+    flags: int
+    stream_id: int
+    content: bytes
+
+
+def read_frames(data: bytes) -> list[Frame]:
+    found = []
+    while data:
+        size = int.from_bytes(data[:3])
+        assert len(data) >= 9 + size
+        stream_id = int.from_bytes(data[5:9])
+        found.append(Frame(data[3], data[4], stream_id, data[9 : 9 + size]))
+        data = data[9 + size :]
+    return found
+
+
+def block(fields: list[tuple[str, str]], *, fills_table: bool = False) -> bytes:
+    """A header block that each connection understands, unless it fills a table."""
+    encoder = Encoder()
+    if not fills_table:
+        fields = [(name, value, True) for name, value in fields]
+    return encoder.encode(fields)
+
+
+def headers(
+    stream_id: int,
+    fields: list[tuple[str, str]] | None = None,
+    *,
+    flags: int = frames.END_HEADERS | frames.END_STREAM,
+) -> bytes:
+    content = block(REQUEST if fields is None else fields)
+    return frame(frames.HEADERS, flags, stream_id, content)
+
+
+class RawClient:
+    """A connection whose frames are made by hand."""
+
+    def __init__(self, port: Port, *, begin: bool = True, address: str = "") -> None:
+        self.port = port
+        self.client = Client(port, address)
+        if begin:
+            self.client.send(PREFACE + frames.settings({}))
+            kinds = [each.kind for each in self.said]
+            assert kinds == [frames.SETTINGS, frames.WINDOW_UPDATE, frames.SETTINGS]
+
+    @property
+    def said(self) -> list[Frame]:
+        return read_frames(self.client.said)
+
+    @property
+    def end(self) -> str:
+        return self.client.end
+
+    def send(self, *data: bytes) -> list[Frame]:
+        """Send frames and take what is answered."""
+        self.client.send(b"".join(data))
+        self.port.settle()
+        return self.said

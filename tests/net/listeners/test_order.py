@@ -1,0 +1,128 @@
+"""Bytes of connections in a poll set: each client gets all of its own, in order."""
+
+from __future__ import annotations
+
+from errno import ECONNRESET
+
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.interfaces import IPushProducer
+from zope.interface import implementer
+
+from tests.net.listeners.test_tcp import Recorder, Talk
+
+_CONNECTIONS = 3
+_numbers = st.integers(0, _CONNECTIONS - 1)
+_sizes = st.sampled_from([0, 1, 9, 300, 16_384, 16_385, 70_000])
+_writes = st.tuples(st.just("write"), _numbers, _sizes)
+_rooms = st.tuples(st.just("room"), _numbers, st.sampled_from([0, 5, 200, 1 << 20]))
+_closes = st.tuples(st.sampled_from(["close", "half", "abort"]), _numbers, st.just(0))
+_ends = st.tuples(st.just("end"), _numbers, st.sampled_from([None, ECONNRESET]))
+_steps = st.one_of(
+    _writes,
+    _rooms,
+    _closes,
+    _ends,
+    # What a request makes a server write, to its own client and to others.
+    st.tuples(
+        st.just("request"),
+        _numbers,
+        st.lists(st.one_of(_writes, _writes, _closes), max_size=5),
+    ),
+    st.tuples(st.sampled_from(["turn", "read", "writable"]), st.just(0), st.just(0)),
+)
+
+
+@implementer(IPushProducer)
+class Client(Recorder):
+    """Writes numbered bytes, and one more piece whenever it is resumed."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self.world = world
+        self.written = b""
+        self.ended = self.aborted = False
+        self.is_there = True
+        self.requests: list[list[tuple]] = []
+        self.resumed = 0
+
+    def write(self, size: int) -> None:
+        if self.ended and not self.aborted:
+            return  # Twisted would send it
+        data = bytes((len(self.written) + each) % 251 for each in range(size))
+        if not self.ended:
+            self.written += data
+        self.transport.write(data)
+
+    def dataReceived(self, data: bytes) -> None:
+        for _ in data:
+            for step in self.requests.pop(0):
+                self.world.take(*step)
+
+    def pauseProducing(self) -> None: ...
+
+    def resumeProducing(self) -> None:
+        self.resumed += 1
+        if self.resumed < 4 and not self.ended:
+            self.write(7)
+
+    def stopProducing(self) -> None: ...
+
+
+class World:
+    def __init__(self) -> None:
+        self.talk = Talk()
+        self.clients = [Client(self) for _ in range(_CONNECTIONS)]
+        self.sockets = [self.talk.accept(each)[0] for each in self.clients]
+        for each in self.clients:
+            each.transport.registerProducer(each, True)
+
+    def take(self, what: str, number: int, detail) -> None:
+        client, socket = self.clients[number], self.sockets[number]
+        if what == "write":
+            client.write(detail)
+        elif what == "room":
+            socket.room = detail
+        elif what == "end":
+            client.is_there = False
+            socket.error = detail
+            socket.unread.append(b"")
+        elif what == "request":
+            client.requests.append(detail)
+            socket.unread.append(b"x")
+        elif what == "turn":
+            self.talk.end_of_turn()
+        elif what == "read":
+            for reader in list(self.talk.reactor.readers):
+                reader.doRead()
+        elif what == "writable":
+            self.talk.reactor.writable()
+        elif not client.ended:
+            client.ended = True
+            client.aborted = what == "abort"
+            client.transport.unregisterProducer()
+            if what == "close":
+                client.transport.loseConnection()
+            elif what == "half":
+                client.transport.loseWriteConnection()
+            else:
+                client.transport.abortConnection()
+
+
+@given(st.lists(_steps, max_size=25))
+def test_each_client_gets_its_bytes_whole_and_in_order(steps) -> None:
+    world = World()
+    for step in steps:
+        world.take(*step)
+        for client, socket in zip(world.clients, world.sockets, strict=True):
+            assert client.written.startswith(socket.taken)
+    for socket in world.sockets:
+        socket.room = 1 << 30
+    for _ in range(40):
+        world.talk.reactor.readable()
+        world.talk.reactor.writable()
+    for client, socket in zip(world.clients, world.sockets, strict=True):
+        assert client.written.startswith(socket.taken)
+        if client.is_there and not client.aborted:
+            assert socket.taken == client.written
+    assert world.talk.reactor.writers == []

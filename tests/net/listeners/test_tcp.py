@@ -1,0 +1,655 @@
+"""Connections of a poll set, on sockets that are none."""
+
+from __future__ import annotations
+
+from errno import ECONNRESET, ENOSPC, EPIPE, EWOULDBLOCK
+from socket import IPPROTO_TCP, TCP_NODELAY
+
+import pytest
+from twisted.internet import tcp
+from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.interfaces import IHalfCloseableProtocol, IPushProducer
+from twisted.internet.protocol import Protocol
+from twisted.internet.task import Clock
+from twisted.python.failure import Failure
+from zope.interface import implementedBy, implementer
+
+from kvd.base.turn import AfterReading
+from kvd.net.listeners.poll_set import READ_SECONDS, PollSet
+from kvd.net.listeners.tcp import PolledServer
+
+
+class FakeSocket:
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self.taken = b""
+        self.room = 1 << 20
+        self.calls = 0
+        self.error: int | None = None
+        self.closed = False
+        self.half_closed = False
+        self.options: list[tuple[object, ...]] = []
+        self.unread: list[bytes] = []  # an empty one is the end
+
+    def setblocking(self, flag: int) -> None: ...
+
+    def fileno(self) -> int:
+        return -1 if self.closed else self._descriptor
+
+    def recv(self, size: int) -> bytes:
+        if self.error is not None:
+            raise OSError(self.error, "broken")
+        if not self.unread:
+            raise OSError(EWOULDBLOCK, "nothing")
+        data = self.unread.pop(0)
+        if data[size:]:
+            self.unread.insert(0, data[size:])
+        return data[:size]
+
+    def send(self, data: memoryview) -> int:
+        self.calls += 1
+        if self.error is not None:
+            raise OSError(self.error, "broken")
+        if data and not self.room:
+            raise OSError(EWOULDBLOCK, "full")
+        sent = min(len(data), self.room)
+        self.taken += bytes(data[:sent])
+        self.room -= sent
+        return sent
+
+    def setsockopt(self, *option: object) -> None:
+        self.options.append(option)
+
+    def shutdown(self, how: int) -> None:
+        self.half_closed = True
+
+    def close(self) -> None:
+        self.closed = True
+
+
+class FakePoller:
+    """Finds the fake sockets that have something to read, in turn."""
+
+    def __init__(self) -> None:
+        self.sockets: dict[int, FakeSocket] = {}
+        self.registered: list[int] = []
+        self.is_full = False
+
+    def fileno(self) -> int:
+        return 3
+
+    def register(self, fd: int, eventmask: int) -> None:
+        assert fd not in self.registered
+        if self.is_full:
+            raise OSError(ENOSPC, "no more watches")
+        self.registered.append(fd)
+
+    def unregister(self, fd: int) -> None:
+        assert not self.sockets[fd].closed, "a closed descriptor may be another one's"
+        self.registered.remove(fd)
+
+    def poll(self, timeout: float, maxevents: int) -> list[tuple[int, int]]:
+        assert timeout == 0
+        sockets = {fd: self.sockets[fd] for fd in self.registered}
+        ready = [fd for fd, each in sockets.items() if each.unread or each.error]
+        ready = ready[:maxevents]
+        self.registered.sort(key=ready.__contains__)  # the kernel is as fair
+        return [(fd, 1) for fd in ready]
+
+
+class FakeReactor(Clock):
+    def __init__(self) -> None:
+        super().__init__()
+        self.readers: list[object] = []
+        self.writers: list[object] = []
+        self.polled = 0
+
+    def addReader(self, reader: object) -> None:
+        self.readers.append(reader)
+
+    def removeReader(self, reader: object) -> None:
+        self.readers.remove(reader)
+
+    def addWriter(self, writer: object) -> None:
+        self.polled += 1
+        self.writers.append(writer)
+
+    def removeWriter(self, writer: object) -> None:
+        if writer in self.writers:
+            self.writers.remove(writer)
+
+    def readable(self) -> None:
+        """One turn in which the poll set can be read."""
+        for reader in list(self.readers):
+            assert reader.doRead() is None
+        self.advance(0)
+
+    def writable(self) -> None:
+        """Call what a reactor calls for a socket that takes more."""
+        for writer in list(self.writers):
+            ended = writer.doWrite()
+            if ended is not None:
+                writer.connectionLost(Failure(ended))
+
+
+class Recorder(Protocol):
+    def __init__(self) -> None:
+        self.lost = False
+        self.reason: type[Exception] | None = None
+        self.data = b""
+
+    def dataReceived(self, data: bytes) -> None:
+        self.data += data
+
+    def connectionLost(self, reason) -> None:
+        assert not self.lost
+        self.lost = True
+        self.reason = reason.type
+
+
+class Talk:
+    def __init__(self) -> None:
+        self.reactor = FakeReactor()
+        self.poller = FakePoller()
+        self.poll_set = PollSet(self.reactor, self.poller, AfterReading(self.reactor))
+        self.socket, self.protocol, self.connection = self.accept()
+
+    def accept(self, protocol: Protocol | None = None):
+        socket = FakeSocket(len(self.poller.sockets) + 7)
+        self.poller.sockets[socket.fileno()] = socket
+        protocol = protocol or Recorder()
+        connection = PolledServer(
+            self.poll_set, socket, protocol, ("127.0.0.1", 1), None, 0, self.reactor
+        )
+        protocol.makeConnection(connection)
+        return socket, protocol, connection
+
+    def end_of_turn(self) -> None:
+        self.reactor.advance(0)
+
+
+@pytest.fixture
+def talk() -> Talk:
+    return Talk()
+
+
+# -- reading ----------------------------------------------------------------------------
+
+
+def test_it_provides_by_one_interface_all_that_twisteds_does():
+    assert len(list(implementedBy(PolledServer))) == 1
+    for interface in implementedBy(tcp.Server):
+        assert interface.implementedBy(PolledServer)
+
+
+def test_the_reactor_knows_one_reader_for_all_connections(talk) -> None:
+    others = [talk.accept() for _ in range(3)]
+    assert talk.reactor.readers == [talk.poll_set]
+    for _, _, connection in [*others, (None, None, talk.connection)]:
+        connection.abortConnection()
+    talk.end_of_turn()
+    assert talk.reactor.readers == []
+
+
+def test_all_readable_connections_are_read_in_one_turn(talk) -> None:
+    others = [talk.accept() for _ in range(3)]
+    for number, (socket, _, _) in enumerate(others):
+        socket.unread.append(b"%d" % number)
+    talk.reactor.readable()
+    assert [protocol.data for _, protocol, _ in others] == [b"0", b"1", b"2"]
+    assert talk.protocol.data == b""
+
+
+def test_no_turn_reads_more_than_a_number_of_connections_and_all_get_theirs(
+    talk,
+) -> None:
+    others = [talk.accept() for _ in range(600)]
+    for socket, _, _ in others:
+        socket.unread += [b"x", b"y"]
+    counts = []
+    for _ in range(5):
+        talk.reactor.readable()
+        counts.append(sum(len(protocol.data) for _, protocol, _ in others))
+    assert counts == [256, 512, 768, 1024, 1200]
+
+
+def test_no_turn_reads_for_long_and_all_connections_get_theirs(talk) -> None:
+    """A handshake takes milliseconds, and many clients may come at once."""
+
+    class Slow(Recorder):
+        def dataReceived(self, data: bytes) -> None:
+            super().dataReceived(data)
+            talk.reactor.rightNow += 0.4 * READ_SECONDS
+
+    others = [talk.accept(Slow()) for _ in range(8)]
+    for socket, _, _ in others:
+        socket.unread += [b"x"] * 9
+    counts = []
+    for _ in range(3):
+        talk.reactor.readable()
+        counts.append([len(protocol.data) for _, protocol, _ in others])
+    assert counts == [
+        [1, 1, 1, 0, 0, 0, 0, 0],
+        [1, 1, 1, 1, 1, 1, 0, 0],
+        [1, 1, 1, 1, 1, 1, 1, 1],
+    ]
+
+
+def test_a_paused_connection_is_not_read_until_it_is_resumed(talk) -> None:
+    talk.socket.unread.append(b"x")
+    talk.connection.pauseProducing()
+    talk.connection.pauseProducing()
+    talk.reactor.readable()
+    assert talk.protocol.data == b""
+    talk.connection.resumeProducing()
+    talk.reactor.readable()
+    assert talk.protocol.data == b"x"
+
+
+def test_a_client_that_has_gone_loses_its_connection(talk) -> None:
+    talk.socket.unread.append(b"")
+    talk.reactor.readable()
+    assert (talk.protocol.reason, talk.socket.closed) == (ConnectionDone, True)
+    assert talk.poller.registered == []
+
+
+def test_a_broken_connection_is_lost(talk) -> None:
+    talk.socket.error = ECONNRESET
+    talk.reactor.readable()
+    assert talk.protocol.reason is ConnectionLost
+
+
+def test_a_client_that_closed_its_sending_side_can_still_be_written_to(talk) -> None:
+    @implementer(IHalfCloseableProtocol)
+    class HalfCloseable(Recorder):
+        half = False
+
+        def readConnectionLost(self) -> None:
+            self.half = True
+
+        def writeConnectionLost(self) -> None: ...
+
+    socket, protocol, connection = talk.accept(HalfCloseable())
+    socket.unread.append(b"")
+    talk.reactor.readable()
+    assert (protocol.half, protocol.lost) == (True, False)
+    connection.write(b"answer")
+    talk.end_of_turn()
+    assert socket.taken == b"answer"
+
+
+def test_a_connection_closed_by_what_another_one_sent_is_not_read(talk) -> None:
+    class Closer(Recorder):
+        def dataReceived(self, data: bytes) -> None:
+            for each in victims:
+                each.abortConnection()
+
+    victims = [talk.connection]
+    first, _, _ = talk.accept(Closer())
+    last, victim, connection = talk.accept()
+    victims.append(connection)
+    for socket in (first, last):
+        socket.unread.append(b"x")
+    talk.reactor.readable()
+    assert (victim.data, victim.lost, talk.protocol.lost) == (b"", True, True)
+
+
+def test_a_protocol_that_fails_costs_its_own_connection_only(
+    talk, logged_failures
+) -> None:
+    class Broken(Recorder):
+        def dataReceived(self, data: bytes) -> None:
+            raise ZeroDivisionError
+
+    socket, broken, _ = talk.accept(Broken())
+    other, fine, _ = talk.accept()
+    socket.unread.append(b"x")
+    other.unread.append(b"y")
+    talk.reactor.readable()
+    assert (broken.lost, fine.lost, fine.data) == (True, False, b"y")
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
+    logged_failures.clear()
+
+
+def test_a_connection_that_cannot_be_polled_again_costs_no_other(
+    talk, logged_failures
+) -> None:
+    def pause_and_resume(transport: object) -> None:
+        transport.pauseProducing()
+        talk.poller.is_full = True
+        transport.resumeProducing()
+
+    socket, broken, _ = talk.accept(Echo(pause_and_resume))
+    other, _, _ = talk.accept(Echo())
+    for each in (socket, other):
+        each.unread.append(b"x")
+    talk.reactor.readable()
+    assert (broken.lost, talk.protocol.lost, other.taken) == (True, False, b"x")
+    assert [failure.type for failure in logged_failures] == [OSError]
+    logged_failures.clear()
+
+
+def test_connections_are_lost_when_the_reactor_stops(talk) -> None:
+    _, other, _ = talk.accept()
+    talk.poll_set.connectionLost(Failure(ConnectionLost()))
+    assert (talk.protocol.lost, other.lost) == (True, True)
+
+
+def test_one_protocol_that_fails_at_the_end_does_not_keep_the_others_from_theirs(
+    talk, logged_failures
+) -> None:
+    class Broken(Recorder):
+        def connectionLost(self, reason) -> None:
+            raise ZeroDivisionError
+
+    talk.accept(Broken())
+    _, other, _ = talk.accept()
+    talk.poll_set.connectionLost(Failure(ConnectionLost()))
+    assert other.lost
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
+    logged_failures.clear()
+
+
+# -- writing ----------------------------------------------------------------------------
+
+
+def test_an_answer_leaves_at_once_without_the_reactor(talk) -> None:
+    talk.connection.write(b"one")
+    assert talk.socket.taken == b"one"
+    assert talk.reactor.getDelayedCalls() == []
+    assert talk.reactor.polled == 0
+
+
+def test_an_answer_does_not_wait_until_the_client_has_confirmed_the_last_one(
+    talk,
+) -> None:
+    assert talk.socket.options == [(IPPROTO_TCP, TCP_NODELAY, True)]
+
+
+def test_further_writes_of_a_turn_leave_together_at_its_end(talk) -> None:
+    for piece in (b"one ", b"two ", b"three"):
+        talk.connection.write(piece)
+    assert talk.socket.taken == b"one "
+    talk.end_of_turn()
+    assert (talk.socket.taken, talk.socket.calls) == (b"one two three", 2)
+    assert talk.reactor.polled == 0
+
+
+def test_all_connections_of_a_turn_share_one_call(talk) -> None:
+    others = [talk.accept() for _ in range(3)]
+    for _, _, connection in others:
+        connection.write(b"x")
+    assert len(talk.reactor.getDelayedCalls()) == 1
+    assert [socket.taken for socket, _, _ in others] == [b""] * 3
+    talk.end_of_turn()
+    assert [socket.taken for socket, _, _ in others] == [b"x"] * 3
+
+
+class Echo(Recorder):
+    """Answers what it hears, and does then what the test wants."""
+
+    def __init__(self, then=lambda transport: None) -> None:
+        super().__init__()
+        self.then = then
+
+    def dataReceived(self, data: bytes) -> None:
+        super().dataReceived(data)
+        self.transport.write(data)
+        self.then(self.transport)
+
+
+def test_the_next_request_is_answered_in_its_turn_again(talk) -> None:
+    socket, _, _ = talk.accept(Echo())
+    for number, piece in enumerate((b"a", b"b", b"c")):
+        socket.unread.append(piece)
+        for reader in talk.reactor.readers:
+            reader.doRead()
+        assert (socket.taken[-1:], socket.calls) == (piece, number + 1)
+        assert talk.reactor.getDelayedCalls() == []
+
+
+def test_small_answers_leave_a_few_at_a_time(talk) -> None:
+    seen = []
+
+    def look(_: object) -> None:
+        seen.append(sum(bool(socket.taken) for socket in sockets))
+
+    sockets = [talk.accept(Echo(look))[0] for _ in range(40)]
+    for socket in sockets:
+        socket.unread.append(b"x")
+    talk.reactor.readable()
+    assert seen == [0] * 16 + [16] * 16 + [32] * 8
+    assert [socket.taken for socket in sockets] == [b"x"] * 40
+
+
+def test_a_long_answer_waits_for_no_other(talk) -> None:
+    taken = []
+    socket, _, _ = talk.accept(Echo(lambda _: taken.append(len(socket.taken))))
+    for size in (16_384, 16_385):
+        socket.unread.append(bytes(size))
+        talk.reactor.readable()
+    assert taken == [0, 16_384 + 16_385]
+
+
+def test_what_one_request_sends_to_many_does_not_all_wait(talk) -> None:
+    others = [talk.accept() for _ in range(40)]
+
+    def tell(_: object) -> None:
+        for _, _, connection in others:
+            connection.write(b"event")
+        told.append(sum(bool(socket.taken) for socket, _, _ in others))
+
+    told: list[int] = []
+    socket, _, _ = talk.accept(Echo(tell))
+    socket.unread.append(b"x")
+    talk.reactor.readable()
+    assert told == [31]  # the answer itself left with the first 15
+    assert [socket.taken for socket, _, _ in others] == [b"event"] * 40
+
+
+@pytest.mark.parametrize(
+    ("then", "taken"),
+    [
+        (lambda transport: transport.write(b" more"), b"answer more"),
+        (lambda transport: transport.writeSequence([b" mo", b"re"]), b"answer more"),
+        (lambda transport: transport.loseConnection(), b"answer"),
+        (lambda transport: transport.loseWriteConnection(), b"answer"),
+        (lambda transport: transport.abortConnection(), b"answer"),
+    ],
+    ids=["write", "writeSequence", "close", "half-close", "abort"],
+)
+@pytest.mark.parametrize("room", [100, 3], ids=["free", "full"])
+def test_an_answer_comes_before_all_that_follows(talk, then, taken, room) -> None:
+    socket, _, connection = talk.accept(Echo(then))
+    socket.room = room
+    socket.unread.append(b"answer")
+    talk.reactor.readable()
+    assert socket.taken == taken[:room]
+    socket.room = 100
+    talk.reactor.writable()
+    talk.reactor.writable()
+    assert socket.taken == (taken[:3] if connection._aborting and room == 3 else taken)
+
+
+def test_what_follows_an_answer_that_waits_leaves_with_it(talk) -> None:
+    def goodbye(transport) -> None:
+        transport.write(b" bye")
+        sent.append(socket.calls)
+        transport.loseConnection()
+        sent.append(socket.taken)
+
+    sent: list[object] = []
+    socket, _, _ = talk.accept(Echo(goodbye))
+    socket.unread.append(b"answer")
+    talk.reactor.readable()
+    assert sent == [0, b"answer bye"]
+
+
+def test_an_event_reaches_a_client_that_closes_in_the_same_turn(talk) -> None:
+    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"event")))
+    talk.poller.registered.reverse()
+    teller.unread.append(b"x")
+    talk.socket.unread.append(b"")
+    talk.reactor.readable()
+    assert talk.protocol.lost
+    assert talk.socket.taken == b"event"
+
+
+def test_what_a_full_socket_does_not_take_waits_for_the_reactor(talk) -> None:
+    talk.socket.room = 3
+    talk.connection.write(b"abcdef")
+    talk.end_of_turn()
+    assert talk.socket.taken == b"abc"
+    assert talk.reactor.writers == [talk.connection]
+    talk.connection.write(b"ghi")
+    talk.end_of_turn()
+    assert talk.socket.taken == b"abc"
+    talk.socket.room = 100
+    talk.reactor.writable()
+    talk.reactor.writable()
+    assert talk.socket.taken == b"abcdefghi"
+    assert talk.reactor.writers == []
+    talk.connection.write(b"j")
+    talk.end_of_turn()
+    assert talk.socket.taken == b"abcdefghij"
+    assert talk.reactor.writers == []
+
+
+def test_a_lost_connection_is_found_by_the_reactor(talk) -> None:
+    talk.socket.error = EPIPE
+    talk.connection.write(b"x")
+    talk.end_of_turn()
+    assert not talk.protocol.lost
+    talk.reactor.writable()
+    assert talk.protocol.lost
+    assert talk.reactor.writers == []
+
+
+def test_data_written_before_a_close_arrives(talk) -> None:
+    talk.connection.write(b"bye")
+    talk.connection.loseConnection()
+    talk.end_of_turn()
+    talk.reactor.writable()
+    assert talk.socket.taken == b"bye"
+    assert talk.protocol.lost
+    assert talk.socket.closed
+
+
+def test_what_was_written_before_a_half_close_arrives(talk) -> None:
+    talk.connection.write(b"bye")
+    talk.connection.loseWriteConnection()
+    talk.end_of_turn()
+    assert talk.socket.taken == b"bye"
+    assert talk.socket.half_closed
+    assert not talk.protocol.lost
+
+
+def test_a_connection_that_is_lost_before_the_turn_ends_writes_nothing(talk) -> None:
+    talk.connection.write(b"x")
+    talk.connection.write(b"y")
+    talk.connection.abortConnection()
+    talk.end_of_turn()
+    assert talk.socket.taken == b"x"
+    assert talk.protocol.lost
+
+
+def test_a_producer_is_paused_while_much_waits_and_resumed_when_it_is_gone(
+    talk,
+) -> None:
+    @implementer(IPushProducer)
+    class Producer:
+        said: list[str] = []
+
+        def pauseProducing(self) -> None:
+            self.said.append("pause")
+
+        def resumeProducing(self) -> None:
+            self.said.append("resume")
+
+        def stopProducing(self) -> None: ...
+
+    producer = Producer()
+    talk.connection.registerProducer(producer, True)
+    talk.connection.write(b"x")
+    talk.connection.write(b"x" * (1 << 17))
+    assert producer.said == ["pause"]
+    talk.end_of_turn()
+    assert producer.said == ["pause", "resume"]
+
+
+def test_a_producer_that_fails_costs_its_own_connection_only(
+    talk, logged_failures
+) -> None:
+    @implementer(IPushProducer)
+    class Broken:
+        def pauseProducing(self) -> None: ...
+
+        def resumeProducing(self) -> None:
+            raise ZeroDivisionError
+
+        def stopProducing(self) -> None: ...
+
+    talk.connection.registerProducer(Broken(), True)
+    talk.connection.write(b"x")
+    talk.connection.write(b"x" * (1 << 17))
+    other, _, connection = talk.accept()
+    connection.write(b"y")
+    talk.end_of_turn()
+    talk.end_of_turn()
+    assert other.taken == b"y"
+    assert talk.protocol.lost
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
+    logged_failures.clear()
+
+
+def test_an_answer_that_waits_is_not_lost_by_one_of_the_next_turn(talk) -> None:
+    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"two ")))
+    talk.connection.write(b"one ")  # what another member sent made it
+    teller.unread.append(b"x")
+    talk.reactor.readable()
+    talk.connection.write(b"three")
+    talk.end_of_turn()
+    assert talk.socket.taken == b"one two three"
+
+
+def test_an_answer_that_waits_comes_before_a_long_one_of_the_next_turn(talk) -> None:
+    long = b"x" * 20_000
+    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(long)))
+    talk.connection.write(b"one ")
+    teller.unread.append(b"x")
+    talk.reactor.readable()
+    talk.end_of_turn()
+    assert talk.socket.taken == b"one " + long
+
+
+def test_nothing_follows_what_an_abort_has_dropped(talk) -> None:
+    talk.socket.room = 3
+    talk.connection.write(b"abcdef")
+    talk.end_of_turn()
+    talk.reactor.readable()
+    talk.connection.abortConnection()
+    talk.socket.room = 100
+    talk.connection.write(b"ghi")
+    talk.end_of_turn()
+    assert talk.socket.taken == b"abc"
+    assert talk.protocol.lost
+    assert talk.reactor.writers == []
+
+
+def test_a_panic_of_a_library_costs_its_own_connection_only(
+    talk, logged_failures
+) -> None:
+    class Panic(BaseException):
+        """As that of a library in Rust."""
+
+    def panic(_: object) -> None:
+        raise Panic
+
+    socket, broken, _ = talk.accept(Echo(panic))
+    other, fine, _ = talk.accept(Echo())
+    socket.unread.append(b"x")
+    other.unread.append(b"y")
+    talk.reactor.readable()
+    assert (broken.lost, fine.lost, other.taken) == (True, False, b"y")
+    assert [failure.type for failure in logged_failures] == [Panic]
+    logged_failures.clear()

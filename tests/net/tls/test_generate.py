@@ -1,0 +1,156 @@
+"""Certificates of ``kvctl certificates``."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import stat
+import subprocess
+
+import pytest
+from cryptography import x509
+from twisted.internet.task import Clock
+
+from kvd.net.certificate_names import hosts_of
+from kvd.net.tls.port import TlsPort
+from kvd.net.tls.settings import TlsSettings
+from tests.certificates import make_certificates
+from tests.net.tls.world import Meeting
+
+
+def port(folder, name, **others):
+    def read(path):
+        with open(path, "rb") as file:
+            return file.read()
+
+    return TlsPort(
+        TlsSettings(
+            cert_file=f"{folder}/{name}.pem",
+            key_file=f"{folder}/{name}.key",
+            trusted_ca_file=f"{folder}/ca.pem",
+            **others,
+        ),
+        what="client",
+        read_file=read,
+        clock=Clock(),
+        handshake_seconds=5,
+        pending_max=5,
+    )
+
+
+def test_what_is_made_fits_together(tmp_path):
+    folder = str(tmp_path / "tls")
+    make_certificates([folder, "--client", "anna", "--host", "member.example"])
+    for dialling in ("client-anna", "peer"):
+        for accepting, host in (("server", "localhost"), ("peer", "member.example")):
+            meeting = Meeting(
+                port(folder, accepting), port(folder, dialling), host=host
+            )
+            assert meeting.said == [b"echo hello"], (dialling, accepting)
+    for name in os.listdir(folder):
+        mode = os.stat(os.path.join(folder, name)).st_mode
+        assert stat.S_IMODE(mode) == 0o600
+
+
+def test_a_second_run_keeps_what_is_there_and_revokes(tmp_path):
+    folder = str(tmp_path)
+    make_certificates([folder, "--client", "anna", "--client", "bert"])
+    before = {name: (tmp_path / name).read_bytes() for name in os.listdir(folder)}
+    make_certificates([folder, "--revoke", "anna", "--renew"])
+    after = {name: (tmp_path / name).read_bytes() for name in os.listdir(folder)}
+    changed = {name for name in before if before[name] != after[name]}
+    assert changed == {"crl.pem", "server.pem", "server.key", "peer.pem", "peer.key"}
+    accepting = port(folder, "server", crl_file=f"{folder}/crl.pem")
+    assert Meeting(accepting, port(folder, "client-bert")).said
+    assert not Meeting(accepting, port(folder, "client-anna")).end().said
+
+
+def certificate(folder, name):
+    return x509.load_pem_x509_certificate((folder / f"{name}.pem").read_bytes())
+
+
+def revoked_serials(folder):
+    found = x509.load_pem_x509_crl((folder / "crl.pem").read_bytes())
+    return {each.serial_number for each in found}
+
+
+STEPS = (
+    ("--client", "carl"),
+    ("--revoke", "anna"),
+    ("--revoke", "bert"),
+    ("--renew",),
+    ("--client", "dora"),
+    ("--host", "kvd4"),
+)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_revoked_client_stays_revoked_whatever_is_made_later(tmp_path, seed):
+    """Clients, revocations, a renewal and a new host, in any order."""
+    make_certificates(
+        [str(tmp_path), "--client", "anna", "--client", "bert", "--host", "kvd1"]
+    )
+    expected = {
+        certificate(tmp_path, f"client-{name}").serial_number
+        for name in ("anna", "bert")
+    }
+    steps = list(STEPS)
+    random.Random(seed).shuffle(steps)
+    for step in steps:
+        make_certificates([str(tmp_path), *step])
+    assert revoked_serials(tmp_path) == expected, steps
+    names = {each.name for each in tmp_path.glob("client-*.pem")}
+    assert names == {f"client-{name}.pem" for name in ("anna", "bert", "carl", "dora")}
+    for name in ("server", "peer"):
+        hosts = hosts_of(certificate(tmp_path, name))
+        assert hosts == ["localhost", "127.0.0.1", "::1", "kvd1", "kvd4"], steps
+
+
+def test_a_revoked_client_that_is_made_again_gets_another_certificate(tmp_path):
+    make_certificates([str(tmp_path), "--client", "anna"])
+    old = certificate(tmp_path, "client-anna").serial_number
+    make_certificates([str(tmp_path), "--revoke", "anna"])
+    make_certificates([str(tmp_path), "--client", "anna"])
+    assert revoked_serials(tmp_path) == {old}
+    assert certificate(tmp_path, "client-anna").serial_number != old
+
+
+def test_a_named_client_is_renewed_with_the_members(tmp_path):
+    make_certificates([str(tmp_path), "--client", "anna", "--client", "bert"])
+    before = {name: certificate(tmp_path, name) for name in ("client-anna", "server")}
+    bert = certificate(tmp_path, "client-bert")
+    make_certificates([str(tmp_path), "--renew", "--client", "anna"])
+    for name, old in before.items():
+        assert certificate(tmp_path, name) != old
+    assert certificate(tmp_path, "client-bert") == bert
+    assert revoked_serials(tmp_path) == set()
+
+
+@pytest.mark.parametrize("mistake", [["--days", "9999999999"], ["--host", "ä"]])
+def test_a_mistake_leaves_all_certificates_in_their_places(tmp_path, mistake):
+    make_certificates([str(tmp_path), "--client", "anna"])
+    before = {each.name: each.read_bytes() for each in tmp_path.iterdir()}
+    with pytest.raises(AssertionError):
+        make_certificates([str(tmp_path), "--renew", "--client", "anna", *mistake])
+    assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == before
+
+
+def test_a_client_is_revoked_before_it_gets_another_certificate(tmp_path):
+    make_certificates([str(tmp_path), "--client", "anna"])
+    old = certificate(tmp_path, "client-anna").serial_number
+    (tmp_path / "client-anna.key.tmp").mkdir()  # it cannot be written
+    with pytest.raises(AssertionError):
+        make_certificates([str(tmp_path), "--revoke", "anna", "--client", "anna"])
+    assert revoked_serials(tmp_path) == {old}
+
+
+@pytest.mark.skipif(shutil.which("git") is None, reason="there is no git to take them")
+def test_keys_are_not_taken_along_by_git(tmp_path):
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    make_certificates([str(tmp_path / "any-name"), "--client", "anna"])
+    subprocess.run(["git", "add", "-A"], cwd=tmp_path, check=True)
+    listed = subprocess.run(
+        ["git", "ls-files"], cwd=tmp_path, check=True, capture_output=True
+    )
+    assert listed.stdout == b""

@@ -1,0 +1,52 @@
+"""Certificates of thousands of names: also a stranger can show one in a handshake."""
+
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+from OpenSSL import crypto
+
+from kvd.net.certificate_names import name_key, read_name
+from kvd.net.tls.contexts import _verifier
+from kvd.net.tls.rejections import SIGNED_BY_ITSELF
+from tests.net.tls.test_namesakes import NOW
+from tests.turns import TURN_MAX_MS, turn_ms
+
+NAMES = 3000  # OpenSSL takes 100 KiB of certificates before anything else is looked at
+
+
+@pytest.fixture(scope="module")
+def certificate():
+    name = x509.Name(
+        [x509.NameAttribute(NameOID.COMMON_NAME, f"a{n}") for n in range(NAMES)]
+    )
+    key = ec.generate_private_key(ec.SECP256R1())
+    return (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(NOW)
+        .not_valid_after(NOW)
+        .sign(key, hashes.SHA256())
+    )
+
+
+@pytest.mark.parametrize(("error", "ok"), [(SIGNED_BY_ITSELF, False), (0, True)])
+def test_no_certificate_keeps_a_member_busy(certificate, error, ok):
+    assert len(certificate.tbs_certificate_bytes) > 80_000
+    known = SimpleNamespace(
+        authorities=[certificate], revoked={(name_key(certificate.issuer), 2)}
+    )
+    verify = _verifier(known)
+    shown = crypto.X509.from_cryptography(certificate)
+
+    def handshake():
+        assert verify(None, shown, error, 0, ok) == ok
+        assert read_name(shown.to_cryptography())
+
+    assert turn_ms(handshake) < TURN_MAX_MS

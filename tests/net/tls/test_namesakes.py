@@ -1,0 +1,156 @@
+"""Certificates with their authority's name, as many home-made ones have it."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import attrs
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from twisted.internet.task import Clock
+
+from kvd.net.tls.certificates import Issued, revoke
+from kvd.net.tls.namesakes import is_vouched_for
+from tests.net.tls.world import NOW, Certificates, Meeting
+
+NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
+AUTHORITY = x509.BasicConstraints(ca=True, path_length=0)
+HOSTS = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+SERVER_ONLY = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+
+
+def usage(*, signs):
+    names = (
+        "content_commitment key_encipherment data_encipherment key_agreement crl_sign "
+        "encipher_only decipher_only"
+    )
+    return x509.KeyUsage(
+        key_cert_sign=signs,
+        digital_signature=not signs,
+        **dict.fromkeys(names.split(), False),
+    )
+
+
+def made(signer, *extensions, key=None, begins=-1, days=5):
+    """Without identifiers of keys."""
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    building = (
+        x509.CertificateBuilder()
+        .subject_name(NAME)
+        .issuer_name(NAME)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(NOW + timedelta(days=begins))
+        .not_valid_after(NOW + timedelta(days=days))
+    )
+    for extension in extensions:
+        building = building.add_extension(extension, critical=extension is not HOSTS)
+    return Issued(building.sign(signer or key, hashes.SHA256()), key)
+
+
+class Home:
+    """An authority, and a client and a server that it vouches for."""
+
+    def __init__(self, *extensions, **authority):
+        self.certificates = Certificates()
+        self.ca = made(None, *(extensions or (AUTHORITY,)), **authority)
+        self.certificates.put("home.pem", self.ca.certificate_pem)
+        self.certificates.add("host", made(self.ca.key, HOSTS))
+
+    def meet(self, client, **settings):
+        """The names that the server got of a client with this certificate."""
+        self.certificates.add("client", client)
+        clock = Clock()
+
+        def port(name, **others):
+            shown = self.certificates.settings(name, trusted_ca_file="home.pem")
+            return self.certificates.port(attrs.evolve(shown, **others), clock)
+
+        accepting = port("host", client_cert_auth=True, **settings)
+        return Meeting(accepting, port("client")).heard
+
+
+@pytest.mark.parametrize(
+    "extensions",
+    [(), (usage(signs=False),), (x509.BasicConstraints(ca=False, path_length=None),)],
+)
+def test_both_ends_may_have_their_authoritys_name(extensions):
+    home = Home()
+    assert home.meet(made(home.ca.key, *extensions)) == [b"hello"]
+
+
+def test_what_is_signed_by_itself_is_refused_whatever_its_name():
+    home = Home()
+    assert home.meet(made(None)) == []
+    other = ec.generate_private_key(ec.SECP256R1())
+    assert home.meet(made(other)) == []
+
+
+@pytest.mark.parametrize(
+    "client",
+    [
+        {"days": -0.5},
+        {"begins": 1},
+        {"extensions": (SERVER_ONLY,)},
+    ],
+    ids=["expired", "not yet", "server only"],
+)
+def test_all_that_is_asked_of_others_is_asked_of_them(client):
+    home = Home()
+    extensions = client.pop("extensions", ())
+    assert home.meet(made(home.ca.key, *extensions, **client)) == []
+
+
+def test_a_weak_digest_vouches_for_nothing():
+    home = Home()
+    certificate = made(home.ca.key).certificate
+
+    class Signed:
+        """As none can be made any more."""
+
+        signature_hash_algorithm = hashes.SHA1()
+
+        def verify_directly_issued_by(self, authority):
+            certificate.verify_directly_issued_by(authority)
+
+    authorities = [home.ca.certificate]
+    assert is_vouched_for(certificate, authorities, now=NOW)
+    assert not is_vouched_for(Signed(), authorities, now=NOW)
+
+
+def test_a_revoked_one_is_refused():
+    home = Home()
+    client = made(home.ca.key)
+    for revoked in (client, home.ca):
+        listed = revoke(home.ca, [revoked.certificate], now=NOW)
+        home.certificates.put("crl.pem", listed)
+        assert home.meet(client, crl_file="crl.pem") == []
+
+
+@pytest.mark.parametrize(
+    "authority",
+    [
+        {"days": -0.5},
+        {"begins": 1},
+        {"extensions": (usage(signs=True),)},
+        {"extensions": (AUTHORITY, usage(signs=False))},
+        {"extensions": (AUTHORITY, SERVER_ONLY)},
+        {"extensions": (x509.BasicConstraints(ca=False, path_length=None),)},
+        {"key": rsa.generate_private_key(65537, 1024)},
+    ],
+    ids=[
+        "expired",
+        "not yet",
+        "says nothing",
+        "may not sign",
+        "for servers",
+        "not a CA",
+        "short key",
+    ],
+)
+def test_an_authority_must_be_one_that_may_sign(authority):
+    home = Home(*authority.pop("extensions", ()), **authority)
+    assert home.meet(made(home.ca.key)) == []

@@ -1,0 +1,554 @@
+"""A port's TLS: names, limits, versions, sessions, and new files while it serves."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import attrs
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.name import _ASN1Type
+from OpenSSL import SSL, crypto
+from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import Clock
+from twisted.logger import globalLogPublisher
+
+from kvd.errors import ConfigError, PeerError
+from kvd.net.certificate_names import is_for
+from kvd.net.tls.certificates import CLIENT, revoke
+from kvd.net.tls.contexts import dialling_context
+from kvd.net.tls.material import read_material
+from kvd.net.tls.port import REFUSAL_SECONDS, REFUSALS_LOGGED_MAX
+from kvd.net.tls.settings import TlsSettings
+from tests.net.tls.world import ADDRESS, NOW, Certificates, Echo, Meeting, Plain, Wire
+from tests.turns import lines_of
+
+CA_ONLY = TlsSettings(trusted_ca_file="ca.pem")
+
+
+@pytest.fixture(scope="module")
+def made():
+    return Certificates()
+
+
+@pytest.fixture
+def certificates(made):
+    """A copy whose files a test may change."""
+    copy = Certificates.__new__(Certificates)
+    copy.__dict__.update(made.__dict__)
+    copy.files = dict(made.files)
+    return copy
+
+
+def server(certificates, clock=None, **others):
+    return certificates.port(
+        certificates.settings("server"), clock or Clock(), **others
+    )
+
+
+def refusal(meeting):
+    meeting.end()
+    (failure,) = meeting.outcome
+    assert failure.check(PeerError), failure
+    return failure.getErrorMessage()
+
+
+def test_a_dialled_member_must_have_the_name_that_was_dialled(certificates):
+    dialling = certificates.port(CA_ONLY, Clock())
+    assert Meeting(server(certificates), dialling, host="127.0.0.1").said
+    assert Meeting(server(certificates), dialling, host="localhost").said
+    for host in ("127.0.0.2", "other.example"):
+        meeting = Meeting(server(certificates), dialling, host=host)
+        assert meeting.heard in ([], ["gone"])
+        assert refusal(meeting) == (
+            f"TLS handshake failed: the certificate of server is not valid for host {host}"
+        )
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "a.local", "A.Example"])
+@pytest.mark.parametrize("odd", ["*.local", "a.*.example", "*"])
+def test_a_name_that_no_host_has_leaves_the_others_of_a_certificate(host, odd):
+    made = Certificates()
+    hosts = ["localhost", "127.0.0.1", "a.example", odd]
+    made.add("server", made.issue("server", hosts=hosts))
+    meeting = Meeting(server(made), made.port(CA_ONLY, Clock()), host=host)
+    is_named = host != "a.local" or odd == "*.local"
+    assert bool(meeting.said) is is_named
+    meeting.end()
+
+
+@pytest.mark.parametrize(
+    ("host", "is_there"),
+    [
+        ("b.example.com", True),
+        ("b.example.com.", True),
+        ("a.b.example.com", False),
+        ("example.com", False),
+        (".example.com", False),
+        ("xn--4ca.example.com", True),
+        ("ä.example.com", True),
+        ("10.0.0.7", False),  # a name, and not an address
+        ("fd::7", True),
+        ("fd:0:0::7", True),
+        ("", False),
+    ],
+)
+def test_a_certificate_is_for_its_names_and_its_addresses(certificates, host, is_there):
+    issued = certificates.issue("x", hosts=["*.example.com", "fd::7"]).certificate
+    assert is_for(issued, host) is is_there
+    assert not is_for(certificates.issue("y").certificate, host)
+
+
+def test_without_authorities_of_ours_the_machines_are_trusted(
+    certificates, monkeypatch, tmp_path
+):
+    file = tmp_path / "machine.pem"
+    file.write_bytes(certificates.read("ca.pem"))
+    monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    dialling = certificates.port(TlsSettings(), Clock())
+    dialling.load()
+    assert Meeting(server(certificates), dialling).said
+    assert Meeting(server(certificates), dialling).said
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "none.pem"))
+    stranger = certificates.port(TlsSettings(), Clock())
+    assert "TLS handshake failed: certificate of" in refusal(
+        Meeting(server(certificates), stranger)
+    )
+
+
+def test_a_dialled_member_needs_a_trusted_certificate(certificates):
+    dialling = certificates.port(TlsSettings(trusted_ca_file="other-ca.pem"), Clock())
+    message = refusal(Meeting(server(certificates), dialling))
+    assert message == (
+        "TLS handshake failed: certificate of server: it is signed by an untrusted CA"
+    )
+
+
+def test_self_signed_certificates_are_accepted_where_none_is_required(
+    certificates,
+):
+    own = attrs.evolve(certificates.settings("server"), folder="/data/fixtures/peer")
+    meeting = Meeting(
+        server(certificates), certificates.port(own, Clock()), host="any.where"
+    )
+    assert meeting.said == [b"echo hello"]
+
+
+@pytest.mark.parametrize(
+    ("accepted", "dialled", "version"),
+    [
+        (("", ""), ("", ""), "TLSv1.3"),
+        (("", "TLS1.2"), ("", ""), "TLSv1.2"),
+        (("", ""), ("TLS1.2", "TLS1.2"), "TLSv1.2"),
+        (("TLS1.3", ""), ("", "TLS1.2"), ""),
+    ],
+)
+def test_a_port_speaks_no_older_and_no_newer_tls_than_it_may(
+    certificates, accepted, dialled, version
+):
+    ports = [
+        certificates.port(
+            certificates.settings(name, trusted_ca_file="ca.pem", versions=versions),
+            Clock(),
+        )
+        for name, versions in (("server", accepted), ("peer", dialled))
+    ]
+    meeting = Meeting(*ports)
+    assert bool(meeting.heard) is bool(version)
+    if version:
+        connection = meeting.outcome[0].transport.getHandle()
+        assert connection.get_protocol_version_name() == version
+
+
+def test_a_port_with_suites_of_tls_1_3_only_speaks_nothing_older(certificates):
+    new = certificates.settings("server", cipher_suites=("TLS_AES_256_GCM_SHA384",))
+    accepting = certificates.port(new, Clock())
+    for newest in ("TLS1.2", "TLS1.3"):
+        dialled = certificates.settings(
+            "peer", trusted_ca_file="ca.pem", versions=("", newest)
+        )
+        meeting = Meeting(accepting, certificates.port(dialled, Clock()))
+        assert bool(meeting.heard) is (newest == "TLS1.3")
+
+
+@pytest.mark.parametrize(
+    ("rule", "why"),
+    [
+        ({"allowed_cn": ("other", "peer")}, ""),
+        ({"allowed_hostname": ("other.example", "peer.example")}, ""),
+        (
+            {"allowed_cn": ("pee", "other")},
+            "the certificate's common name is 'peer', expected 'pee' or 'other'",
+        ),
+        (
+            {"allowed_hostname": ("other.example",)},
+            (
+                "the certificate is not valid for 'other.example'; it is valid for: "
+                "localhost, peer.example"
+            ),
+        ),
+    ],
+)
+def test_only_certain_names_may_dial(certificates, rule, why):
+    clock = Clock()
+    settings = certificates.settings("server", trusted_ca_file="ca.pem", **rule)
+    accepting = certificates.port(settings, clock)
+    dialling = certificates.port(
+        certificates.settings("peer", trusted_ca_file="ca.pem"), clock
+    )
+    meeting = Meeting(accepting, dialling)
+    meeting.end()
+    assert bool(meeting.heard) is not bool(why)
+    assert (accepting.accepted, accepting.refused) == ((0, 1) if why else (1, 0))
+    if why:
+        assert list(accepting._refusals_logged) == [why]
+
+
+def test_a_slow_handshake_is_given_up(certificates):
+    clock = Clock()
+    port = server(certificates, clock, seconds=5)
+    heard = []
+    factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
+    protocol = factory.buildProtocol(ADDRESS)
+    wire = Wire(protocol, Nobody(), clock)
+    clock.advance(4.9)
+    assert not wire.ends[0][1].disconnecting
+    clock.advance(0.2)
+    assert wire.ends[0][1].disconnecting
+    wire.end()
+    assert list(port._refusals_logged) == ["timed out after 5 seconds"]
+    assert heard == []
+
+
+class Nobody:
+    """The other end of a connection on which nothing is said."""
+
+    def makeConnection(self, transport):
+        """Silence."""
+
+    def dataReceived(self, data):
+        """Silence."""
+
+    def connectionLost(self, reason):
+        """Silence."""
+
+
+def test_of_too_many_handshakes_the_oldest_ends(certificates):
+    clock = Clock()
+    port = server(certificates, clock, pending_max=2)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3)]
+    ended = [wire.ends[0][1].disconnecting for wire in wires]
+    assert ended == [True, False, False]
+    for wire in wires:
+        wire.end()
+    assert not clock.getDelayedCalls()
+
+
+def test_many_long_handshakes_find_no_room(certificates):
+    clock = Clock()
+    port = server(certificates, clock, pending_max=3000)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3000)]
+    hello = b"\x01" + (100_000).to_bytes(3) + bytes(8000)
+    for _ in range(2):
+        assert not any(wire.ends[0][1].disconnecting for wire in wires)
+        for wire in wires:
+            record = b"\x16\x03\x01" + len(hello).to_bytes(2) + hello
+            wire.ends[0][0].dataReceived(record)
+        hello = bytes(6000)
+    ended = sum(wire.ends[0][1].disconnecting for wire in wires)
+    assert 1000 < ended < 3000
+    for wire in wires:
+        wire.end()
+    assert next(iter(port._refusals_logged)).startswith(
+        "the handshake is unusually large"
+    )
+
+
+def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificates):
+    class Speaker(Protocol):
+        def connectionMade(self):
+            self.transport.write(bytes(20_000))
+
+    clock, heard, plain = Clock(), [], Plain()
+    port = server(certificates, clock, pending_max=1000)
+    factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
+    others = [factory.buildProtocol(ADDRESS) for _ in range(999)]
+    endpoint = certificates.port(CA_ONLY, clock).endpoint(plain, "localhost")
+    endpoint.connect(Factory.forProtocol(Speaker))
+    dialled = plain.factory.buildProtocol(ADDRESS)
+    wire = Wire(factory.buildProtocol(ADDRESS), dialled, clock)
+    (accepted, below), (_, above) = wire.ends
+    accepted.dataReceived(above.value())
+    above.clear()
+    dialled.dataReceived(below.value())
+    clock.advance(0)  # and so the member reads both at once
+    accepted.dataReceived(above.value())
+    assert port.handshakes == len(others)
+    assert b"".join(heard) == bytes(20_000)
+    wire.end()
+
+
+def test_garbage_in_place_of_a_handshake_ends_quietly(certificates):
+    clock = Clock()
+    port = server(certificates, clock)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
+    wire.ends[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
+    wire.end()
+    assert list(port._refusals_logged) == ["http request"]
+    assert not clock.getDelayedCalls()
+
+
+def old_version(certificates):
+    context = dialling_context(CA_ONLY, read_material(CA_ONLY, certificates.read))
+    context.set_min_proto_version(SSL.TLS1_VERSION)
+    context.set_max_proto_version(SSL.TLS1_1_VERSION)
+    return context
+
+
+def test_nothing_older_than_tls_1_2_is_spoken(certificates):
+    dialling = certificates.port(CA_ONLY, Clock())
+    dialling.load()
+    dialling._current.dialling = old_version(certificates)
+    meeting = Meeting(server(certificates), dialling)
+    assert meeting.heard in ([], ["gone"])
+    assert refusal(meeting)
+
+
+def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
+    name = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
+    accepting = certificates.port(
+        attrs.evolve(certificates.settings("server"), cipher_suites=(name,)), Clock()
+    )
+    dialling = certificates.port(CA_ONLY, Clock())
+    dialling.load()
+    dialling._current.dialling.set_max_proto_version(SSL.TLS1_2_VERSION)
+    meeting = Meeting(accepting, dialling)
+    assert meeting.said
+    server_end = meeting.wire.ends[0][0]
+    assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
+
+
+def test_new_files_count_for_new_connections_and_old_ones_live_on(certificates):
+    clock = Clock()
+    accepting = server(certificates, clock)
+    dialling = certificates.port(CA_ONLY, clock)
+    before = Meeting(accepting, dialling)
+    assert not accepting.load()
+    certificates.add("server", certificates.issue("renewed", hosts=["localhost"]))
+    assert accepting.load()
+    after = Meeting(accepting, dialling)
+    shown = after.wire.ends[1][0].getPeerCertificate().to_cryptography()
+    assert shown.subject.rfc4514_string() == "CN=renewed"
+    before.wire.ends[1][0].wrappedProtocol.transport.write(b"again")
+    before.wire.carry()
+    assert before.said == [b"echo hello", b"echo again"]
+
+
+def test_a_long_revocation_list_that_is_the_same_is_not_read_through_again():
+    certificates, clock = Certificates(), Clock()
+    revoked = [
+        x509.RevokedCertificateBuilder()
+        .serial_number(number)
+        .revocation_date(NOW)
+        .build()
+        for number in range(1, 1001)
+    ]
+    certificates.put("crl.pem", revoke(certificates.ca, revoked, now=NOW))
+    port = certificates.port(
+        certificates.settings("server", trusted_ca_file="ca.pem", crl_file="crl.pem"),
+        clock,
+    )
+    assert lines_of(port.load) > len(revoked)
+    assert lines_of(port.load) < 500
+
+
+def test_a_bad_bundle_is_refused_and_the_old_one_serves(certificates):
+    clock = Clock()
+    accepting = server(certificates, clock)
+    dialling = certificates.port(CA_ONLY, clock)
+    assert Meeting(accepting, dialling).said
+    certificates.put("server.pem", b"rubbish")
+    with pytest.raises(
+        ConfigError, match=r"cert-file: server\.pem contains no PEM cert"
+    ):
+        accepting.load()
+    assert Meeting(accepting, dialling).said
+
+
+def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
+    clock = Clock()
+    client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
+    certificates.put("crl.pem", revoke(certificates.ca, [], now=NOW))
+    settings = certificates.settings(
+        "server", trusted_ca_file="ca.pem", crl_file="crl.pem"
+    )
+    accepting = certificates.port(settings, clock)
+    dialling = certificates.port(
+        certificates.settings("client", trusted_ca_file="ca.pem"), clock
+    )
+    first = Meeting(accepting, dialling)
+    session = first.wire.ends[1][0].getHandle().get_session()
+    assert session is not None
+
+    def resuming(host):
+        connection = original(host)
+        connection.set_session(session)
+        return connection
+
+    original = dialling.dialling_connection
+    dialling.dialling_connection = resuming
+    again = Meeting(accepting, dialling)
+    assert again.said
+    revoked = revoke(certificates.ca, [client.certificate], now=NOW)
+    certificates.put("crl.pem", revoked)
+    accepting.load()
+    refused = Meeting(accepting, dialling).end()
+    assert refused.said == []
+    assert list(accepting._refusals_logged) == [
+        "certificate of anna: it has been revoked"
+    ]
+
+
+@pytest.mark.parametrize(
+    "spelt",
+    [
+        x509.NameAttribute(
+            x509.NameOID.COMMON_NAME, "our CA", _type=_ASN1Type.PrintableString
+        ),
+        x509.NameAttribute(x509.NameOID.COMMON_NAME, "Our  ca"),
+    ],
+    ids=["encoding", "case and spaces"],
+)
+def test_a_list_revokes_however_it_spells_its_authority(certificates, spelt):
+    # As OpenSSL compares names; other tools than ours write the list.
+    clock = Clock()
+    client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
+    entry = x509.RevokedCertificateBuilder(
+        client.certificate.serial_number, NOW - timedelta(hours=1)
+    ).build()
+    listed = x509.CertificateRevocationListBuilder(
+        issuer_name=x509.Name([spelt]),
+        last_update=NOW - timedelta(hours=1),
+        next_update=NOW + timedelta(days=1),
+        revoked_certificates=[entry],
+    ).sign(certificates.ca.key, hashes.SHA256())
+    certificates.put("crl.pem", listed.public_bytes(Encoding.PEM))
+    settings = certificates.settings(
+        "server", trusted_ca_file="ca.pem", crl_file="crl.pem"
+    )
+    accepting = certificates.port(settings, clock)
+    dialling = certificates.port(
+        certificates.settings("client", trusted_ca_file="ca.pem"), clock
+    )
+    assert Meeting(accepting, dialling).end().said == []
+    assert list(accepting._refusals_logged) == [
+        "certificate of anna: it has been revoked"
+    ]
+
+
+def test_a_certificate_that_openssl_alone_can_read_is_refused_as_any_other(
+    certificates,
+):
+    # Anybody can show one; it must not become an error of ours.
+    clock = Clock()
+    certificates.add("client", certificates.issue("anna", usage=CLIENT))
+    settings = certificates.settings("server", trusted_ca_file="ca.pem")
+    accepting = certificates.port(settings, clock)
+    dialling = certificates.port(
+        certificates.settings("client", trusted_ca_file="ca.pem"), clock
+    )
+    dialling.load()
+    good = dialling.material.chain[0].public_bytes(Encoding.DER)
+    of_no_version = good.replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x40", 1)
+    assert of_no_version != good
+    shown = crypto.load_certificate(crypto.FILETYPE_ASN1, of_no_version)
+    with pytest.warns(DeprecationWarning, match="X509 objects"):  # no other way
+        dialling._current.dialling.use_certificate(shown)
+    Meeting(accepting, dialling).end()
+    (why,) = accepting._refusals_logged
+    assert why.startswith("certificate of (no name): ")
+
+
+def test_connections_before_the_member_serves_are_closed_silently(certificates):
+    accepting = server(certificates)
+    dialling = certificates.port(CA_ONLY, Clock())
+    meeting = Meeting(accepting, dialling, served=False)
+    assert meeting.wire.ends[0][1].disconnecting
+    meeting.end()
+    assert (accepting.accepted, accepting.refused) == (0, 0)
+    assert meeting.heard == []
+
+
+def test_handshakes_that_are_under_way_end_with_their_port(certificates):
+    clock = Clock()
+    port = server(certificates, clock)
+    factory = port.accept(Factory.forProtocol(lambda: Echo([])))
+    factory.doStart()
+    wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
+    factory.doStop()
+    assert wire.ends[0][1].disconnecting
+    wire.end()
+    assert not clock.getDelayedCalls()
+    assert port.refused == 0
+
+
+def test_a_dialled_member_need_not_answer_a_close(certificates):
+    meeting = Meeting(server(certificates), certificates.port(CA_ONLY, Clock()))
+    (_, answered), (client, ours) = meeting.wire.ends
+    client.wrappedProtocol.transport.loseConnection()
+    assert ours.disconnecting
+    assert ours.value()  # the goodbye itself
+    assert not answered.disconnecting
+
+
+def test_names_without_end_fill_no_log(certificates):
+    clock = Clock()
+    port = server(certificates, clock)
+    lines = []
+
+    def observe(event):
+        if event.get("log_namespace") == "kvd.net.tls.port.TlsPort":
+            lines.append(event["why"])
+
+    globalLogPublisher.addObserver(observe)
+    try:
+        for name in range(2 * REFUSALS_LOGGED_MAX):
+            port._refused("192.0.2.7:1", f"certificate of {name}: it is new")
+        assert len(lines) == REFUSALS_LOGGED_MAX
+        assert port.refused == 2 * REFUSALS_LOGGED_MAX
+        clock.advance(REFUSAL_SECONDS)
+        port._refused("192.0.2.7:1", "certificate of 0: it is new")
+        assert len(lines) == REFUSALS_LOGGED_MAX + 1
+        assert len(port._refusals_logged) == 1
+    finally:
+        globalLogPublisher.removeObserver(observe)
+
+
+def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
+    clock = Clock()
+    plain = Plain()
+    outcome = []
+    attempt = (
+        certificates.port(CA_ONLY, clock)
+        .endpoint(plain, "localhost")
+        .connect(Factory.forProtocol(lambda: Echo([])))
+    )
+    attempt.addErrback(lambda failure: outcome.append(failure.type.__name__))
+    wire = Wire(plain.factory.buildProtocol(ADDRESS), Nobody(), clock)
+    attempt.cancel()
+    assert outcome == ["CancelledError"]
+    assert wire.ends[0][1].disconnecting
+    wire.end()
+    assert not clock.getDelayedCalls()
+
+
+def test_a_connection_that_waits_keeps_no_buffers(certificates):
+    port = certificates.port(certificates.settings("server"), Clock())
+    port.load()
+    for context in (port._now().accepting, port._now().dialling):
+        assert context.set_mode(0) & SSL.MODE_RELEASE_BUFFERS

@@ -1,0 +1,106 @@
+"""Plain and secure connections on one port."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.protocol import Factory
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransportWithDisconnection
+
+from tests.net.tls.world import ADDRESS, Certificates, Echo, Meeting
+
+
+class Transport(StringTransportWithDisconnection):
+    """Carries bytes to whichever protocol it has at the moment."""
+
+    def __init__(self, protocol):
+        super().__init__()
+        self.protocol = protocol
+        protocol.makeConnection(self)
+
+    def abortConnection(self):
+        self.loseConnection()
+
+
+@pytest.fixture(scope="module")
+def certificates():
+    return Certificates()
+
+
+@pytest.fixture
+def clock():
+    return Clock()
+
+
+class Site:
+    def __init__(self, certificates, clock, **limits):
+        self.heard = []
+        factory = Factory.forProtocol(lambda: Echo(self.heard))
+        self.tls = certificates.port(certificates.settings("server"), clock, **limits)
+        self.factory = self.tls.accept_either(factory)
+        self.inner = factory
+
+    def connect(self):
+        return Transport(self.factory.buildProtocol(ADDRESS))
+
+
+def test_a_plain_connection_is_as_on_a_plain_port(certificates, clock):
+    site = Site(certificates, clock)
+    client = site.connect()
+    for data in (b"G", b"ET /"):
+        client.protocol.dataReceived(data)
+    assert site.heard == [b"G", b"ET /"]
+    assert client.value() == b"echo Gecho ET /"
+    assert clock.getDelayedCalls() == []
+    client.loseConnection()
+    assert site.heard[-1] == "gone"
+
+
+def test_a_handshake_is_one(certificates, clock):
+    accepting, dialling = (
+        certificates.port(certificates.settings(name, trusted_ca_file="ca.pem"), clock)
+        for name in ("server", "peer")
+    )
+    meeting = Meeting(accepting, dialling, either=True)
+    assert meeting.heard == [b"hello"]
+    assert meeting.said == [b"echo hello"]
+
+
+def test_a_silent_connection_has_the_time_of_a_handshake(certificates, clock):
+    site = Site(certificates, clock, seconds=5)
+    client = site.connect()
+    clock.advance(4.9)
+    assert client.connected
+    clock.advance(0.1)
+    assert not client.connected
+    assert site.heard == []
+    assert site.tls.refused == 0
+
+
+def test_the_oldest_silent_connection_makes_room(certificates, clock):
+    site = Site(certificates, clock, pending_max=4)
+    clients = [site.connect() for _ in range(3)]
+    assert [each.connected for each in clients] == [False, True, True]
+    clients[1].protocol.dataReceived(b"x")
+    site.connect()
+    assert [each.connected for each in clients] == [False, True, True]
+    clients[2].loseConnection()
+    assert len(site.factory.pending) == 1
+
+
+def test_the_port_closes_for_both(certificates, clock):
+    site = Site(certificates, clock)
+    site.factory.doStart()
+    assert site.inner.numPorts == 1
+    client = site.connect()
+    site.factory.doStop()
+    assert not client.connected
+    assert site.inner.numPorts == 0
+
+
+def test_without_a_factory_the_connection_ends(certificates, clock):
+    site = Site(certificates, clock)
+    site.inner.buildProtocol = lambda _: None
+    client = site.connect()
+    client.protocol.dataReceived(b"G")
+    assert not client.connected

@@ -1,0 +1,379 @@
+"""TLS transport of accepted connections: what it reads, however the bytes arrive."""
+
+from __future__ import annotations
+
+import weakref
+from itertools import pairwise
+from types import SimpleNamespace
+from unittest.mock import ANY
+
+import attrs
+import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA384
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+from hypothesis import given
+from hypothesis import strategies as st
+from OpenSSL import SSL
+from twisted.internet.task import Clock
+
+from kvd.net.tls.records import (
+    DirectRecordLayer,
+    RecordLayer,
+    openssl_functions,
+    record_layer,
+)
+from kvd.net.tls.settings import TlsSettings
+from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary
+from tests.net.tls.world import Certificates, Meeting
+
+
+@pytest.fixture(scope="module")
+def certificates():
+    return Certificates()
+
+
+class Talk:
+    """A client that has connected, and whose bytes the test carries."""
+
+    def __init__(
+        self, certificates, *, version=SSL.TLS1_3_VERSION, functions=openssl_functions
+    ):
+        self.clock = Clock()
+        self.secrets = {}
+        dialling = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), self.clock)
+        dialling.load()
+        context = dialling._current.dialling
+        context.set_max_proto_version(version)
+        context.set_keylog_callback(self._learn)
+        accepting = certificates.port(certificates.settings("server"), self.clock)
+        self.meeting = Meeting(accepting, dialling)
+        self.heard = self.meeting.heard
+        self.heard.clear()
+        self.meeting.said.clear()
+        (self.server, self.below), (client, _) = self.meeting.wire.ends
+        self.client = client.getHandle()
+        self.reads = 0
+        handle = self.server.getHandle()
+        handle.recv = self._counted(handle.recv)
+        self.functions = functions(SSL)
+        if self.functions is not None:
+            read = self.functions.read_content
+            self.functions.read_content = self._counted(read)
+        self.server._path._layer = record_layer(handle, self.functions)
+
+    def _learn(self, _connection, line):
+        name, _, secret = line.decode().split()
+        self.secrets[name] = bytes.fromhex(secret)
+
+    def _counted(self, read):
+        def count(*arguments):
+            self.reads += 1
+            return read(*arguments)
+
+        return count
+
+    def send_at_most(self, size):
+        """Let the server's records be short, as OpenSSL does if the client wants it."""
+        handle = self.server.getHandle()
+        send = handle.send
+        handle.send = lambda data: send(data[:size])
+        if self.functions is not None:
+            write = self.functions.write_content
+            self.functions.write_content = lambda connection, data, length: write(
+                connection, data, min(length, size)
+            )
+
+    def record(self, content):
+        self.client.send(content)
+        return self.client.bio_read(1 << 16)
+
+    def answer(self):
+        """Bytes that the server has sent by the end of the turn."""
+        self.clock.advance(0)
+        self.client.bio_write(self.below.value())
+        self.below.clear()
+        return self.client.recv(1 << 16)
+
+
+def no_functions(_module):
+    """Those of a pyOpenSSL that has other private names."""
+
+
+@pytest.fixture(params=[openssl_functions, no_functions], ids=["direct", "public"])
+def functions(request):
+    return request.param
+
+
+@pytest.fixture(params=[SSL.TLS1_2_VERSION, SSL.TLS1_3_VERSION], ids=["1.2", "1.3"])
+def talk(request, certificates, functions):
+    return Talk(certificates, version=request.param, functions=functions)
+
+
+def test_a_request_of_one_record_is_read_once(talk):
+    for number in range(3):
+        request = b"GET /%d" % number
+        talk.server.dataReceived(talk.record(request))
+        assert talk.heard.pop() == request
+        assert talk.answer() == b"echo " + request
+        assert talk.reads == number + 1
+
+
+@pytest.mark.parametrize("size", [1, 4, 5, 6, 50, 1000])
+def test_the_same_is_heard_however_the_bytes_are_cut(talk, size):
+    sent = [b"one", b"two" * 20, b"three", b"four"]
+    stream = b"".join(map(talk.record, sent))
+    for begin in range(0, len(stream), size):
+        talk.server.dataReceived(stream[begin : begin + size])
+    assert talk.heard == sent
+    talk.reads = 0
+    talk.server.dataReceived(talk.record(b"five"))
+    assert talk.heard[-1] == b"five"
+    assert talk.reads == 1
+
+
+def test_a_record_behind_half_a_record_waits_for_nothing(talk):
+    first, second = talk.record(b"first"), talk.record(b"second")
+    talk.server.dataReceived(first[:9])
+    talk.server.dataReceived(first[9:] + second)
+    assert talk.heard == [b"first", b"second"]
+
+
+def test_the_longest_record_is_read_whole(talk):
+    content = bytes(1 << 14)
+    talk.server.dataReceived(talk.record(content))
+    assert talk.heard == [content]
+    assert talk.reads == 1
+
+
+def test_a_client_that_says_goodbye_gets_one(talk):
+    talk.client.shutdown()
+    talk.server.dataReceived(talk.client.bio_read(1 << 16))
+    assert talk.below.disconnecting
+    with pytest.raises(SSL.ZeroReturnError):
+        talk.answer()
+    talk.meeting.end()
+    assert talk.heard == ["gone"]
+
+
+def test_a_damaged_record_ends_the_connection_with_an_alert(talk):
+    record, another = talk.record(b"GET /1"), talk.record(b"GET /2")
+    talk.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
+    assert talk.below.disconnecting
+    with pytest.raises(SSL.Error, match="bad record mac"):
+        talk.answer()
+    talk.server.dataReceived(another)
+    talk.meeting.end()
+    assert talk.heard == ["gone"]
+
+
+def test_nothing_is_heard_after_an_abort(talk):
+    talk.server.abortConnection()
+    talk.server.dataReceived(talk.record(b"GET /"))
+    assert talk.heard == []
+
+
+def records(stream):
+    """The number of whole records in these bytes."""
+    count = 0
+    while stream:
+        stream = stream[5 + int.from_bytes(stream[3:5]) :]
+        count += 1
+    return count
+
+
+def test_an_answer_leaves_at_once_and_what_follows_together_at_the_turns_end(talk):
+    talk.server.dataReceived(talk.record(b"GET /"))
+    assert records(talk.below.value()) == 1
+    for event in (b" one", b" two", b" three"):
+        talk.server.write(event)
+    assert records(talk.below.value()) == 1
+    talk.clock.advance(0)
+    assert records(talk.below.value()) == 2
+    assert talk.answer() + talk.client.recv(99) == b"echo GET / one two three"
+
+
+def test_an_answer_that_takes_some_time_leaves_at_once_too(talk):
+    talk.server.wrappedProtocol.dataReceived = talk.heard.append
+    for cut in (None, 9):  # whole, and in two pieces
+        record = talk.record(b"PUT /")
+        for piece in (record[:cut], record[cut:] if cut else b""):
+            if piece:
+                talk.server.dataReceived(piece)
+        talk.clock.advance(1)
+        talk.server.write(b"done")
+        assert records(talk.below.value()) == 1
+        assert talk.answer() == b"done"
+
+
+def test_an_answer_does_not_overtake_what_was_written_before(talk):
+    talk.server.write(b"event ")
+    talk.server.dataReceived(talk.record(b"GET /"))
+    assert talk.answer() + talk.client.recv(99) == b"event echo GET /"
+
+
+@pytest.mark.parametrize("size", [0, 1, 16_384, 16_385, 100_000])
+def test_an_answer_of_any_length_arrives(talk, size):
+    transport = talk.server
+    transport.wrappedProtocol.dataReceived = lambda _: transport.write(bytes(size))
+    transport.dataReceived(talk.record(b"GET /"))
+    transport.write(b"end")
+    answer = talk.answer()
+    while not answer.endswith(b"end"):
+        answer += talk.client.recv(1 << 16)
+    assert answer == bytes(size) + b"end"
+
+
+def test_an_answer_arrives_whole_at_a_client_that_wants_short_records(talk):
+    talk.send_at_most(512)
+    request = b"GET /" + b"x" * 2000
+    talk.server.dataReceived(talk.record(request))
+    answer = talk.answer()
+    while len(answer) < len(b"echo " + request):
+        answer += talk.client.recv(1 << 16)
+    assert answer == b"echo " + request
+
+
+def test_nothing_is_sent_after_a_goodbye(talk):
+    talk.server.dataReceived(talk.record(b"GET /"))
+    talk.answer()
+    talk.server.loseConnection()
+    talk.server.dataReceived(talk.record(b"GET /"))
+    with pytest.raises(SSL.ZeroReturnError):
+        talk.answer()
+
+
+def test_an_answer_that_cannot_be_encrypted_ends_the_connection(talk):
+    record = talk.record(b"GET /")
+    talk.server.getHandle().set_shutdown(SSL.SENT_SHUTDOWN)
+    talk.server.dataReceived(record)
+    assert talk.below.disconnecting
+    assert talk.below.value() == b""
+
+
+@attrs.define
+class Writer:
+    """Encrypts a client's records by hand (RFC 8446, 5.2 and 7.1 to 7.3)."""
+
+    secret: bytes
+    sequence: int
+
+    def _derive(self, label, size):
+        label = b"tls13 " + label
+        info = size.to_bytes(2) + bytes([len(label)]) + label + b"\0"
+        return HKDFExpand(SHA384(), size, info).derive(self.secret)
+
+    def record(self, content, kind):
+        number = int.from_bytes(self._derive(b"iv", 12)) ^ self.sequence
+        self.sequence += 1
+        header = b"\x17\x03\x03" + (len(content) + 17).to_bytes(2)
+        cipher = AESGCM(self._derive(b"key", 32))
+        return header + cipher.encrypt(number.to_bytes(12), content + kind, header)
+
+    def renew(self):
+        self.secret, self.sequence = self._derive(b"traffic upd", 48), 0
+
+
+def test_a_client_may_renew_its_keys_and_ask_for_new_ones(certificates, functions):
+    talk = Talk(certificates, functions=functions)
+    assert talk.client.get_cipher_name() == "TLS_AES_256_GCM_SHA384"
+    writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
+    key_update_requested = b"\x18\0\0\1\1"
+    talk.server.dataReceived(writer.record(key_update_requested, b"\x16"))
+    assert talk.heard == []
+    writer.renew()
+    talk.server.dataReceived(writer.record(b"GET /", b"\x17"))
+    assert talk.heard == [b"GET /"]
+    assert talk.answer() == b"echo GET /"
+
+
+@pytest.mark.parametrize("requests", [0, 1000])
+def test_a_client_that_renews_its_keys_all_the_time_is_cut_off(certificates, requests):
+    talk = Talk(certificates)
+    writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
+    stream = b""
+    for _ in range(1000):
+        for _ in range(requests // 1000):
+            stream += writer.record(b"x", b"\x17")
+        stream += writer.record(b"\x18\0\0\1\1", b"\x16")
+        writer.renew()
+    talk.server.dataReceived(stream)
+    assert talk.below.disconnecting
+    assert records(talk.below.value()) < 50
+
+
+def test_a_server_that_renews_its_keys_all_the_time_is_cut_off(certificates):
+    talk = Talk(certificates)
+    dialled, below = talk.meeting.wire.ends[1]
+    below.clear()
+    writer = Writer(talk.secrets["SERVER_TRAFFIC_SECRET_0"], sequence=3)
+    stream = writer.record(b"late", b"\x17")
+    for _ in range(1000):
+        stream += writer.record(b"\x18\0\0\1\1", b"\x16")
+        writer.renew()
+    dialled.dataReceived(stream)
+    assert talk.meeting.said == [b"late"]
+    assert below.disconnecting
+    assert records(below.value()) < 50
+
+
+def test_many_short_records_of_data_are_all_read(talk):
+    sent = [b"%d" % number for number in range(1000)]
+    talk.server.dataReceived(b"".join(map(talk.record, sent)))
+    assert talk.heard == sent
+
+
+@given(
+    lengths=st.lists(st.integers(0, 700), min_size=1, max_size=5),
+    cuts=st.sets(st.integers(1, 3600), max_size=12),
+)
+def test_a_boundary_is_reached_with_the_last_byte_of_a_record(lengths, cuts):
+    stream, ends = b"", set()
+    for length in lengths:
+        stream += b"\x17\x03\x03" + length.to_bytes(2) + bytes(length)
+        ends.add(len(stream))
+    boundary = RecordBoundary()
+    places = [0, *sorted(cut for cut in cuts if cut < len(stream)), len(stream)]
+    for begin, end in pairwise(places):
+        assert boundary.take(stream[begin:end]) == (end - begin, ANY)
+        assert boundary.is_reached is (end in ends)
+
+
+def test_many_records_are_taken_in_steps():
+    record = b"\x17\x03\x03\0\1x"
+    boundary = RecordBoundary()
+    assert boundary.take(record[:2]) == (2, 0)
+    stream = record[2:] + record * RECORDS_MAX
+    size = RECORDS_MAX * len(record) - 2
+    assert boundary.take(stream) == (size, RECORDS_MAX)
+    assert boundary.is_reached
+    assert boundary.take(stream[size:]) == (len(record), 1)
+
+
+def test_records_are_read_directly_where_pyopenssl_has_the_private_names_for_it():
+    connection = SSL.Connection(SSL.Context(SSL.TLS_METHOD))
+    assert type(record_layer(connection)) is DirectRecordLayer
+    assert openssl_functions(SimpleNamespace()) is None
+    assert type(record_layer(connection, None)) is RecordLayer
+    assert type(record_layer(SimpleNamespace())) is RecordLayer
+
+
+def test_nothing_of_the_buffer_is_read_when_openssl_has_no_memory(certificates):
+    talk = Talk(certificates)
+    talk.functions.read_output = lambda *_: -1
+    with pytest.raises(MemoryError):
+        talk.server.dataReceived(talk.record(b"GET /"))
+    talk.functions.write_input = lambda *_: -1
+    with pytest.raises(MemoryError):
+        talk.server.dataReceived(talk.record(b"GET /"))
+    assert talk.below.value() == b""
+
+
+def test_a_closed_connection_is_freed_at_once(talk):
+    talk.server.dataReceived(talk.record(b"GET /"))
+    del talk.server.getHandle().recv  # the test's own
+    transport = weakref.ref(talk.server)
+    talk.meeting.end()
+    talk.meeting.wire.ends.clear()
+    talk.server = None
+    assert transport() is None

@@ -1,0 +1,234 @@
+"""Checksums of states, and how members tell each other of them through the log."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.replica.apply.checksums import NAME, QUESTION, encode_answer
+from kvd.store.membership.codec import encode_version
+from kvd.store.state_machine import at_once
+from kvd.store.v2 import checksum
+from kvd.store.v2.accounts import PutUser
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.machine import V2
+from kvd.store.v2.tree import BUCKET_MAX
+from tests.replica.apply.conftest import Machines
+from tests.store.v2.states import state_of
+from tests.turns import TURN_MAX_MS, longest_turn_ms
+
+
+def finished(checking):
+    while True:
+        try:
+            next(checking)
+        except StopIteration as done:
+            return done.value
+
+
+def asked(machines):
+    """The checksum that a question brings about."""
+    machines.request(NAME, QUESTION)
+    return finished(machines.applier.checksums.checking)
+
+
+def filled(count=20, order=1):
+    """The same state, whatever the order in which its keys came."""
+    machines = Machines()
+    machines.bootstrap(3)
+    for number in range(count):
+        machines.set(f"/a/{number}", "")
+        machines.set(f"/b/c{number}", "")
+    for number in range(count)[::order]:
+        machines.v2._store.root.get("a").put(f"new{number}", b"x" * 30)
+    return machines
+
+
+def test_a_checksum_does_not_depend_on_the_order_in_memory():
+    one, other = filled(), filled(order=-1)
+    assert list(one.applier.snapshot()) != list(other.applier.snapshot())
+    assert asked(one) == asked(other)
+
+
+def test_a_checksum_is_the_same_after_a_restore_from_a_snapshot():
+    machines = filled(BUCKET_MAX)
+    restored = machines.restarted()
+    assert list(machines.applier.snapshot()) != list(restored.applier.snapshot())
+    assert asked(machines) == asked(restored)
+
+
+def test_a_checksum_does_not_depend_on_chains_of_directories():
+    machines, other = Machines(), Machines()
+    path = "/".join(str(number % 7) for number in range(300))
+    machines.set(f"/{path}/end", "x")
+    other.set(f"/{path}/end", "x")
+    above = other.v2._store.root
+    for name in path.split("/"):  # each becomes a directory of its own
+        above.put(name, below := above.get(name).clone(above.epoch))
+        above = below
+    assert asked(machines) == asked(other) == asked(machines.restarted())
+    machines.set(f"/{path[:9]}/fork", "y")
+    assert asked(machines) == asked(machines.restarted())
+
+
+def test_a_checksum_leaves_out_the_history_and_the_counters():
+    one, other = V2(history_max=1000), V2(history_max=1)
+    for machine in (one, other):
+        for number in range(9):
+            body = encode_command(Command(Op.SET, f"/a/{number}"))
+            machine.apply(index=1, time_ns=1, body=body)
+    other.get("/a", recursive=True, sorted=True)
+    assert state_of(one) != state_of(other)
+    assert finished(one.checking()) == finished(other.checking())
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda m: m.set("/a/3", "x"),
+        lambda m: m.request("v2", encode_command(Command(Op.DELETE, "/a/3"))),
+        lambda m: m.authorise(PutUser("x", "hash")),
+        lambda m: m.request("cluster", encode_version("3.5.0")),
+        lambda m: setattr(m.v2._store, "index", 1),
+        lambda m: setattr(m.v2._store.root, "created", 1),
+        lambda m: setattr(m.v2._store.root.get("a"), "expiration_ns", 1),
+    ],
+)
+def test_every_part_of_the_state_counts(change):
+    machines = filled()
+    before = asked(machines)
+    change(machines)
+    assert asked(machines) != before
+
+
+@settings(max_examples=60, deadline=None)
+@given(number=st.integers(0, 19), bit=st.integers(0, 30 * 8 - 1))
+def test_a_flipped_bit_changes_it(number, bit):
+    machines = filled()
+    before = asked(machines)
+    folder = machines.v2._store.root.get("a")
+    node = bytearray(folder.get(f"new{number}"))
+    node[bit // 8] ^= 1 << bit % 8
+    folder.put(f"new{number}", bytes(node))
+    assert asked(machines) != before
+
+
+def test_two_values_that_changed_places_change_it():
+    machines = filled()
+    folder = machines.v2._store.root.get("a")
+    folder.put("one", b"1" * 30)
+    folder.put("two", b"2" * 30)
+    before = asked(machines)
+    folder.put("one", b"2" * 30)
+    folder.put("two", b"1" * 30)
+    assert asked(machines) != before
+
+
+def test_a_checksum_is_of_the_moment_of_the_question():
+    machines = filled()
+    before = asked(machines)
+    machines.request(NAME, QUESTION)
+    checking = machines.applier.checksums.checking
+    machines.set("/a/3", "later")
+    machines.set("/new/3", "later")
+    machines.authorise(PutUser("x", "hash"))
+    assert finished(checking) == before
+
+
+def test_a_step_is_short_however_large_nodes_are(monkeypatch):
+    monkeypatch.setattr(checksum, "STEP_BYTES", 1 << 16)
+    machines = Machines()
+    for number in range(30):
+        machines.set(f"/d/{number}", "x" * (1 << 15))
+        machines.set(f"/d/d/{number}", "")
+    machines.request(NAME, QUESTION)
+    steps = sum(1 for _ in machines.applier.checksums.checking)
+    assert steps > 15
+
+
+def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
+    machines = Machines()
+    root = machines.v2._store.root
+    for number in range(60_000):
+        root.put(f"key{number}", b"x" * 50)
+    for number in range(6):
+        root.put(f"large{number}", b"x" * (10 << 20))
+
+    def run(take_turn):
+        machines.request(NAME, QUESTION)
+        checking = machines.applier.checksums.checking
+        while checking.gi_frame is not None:
+            take_turn(partial(next, checking, None))
+
+    assert longest_turn_ms(run) < TURN_MAX_MS
+
+
+# -- what is told -----------------------------------------------------------------------
+
+
+def answer(machines, member_id, question, told=b"c" * 16):
+    machines.applier.checksums.apply(
+        index=0, member_id=member_id, body=encode_answer(question, told), machines=()
+    )
+
+
+def test_answers_to_the_newest_question_are_kept_one_for_each_member():
+    machines = filled()
+    machines.request(NAME, QUESTION)
+    sums = machines.applier.checksums
+    first = machines.applier.applied_index
+    assert sums.question == first
+    answer(machines, 1, first)
+    answer(machines, 2, first)
+    answer(machines, 2, first, b"d" * 16)
+    answer(machines, 3, first - 1)
+    assert sums.answers == {1: b"c" * 16, 2: b"d" * 16}
+    machines.request(NAME, encode_answer(first, b"e" * 16))
+    assert sums.answers[1] == b"e" * 16, "its entry says whose it is"
+    machines.request(NAME, QUESTION)
+    answer(machines, 1, first)
+    assert sums.answers == {}
+
+
+def test_questions_of_an_earlier_life_are_none():
+    machines = filled()
+    sums = machines.applier.checksums
+    sums.after = machines.applier.applied_index + 1
+    machines.request(NAME, QUESTION)
+    assert (sums.question, sums.checking) == (0, None)
+    machines.request(NAME, QUESTION)
+    assert sums.question == machines.applier.applied_index
+
+
+@pytest.mark.parametrize(
+    "body", [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_answer(1, b"c" * 16)[1:]]
+)
+def test_what_another_version_says_changes_nothing(body):
+    machines = filled()
+    machines.request(NAME, QUESTION)
+    sums = machines.applier.checksums
+    sums.question = 1
+    assert machines.request(NAME, body).value is None
+    assert (sums.question, sums.answers) == (1, {})
+
+
+def test_a_state_that_is_replaced_was_never_asked_about():
+    machines = filled()
+    machines.request(NAME, QUESTION)
+    sums = machines.applier.checksums
+    sums.doubted = True
+    at_once(machines.applier.restoring(list(filled().applier.snapshot())))()
+    assert (sums.question, sums.checking, sums.doubted) == (0, None, False)
+
+
+def test_these_checksums_are_the_format():
+    """Another number here is another version of what members tell each other."""
+    machines = Machines()
+    machines.bootstrap(1)
+    machines.set("/a/b", "c")
+    assert asked(machines).hex() == "a542b37f11f7d7a5ad1d9b922bf6efd4"
+    assert QUESTION.hex() == "0101"
+    assert encode_answer(7, b"c" * 16).hex() == "0102" + "0" * 15 + "7" + "63" * 16

@@ -1,0 +1,222 @@
+"""Feature levels: machines and requests in members of different releases."""
+
+import json
+
+import pytest
+
+from kvd.errors import RequestError, StorageError, UpgradeRequired
+from kvd.raft.messages import Entry, EntryKind
+from kvd.replica.apply.applier import Applier
+from kvd.replica.apply.checksums import NAME, QUESTION
+from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.store.membership.codec import encode_level, encode_publish
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.state_machine import Section, at_once
+
+from .conftest import NOW, Machines
+
+
+class Later:
+    """A machine from level 2 on; from 3 on it takes long requests, and says so."""
+
+    name = "later"
+    required = False
+    since_feature_level = 2
+
+    def __init__(self):
+        self.lines = []
+        self.writes = 0
+        self.level = 0
+
+    def needs_feature_level(self, body):
+        return 3 if len(body) > 1 else 2
+
+    def raised(self, feature_level):
+        self.level = feature_level
+
+    def apply(self, *, index, time_ns, body):
+        self.lines.append(body.decode())
+        return len(self.lines)
+
+    def internal_writes(self, writes):
+        self.writes += len(writes)
+
+    def publish(self):
+        return False
+
+    def due(self, *, time_ns):
+        return [b"d"]
+
+    def snapshot(self):
+        data = json.dumps([self.lines, self.writes]).encode()
+        return Section(self.name, self.level, iter([data]))
+
+    def restoring(self, *, version, chunks):
+        yield
+        state = json.loads(b"".join(chunks) or b"[[], 0]")
+
+        def replace():
+            self.lines, self.writes = state
+
+        return replace
+
+
+class Release(Machines):
+    """The machines of a release that can apply up to a feature level."""
+
+    def __init__(self, known):
+        super().__init__()
+        self.known = known
+        self.cluster = ClusterMachine(feature_level_max=known)
+        self.later = Later()
+        more = [self.later] if known > 1 else []
+        self.applier = Applier([self.auth, self.v2, *more], self.cluster)
+
+    def restarted(self, known=0):
+        other = Release(known or self.known)
+        at_once(other.applier.restoring(list(self.applier.snapshot())))()
+        return other
+
+    def everything(self):
+        return self.digest(), self.later.lines, self.later.writes
+
+    def checksum(self):
+        self.request(NAME, QUESTION)
+        checking = self.applier.checksums.checking
+        while True:
+            try:
+                next(checking)
+            except StopIteration as done:
+                return done.value
+
+
+@pytest.fixture
+def old():
+    return Release(1)
+
+
+@pytest.fixture
+def new():
+    return Release(3)
+
+
+def both(one, other, machine, body):
+    """The outcome, which must be the same."""
+    values = {repr(each.request(machine, body).value) for each in (one, other)}
+    assert len(values) == 1
+    return values.pop()
+
+
+def level(machines, known, to):
+    """All members tell that they can apply so much, and the cluster's level rises."""
+    for record in machines.cluster.members():
+        body = encode_publish(record.member_id, "", (), feature_level=known)
+        machines.request("cluster", body)
+    return machines.request("cluster", encode_level(to)).value
+
+
+def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, new):
+    for machines in (old, new):
+        machines.bootstrap(2)
+    assert "unknown state machine 'later'" in both(old, new, "later", b"x")
+    assert new.everything() == old.everything()
+    assert list(new.applier.snapshot()) == list(old.applier.snapshot())
+    assert new.checksum() == old.checksum()
+    assert new.applier.due(NOW) == []
+
+
+def test_a_proposal_is_not_taken_before_its_level(new):
+    new.bootstrap(1)
+    takes = new.applier.takes
+    assert takes("v2", b"")
+    assert takes("nobody knows it", b"")
+    assert not takes("later", b"1")
+    assert level(new, 2, 2) == 2
+    assert takes("later", b"1")
+    assert not takes("later", b"long")
+    level(new, 3, 3)
+    assert takes("later", b"long")
+
+
+def test_from_its_level_on_a_machine_takes_part(new):
+    new.bootstrap(1)
+    level(new, 2, 2)
+    assert new.request("later", b"1").value == 1
+    new.bootstrap(1)
+    assert new.later.writes
+    assert new.applier.due(NOW) == [("later", b"d")]
+    assert new.restarted().everything() == new.everything()
+    before = new.checksum()
+    new.request("later", b"2")
+    assert new.checksum() != before
+
+
+def test_a_new_form_of_a_request_changes_nothing_before_its_level(new):
+    new.bootstrap(1)
+    level(new, 2, 2)
+    assert isinstance(new.request("later", b"long").value, RequestError)
+    assert (new.later.lines, new.later.level) == ([], 2)
+    level(new, 3, 3)
+    assert new.request("later", b"long").value == 1
+    assert new.later.level == new.restarted().later.level == 3
+
+
+def test_an_old_member_stops_before_the_raise_and_a_newer_release_goes_on(old, new):
+    for machines in (old, new):
+        machines.bootstrap(2)
+        machines.set("/k", "1")
+    before, index = old.digest(), old.applier.applied_index
+    for record in new.cluster.members():
+        body = encode_publish(record.member_id, "", (), feature_level=3)
+        assert both(old, new, "cluster", body)
+        index += 1
+    before = old.digest()
+    body = encode_level(2)
+    entry = Entry(
+        index + 1,
+        1,
+        EntryKind.NORMAL,
+        encode_request(Request("cluster", RequestId(1, index + 1), NOW, body)),
+    )
+    with pytest.raises(UpgradeRequired):
+        old.applier.apply(entry)
+    assert old.digest() == before
+    upgraded = old.restarted(known=2)
+    for machines in (upgraded, new):
+        machines.give(entry)
+        machines.request("later", b"1")
+    assert upgraded.everything() == new.everything()
+
+
+def test_a_snapshot_from_below_the_raise_is_read_by_old_and_new(old, new):
+    new.bootstrap(2)
+    new.set("/k", "1")
+    chunks = list(new.applier.snapshot())
+    at_once(old.applier.restoring(chunks))()
+    assert old.digest() == new.digest()
+    level(new, 3, 3)
+    new.request("later", b"1")
+    at_once(new.applier.restoring(list(old.applier.snapshot())))()
+    assert new.everything() == old.everything()
+    assert not new.applier.takes("later", b"1")
+
+
+def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new):
+    for machines in (old, new):
+        machines.bootstrap(2)
+    level(new, 2, 2)
+    before = old.digest()
+    with pytest.raises(UpgradeRequired):
+        at_once(old.applier.restoring(list(new.applier.snapshot())))()
+    assert old.digest() == before
+
+
+def test_another_machine_is_no_matter_of_levels(new):
+    """An unknown section at a level that is known is damage."""
+    other = Release(3)
+    other.later.name = "other"
+    other.applier = Applier([other.later], other.cluster)
+    other.bootstrap(1)
+    level(other, 2, 2)
+    with pytest.raises(StorageError, match="unknown"):
+        at_once(new.applier.restoring(list(other.applier.snapshot())))()

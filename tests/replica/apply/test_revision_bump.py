@@ -1,0 +1,50 @@
+"""The log entry that raises the v3 revision and the v2 index."""
+
+import pytest
+
+from kvd.errors import RequestError
+from kvd.replica.apply.applier import Applier
+from kvd.replica.apply.revision_bump import NAME, encode_bump
+from kvd.store.membership.codec import encode_level, encode_publish
+from kvd.store.membership.feature_level import REVISION_BUMP
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.state_machine import at_once
+from tests.replica.apply.conftest import Machines
+
+
+def member(level=REVISION_BUMP):
+    """Return state machines at v2 index 5 and v3 revision 2."""
+    v3 = V3()
+    machines = Machines(lambda others, cluster: Applier([*others, v3], cluster))
+    machines.bootstrap()
+    member_id = machines.record(0).member_id
+    machines.request("cluster", encode_publish(member_id, "m", (), feature_level=level))
+    machines.request("cluster", encode_level(level))
+    machines.set("/a")
+    machines.request("v3", pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString())
+    return machines, v3
+
+
+@pytest.mark.parametrize(
+    ("minimum", "index", "revision"), [(900, 900, 900), (5, 105, 5), (0, 105, 102)]
+)
+def test_a_store_moves_to_the_minimum_or_else_by_the_increment(
+    minimum, index, revision
+):
+    machines, v3 = member()
+    outcome = machines.request(NAME, encode_bump(minimum=minimum, increment=100))
+    at_once(outcome.value.steps)
+    assert (machines.v2.index, v3.revision) == (index, revision)
+
+
+def test_a_bump_is_rejected_below_its_feature_level():
+    machines, _ = member(REVISION_BUMP - 1)
+    outcome = machines.request(NAME, encode_bump(minimum=900, increment=1))
+    assert isinstance(outcome.value, RequestError)
+
+
+def test_a_malformed_bump_changes_nothing():
+    machines, v3 = member()
+    assert isinstance(at_once(machines.request(NAME, b"x").value.steps), RequestError)
+    assert (machines.v2.index, v3.revision) == (5, 2)

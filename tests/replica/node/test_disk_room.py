@@ -1,0 +1,294 @@
+"""Proposals on a member whose disk is nearly full: each kind has its row in one table."""
+
+from typing import get_args
+
+import attrs
+import pytest
+
+from kvd.config import Config
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.raft.messages import ChangeKind, ConfigChange, EntryKind
+from kvd.replica.apply import checksums
+from kvd.replica.apply.request import Request as Envelope
+from kvd.replica.apply.request import RequestId, encode_request
+from kvd.replica.node.disk_room import (
+    MEMBERSHIP,
+    PROPOSALS,
+    DiskRoom,
+    LeastFree,
+    least_free,
+)
+from kvd.replica.node.interfaces import Applied
+from kvd.server.parts import Parts
+from kvd.store.membership import codec
+from kvd.store.mvcc import messages as pb
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.auth_codec import (
+    AuthRequest,
+    Change,
+    RemoveRole,
+    RemoveUser,
+    Switch,
+    encode_auth_request,
+)
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
+
+from .fakes import One, World
+from .test_node import learner_9, put
+
+FLOOR = 64 << 20
+PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
+MARKED = pb.LeaseCheckpoint(ID=7, remaining_TTL=5)
+
+
+def request_of(name: str) -> bytes:
+    request = pb.Request()
+    getattr(request, name).SetInParent()
+    return request.SerializeToString()
+
+
+def txn(*operations: pb.RequestOp) -> bytes:
+    return pb.Request(txn=pb.TxnRequest(success=operations)).SerializeToString()
+
+
+def checkpoint(*checkpoints: pb.LeaseCheckpoint) -> bytes:
+    request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
+    return pb.Request(lease_checkpoint=request).SerializeToString()
+
+
+def auth(change: Change) -> bytes:
+    return encode_auth_request(AuthRequest(Principal("root", 1), change))
+
+
+SAMPLES = [
+    ("cluster", "publish", codec.encode_publish(1, "m1", (), 1, 1)),
+    ("cluster", "version", codec.encode_version("3.4.0")),
+    ("cluster", "level", codec.encode_level(2)),
+    (MEMBERSHIP, "", b""),
+    (checksums.NAME, "", checksums.QUESTION),
+    *(
+        ("v2", op.name, encode_command(Command(op, "/a", "1", prev_value="0")))
+        for op in Op
+    ),
+    ("v2", "refresh", encode_command(Command(Op.UPDATE, "/a", refresh=True))),
+    *(
+        ("auth", type(change).__name__, auth(change))
+        for change in (
+            PutUser("ann", "hash"),
+            PutRole("ann"),
+            RemoveUser("ann"),
+            RemoveRole("ann"),
+            Switch(False),
+        )
+    ),
+    *(
+        ("v3", field.name, request_of(field.name))
+        for field in pb.Request.DESCRIPTOR.oneofs_by_name["request"].fields
+        if field.name != "lease_checkpoint"
+    ),
+    ("v3", "txn that puts", txn(PUT)),
+    ("v3", "lease_checkpoint", checkpoint(MARKED)),
+    ("v3", "lease_checkpoint cleared", checkpoint(pb.LeaseCheckpoint(ID=7))),
+]
+
+
+def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
+    """A new request of any machine fails here until it is decided what it may take."""
+    assert [(machine, kind) for machine, kind, _ in SAMPLES] == list(
+        dict.fromkeys((machine, kind) for machine, kind, _ in SAMPLES)
+    )
+    assert {(machine, kind) for machine, kind, _ in SAMPLES} == set(PROPOSALS)
+    parts = Parts(**dict.fromkeys(attrs.fields_dict(Parts)) | {"config": Config()})
+    machines = {each.name for each in (*parts.machines, parts.cluster)}
+    assert {name for name, _ in PROPOSALS} == machines | {MEMBERSHIP, checksums.NAME}
+    assert {kind for name, kind in PROPOSALS if name == "cluster"} == {
+        name.removeprefix("encode_")
+        for name in vars(codec)
+        if name.startswith("encode_")
+    } - {"record"}
+    assert {kind for name, kind in PROPOSALS if name == "auth"} == {
+        change.__name__ for change in get_args(Change)
+    }
+
+
+@pytest.mark.parametrize(
+    ("machine", "kind", "body"), SAMPLES, ids=[f"{row[0]} {row[1]}" for row in SAMPLES]
+)
+def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
+    least = PROPOSALS[machine, kind]
+    room = DiskRoom(FLOOR)
+    data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
+    entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
+    for free, passing in (
+        (FLOOR, set(LeastFree)),
+        (FLOOR - 1, set(LeastFree) - {LeastFree.FLOOR}),
+        (FLOOR // 2 - 1, {LeastFree.QUARTER, LeastFree.NOTHING}),
+        (FLOOR // 4 - 1, {LeastFree.NOTHING}),
+    ):
+        room.measured(free)
+        passes = least in passing
+        assert room.take_entry(entry, data) is passes
+        room.measured(free)
+        if passes:
+            room.take(machine, body)
+            continue
+        with pytest.raises(Unavailable) as refused:
+            room.take(machine, body)
+        assert not refused.value.may_take_effect
+        assert refused.value.reason is (
+            UnavailableReason.NO_SPACE
+            if least is LeastFree.FLOOR
+            else UnavailableReason.DISK_FULL
+        )
+
+
+@pytest.mark.parametrize(
+    ("machine", "body"),
+    [
+        ("v2", b""),
+        ("v3", b""),
+        ("v3", b"\xff"),
+        ("auth", b"{}"),
+        ("cluster", b"{"),
+        ("cluster", b"{}"),
+        ("of another program", b""),
+    ],
+)
+def test_what_the_table_does_not_know_is_what_clients_add(machine, body):
+    assert least_free(machine, body) is LeastFree.FLOOR
+
+
+def test_a_forwarded_request_that_cannot_be_read_finds_no_room():
+    room = DiskRoom(FLOOR)
+    room.measured(FLOOR - 1)
+    assert not room.take_entry(EntryKind.NORMAL, b"")
+
+
+def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
+    """Clients from before there was refresh=true renew their locks that way."""
+
+    def swap(value, **fields):
+        return encode_command(Command(Op.COMPARE_AND_SWAP, "/a", value, **fields))
+
+    assert least_free("v2", swap("me", prev_value="me")) is LeastFree.HALF
+    assert least_free("v2", swap("me", prev_value="you")) is LeastFree.FLOOR
+    assert least_free("v2", swap("", prev_index=7)) is LeastFree.FLOOR
+
+
+def test_a_put_inside_of_a_branch_of_a_branch_is_a_put():
+    inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
+    assert least_free("v3", txn(inner)) is LeastFree.FLOOR
+
+
+def test_what_is_proposed_between_two_checks_is_counted():
+    """So a fast client does not fill the disk before the next one."""
+    room = DiskRoom(FLOOR)
+    room.measured(FLOOR + (1 << 20))
+    put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
+    logins = 0
+    with pytest.raises(Unavailable):
+        for _ in range(20):
+            room.take("v3", put_)
+    assert not room.is_low, "the next check will say so"
+    with pytest.raises(Unavailable):
+        while True:
+            room.take("v3", request_of("issue_token"))
+            logins += 1
+    assert 10_000 < logins < FLOOR // 2 // 100
+    room.measured(FLOOR)
+    room.take("v3", put_)
+
+
+def test_a_snapshot_leaves_the_floor_free_and_below_it_a_quarter():
+    room = DiskRoom(FLOOR)
+    room.measured(FLOOR + 10)
+    assert (room.fits(10), room.fits(11)) == (True, False)
+    room.measured(FLOOR - 1)
+    size = FLOOR * 3 // 4 - 1
+    assert (room.fits(size), room.fits(size + 1)) == (True, False)
+
+
+def test_a_floor_of_many_gigabytes_leaves_members_what_they_need():
+    room = DiskRoom(1 << 50)
+    room.measured(1 << 30)
+    assert room.is_low
+    room.take("v3", request_of("issue_token"))
+    room.measured(FLOOR // 2 - 1)
+    with pytest.raises(Unavailable):
+        room.take("v3", request_of("issue_token"))
+
+
+# -- whole members -----------------------------------------------------------------
+
+
+def fill(world: World, free: int = FLOOR - 1) -> None:
+    for one in world.all():
+        one.disk.free = free
+    world.run(1.5)
+
+
+def delete(one: One):
+    return one.node.propose("v2", encode_command(Command(Op.DELETE, "/a")))
+
+
+@pytest.mark.parametrize("free", [FLOOR - 1, 1000])
+def test_members_that_are_started_anew_serve_although_all_disks_are_full(free):
+    world = World(3).start()
+    world.result(put(world.leader, "/a", "1"))
+    fill(world, free)
+    for one in world.all():
+        one.stop()
+    world.start()  # it waits until all of them are ready
+    for one in world.all():
+        assert one.node.status().out_of_space
+        assert isinstance(world.result(one.node.read_index()), int)
+
+
+def test_where_all_disks_are_nearly_full_a_new_member_with_room_gets_a_vote_and_leads():
+    world = World(1).start()
+    world.result(put(world[1], "/a", "1"))
+    fill(world)
+    record, change = learner_9()
+    assert world.result(world[1].node.reconfigure(change)).value == record
+    roomy = world.network.members[9] = One(world, 9)
+    roomy.remotes = world[1].cluster.members()
+    roomy.start()
+    world.run_until(lambda: world.leader is roomy)
+    assert isinstance(world.result(put(roomy, "/a", "2")), Applied)
+
+
+def test_what_makes_room_passes_through_every_member():
+    world = World(3).start()
+    for one in world.all():
+        world.result(put(world.leader, "/a", "1"))
+        fill(world)
+        assert world.result(put(one, "/b", "1")).reason is UnavailableReason.NO_SPACE
+        assert world.result(delete(one)).value.action == "delete"
+        fill(world, 1 << 40)
+
+
+def test_below_half_of_the_floor_nothing_of_clients_passes():
+    world = World(3).start()
+    fill(world, FLOOR // 2 - 1)
+    for one in world.all():
+        assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
+    change = ConfigChange(ChangeKind.REMOVE, world.followers[0].member_id)
+    assert isinstance(
+        world.result(world.followers[1].node.reconfigure(change)), Applied
+    )
+
+
+def test_a_leader_without_room_refuses_a_forwarded_membership_change():
+    world = World(3).start()
+    leader, asker = world.leader, world.followers[0]
+    leader.node.room.measured(0)
+    refused = world.result(asker.node.reconfigure(learner_9()[1]))
+    assert str(refused) == "the leader is low on disk space"
+
+
+def test_a_leader_submits_nothing_for_which_there_is_no_room():
+    world = World(1).start()
+    one = world[1]
+    fill(world)
+    assert not one.node.submit_as_leader("v3", [checkpoint(MARKED)])
+    assert one.node.submit_as_leader("v3", [request_of("lease_revoke")])

@@ -1,0 +1,89 @@
+"""The leader raises the cluster's feature level, and what is too new is not proposed."""
+
+from types import SimpleNamespace
+
+from twisted.internet.task import Clock
+
+from kvd.raft.messages import NOBODY
+from kvd.replica.node.promotion import Promotion
+from kvd.store.membership.feature_level import FIRST
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+
+from .fakes import World
+
+
+def releases(*levels, founded_level=FIRST):
+    world = World(len(levels), founded_level=founded_level)
+    for one, level in zip(world.all(), levels, strict=True):
+        one.feature_level_max = level
+    return world
+
+
+def levels(world):
+    return {one.cluster.feature_level for one in world.all() if one.running}
+
+
+def test_a_ready_member_has_the_feature_level_of_its_cluster():
+    world = releases(3, 2, 3).start()
+    assert levels(world) == {2}
+    assert [each.feature_level for each in world[1].cluster.members()] == [3, 2, 3]
+
+
+def test_a_new_cluster_has_the_level_of_its_founders_although_one_is_lost_at_once():
+    world = releases(2, 2, 2, founded_level=2)
+    here = world.all()[:2]
+    for one in here:
+        one.start()
+    world.run_until(lambda: all(each.node.status().ready_to_serve for each in here))
+    assert levels(world) == {2}
+
+
+def raises(one):
+    """Entries on its disk that raise the level."""
+    return sum(b'{"level":2}' in entry.data for entry in one.disk.entries.values())
+
+
+def test_a_raise_that_is_lost_is_proposed_again_and_one_at_a_time():
+    world = releases(2, 2, 1).start()
+    assert levels(world) == {1}
+    leader, last = world.leader, world[3]
+    last.stop()
+    last.feature_level_max = 2
+    last.start()
+    world.run_until(lambda: world.leader.cluster.feature_level_due == 2)
+    leader = world.leader
+    others = {1, 2, 3} - {leader.member_id}
+    world.network.cut = {(leader.member_id, other) for other in others}
+    world.run(0.9)
+    assert levels(world) == {1}
+    assert raises(leader) == 1
+    world.run(10.0)
+    world.network.cut.clear()
+    world.run_until(lambda: levels(world) == {2})
+    assert max(map(raises, world.all())) <= 2
+
+
+def test_a_learner_that_is_too_old_is_given_no_vote():
+    cluster = ClusterMachine()
+    cluster.feature_level = 2
+    cluster._members = {
+        id_: MemberRecord(
+            id_, "", (), ("http://c:1",), learner=True, feature_level=level
+        )
+        for id_, level in enumerate((1, 2, 3), 1)
+    }
+    asked = []
+    context = SimpleNamespace(
+        raft=SimpleNamespace(
+            commit=7, promotable=lambda among: asked.append(among) or NOBODY
+        ),
+        cluster=cluster,
+        clock=Clock(),
+        settings=SimpleNamespace(election_seconds=1.0),
+    )
+    promotion = Promotion(context, None)
+    promotion.tick()
+    context.raft.commit = 9
+    promotion.tick()
+    assert asked == [{2: 7, 3: 7}] * 2, "what they must have does not run away"

@@ -1,0 +1,168 @@
+"""Handover of leadership: at a stop, and while a leader's disk is full or stuck."""
+
+import attrs
+import pytest
+
+from kvd.raft.messages import Configuration, Role
+from kvd.raft.status import ProgressStatus, RaftStatus
+from kvd.replica.node.handover import successor_of
+from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.upkeep import HANDOVER_PAUSE_ELECTIONS
+from kvd.store.v2.commands import Command, Op, encode_command
+
+from .fakes import World
+
+FULL = 0
+ROOM = 1 << 40
+
+
+def status_of(*progress):
+    """Of member 1, which leads 2, 3 and 4."""
+    return RaftStatus(
+        member_id=1,
+        role=Role.LEADER,
+        term=2,
+        vote=1,
+        leader=1,
+        commit=9,
+        applied=9,
+        last_index=9,
+        first_index=1,
+        configuration=Configuration(frozenset((1, 2, 3, 4)), frozenset((5,))),
+        transferring_to=0,
+        progress=progress,
+    )
+
+
+def other(member_id, **fields):
+    one = ProgressStatus(
+        member_id=member_id,
+        match=9,
+        next=10,
+        state="replicate",
+        recently_active=True,
+        writable=True,
+        learner=False,
+    )
+    return attrs.evolve(one, **fields)
+
+
+@pytest.mark.parametrize(
+    ("worse", "better"),
+    [
+        ({"match": 8}, {}),
+        ({"writable": False}, {"match": 8}),
+        ({"state": "snapshot", "match": 1}, {"writable": False}),
+        ({"recently_active": False}, {"writable": False, "match": 1}),
+    ],
+)
+def test_the_successor_has_room_before_it_is_furthest(worse, better):
+    assert successor_of(status_of(other(2, **worse), other(3, **better))) == 3
+    assert successor_of(status_of(other(3, **worse), other(2, **better))) == 2
+
+
+def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
+    status = status_of(other(2, writable=False), other(5, learner=True))
+    assert successor_of(status) == 2
+    assert successor_of(status, writable=True) == 0
+    assert successor_of(status_of()) == 0
+
+
+def changes_of(world):
+    """The leaders, as member 1 hears of them."""
+    leaders = []
+    world[1].node.on_leader_changed(leaders.append)
+    return leaders
+
+
+def put(one, path="/k"):
+    return one.node.propose("v2", encode_command(Command(Op.SET, path, "v")))
+
+
+def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
+    world = World(3).start()
+    leader, changes = world.leader, changes_of(world)
+    stays = "warn cannot transfer leadership, because no other member"
+
+    def said():
+        return sum(line.startswith(stays) for line in log_lines)
+
+    for times in (1, 2):
+        for one in world.all():
+            one.disk.free = FULL
+        world.run(60.0)
+        assert world.leader is leader
+        assert changes == []
+        assert said() == times, "once each time that the disks are full"
+        for one in world.all():
+            one.disk.free = ROOM
+        world.run(3.0)
+    assert isinstance(world.result(put(leader)), Applied)
+
+
+def test_a_leader_makes_way_as_soon_as_another_member_has_room():
+    world = World(3).start()
+    leader, roomy = world.leader, world.followers[0]
+    for one in world.all():
+        one.disk.free = FULL
+    world.run(20.0)
+    assert world.leader is leader
+    roomy.disk.free = ROOM
+    world.run(3.0)
+    assert world.leader is roomy
+    assert isinstance(world.result(put(roomy)), Applied)
+
+
+def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
+    world = World(3).start()
+    leader, changes = world.leader, changes_of(world)
+    for one in world.all():
+        one.disk.sync_seconds = 10_000.0
+    answer = put(leader)
+    world.run(60.0)
+    assert world.result(answer).may_take_effect
+    assert world.leader is leader
+    assert changes == []
+    stuck = [line for line in log_lines if "has been in progress for" in line]
+    assert len(stuck) == 3, "each member says it once"
+
+
+def test_leadership_goes_where_it_is_asked_to_go_even_without_room():
+    world = World(3).start()
+    leader, target = world.leader, world.followers[0]
+    for one in world.all():
+        one.disk.free = FULL
+    world.run(3.0)
+    assert world.result(leader.node.transfer_leadership(target.member_id)) is True
+    world.run(20.0)
+    assert world.leader is target
+
+
+def test_a_handover_under_way_is_not_diverted_by_a_full_disk():
+    world = World(3).start()
+    leader, (target, roomy) = world.leader, world.followers
+    leader.disk.free = target.disk.free = FULL
+    target.disk.sync_seconds = 0.5  # it is complete only after a while
+    world.run_until(lambda: leader.node.status().out_of_space)
+    # Just before the leader looks whether it should make way.
+    leader.node.transfer_leadership(target.member_id)
+    leader.node._yield_leadership()
+    assert leader.node.status().raft.transferring_to == target.member_id
+    assert roomy.node.status().raft.leader == leader.member_id
+
+
+def test_a_full_leader_that_is_elected_again_makes_way_again_after_a_while():
+    world = World(3).start()
+    leader, changes = world.leader, changes_of(world)
+    leader.disk.free = FULL
+    world.run(3.0)
+    roomy = world.leader
+    assert roomy is not leader
+    pause = HANDOVER_PAUSE_ELECTIONS * 1.0
+    world.result(roomy.node.transfer_leadership(leader.member_id))
+    world.run(pause / 2)
+    assert world.leader is leader
+    world.run(pause)
+    assert world.leader is not leader
+    world.run(60.0)
+    assert len([one for one in changes if one]) == 3

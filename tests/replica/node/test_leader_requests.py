@@ -1,0 +1,165 @@
+"""Requests that the leader answers itself: who is asked, again, and for how long."""
+
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.task import Clock
+
+from kvd.errors import PeerError, Unavailable, UnavailableReason
+from kvd.replica.node.leader_requests import PENDING_MAX, LeaderRequests
+from kvd.store.v2.commands import Command, Op, encode_command
+from tests.replica.node.fakes import World
+from tests.replica.node.test_node import value_or_none
+
+
+def answering(world, answer=lambda one, body: succeed(b"%d " % one.member_id + body)):
+    for one in world.all():
+        one.node.answer_as_leader("who", lambda body, one=one: answer(one, body))
+    return world
+
+
+def test_every_member_gets_the_leaders_answer():
+    world = answering(World(3).start())
+    leader = world.leader.member_id
+    for one in world.all():
+        answer = world.result(one.node.ask_leader("who", b"leads"))
+        assert answer == b"%d leads" % leader
+
+
+def test_a_request_waits_for_a_leader():
+    world = answering(World(3).start())
+    leader, (one, other) = world.leader, world.followers
+    for each in (leader, other):
+        each.stop()
+    world.run_until(lambda: one.node.status().leader == 0)
+    answer = one.node.ask_leader("who", b"")
+    other.start()
+    other.node.answer_as_leader("who", lambda _: succeed(b"%d " % other.member_id))
+    assert world.result(answer) == b"%d " % world.leader.member_id
+
+
+def test_a_request_to_a_leader_that_is_lost_goes_to_the_next():
+    answers = []
+
+    def never(one, body):
+        answers.append(one.member_id)
+        return Deferred() if len(answers) == 1 else succeed(b"done")
+
+    world = answering(World(3).start(), never)
+    one, leader = world.followers[0], world.leader
+    answer = one.node.ask_leader("who", b"")
+    world.run(0.01)
+    leader.stop()
+    assert world.result(answer) == b"done"
+    assert answers[0] == leader.member_id != answers[1]
+
+
+def test_a_request_that_failed_is_tried_again_after_a_while():
+    times = []
+
+    def second_time(_, body):
+        times.append(world.clock.seconds())
+        return succeed(body) if len(times) == 2 else fail(PeerError("not yet"))
+
+    world = answering(World(3).start(), second_time)
+    assert world.result(world.followers[0].node.ask_leader("who", b"x")) == b"x"
+    assert 0.5 <= times[1] - times[0] < 0.7
+
+
+def test_without_an_answer_it_times_out_and_frees_its_place():
+    world = answering(World(3).start(), lambda *_: Deferred())
+    one = world.followers[0]
+    began = world.clock.seconds()
+    error = world.result(one.node.ask_leader("who", b""))
+    assert isinstance(error, Unavailable)
+    assert 7.0 <= world.clock.seconds() - began < 7.3
+    assert len(one.node._leader_requests) == 0
+
+
+def test_a_fault_of_the_leader_is_logged_there(logged_failures):
+    def broken(*_):
+        raise ZeroDivisionError
+
+    world = answering(World(1, request_timeout_seconds=0.4).start(), broken)
+    error = world.result(world[1].node.ask_leader("who", b""))
+    assert error.reason is UnavailableReason.TIMED_OUT
+    assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
+    logged_failures.clear()
+
+
+def test_an_unknown_kind_and_another_member_are_refused():
+    world = World(3).start()
+    for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
+        assert why in str(world.result(one.node.asked(b"what", b"")))
+
+
+def test_any_member_answers_questions_that_are_for_any():
+    world = World(3).start()
+    leader, (one, other) = world.leader, world.followers
+    for each in world.all():
+        each.node.answer_members(
+            "how", lambda body, each=each: succeed(b"well " + body)
+        )
+    for asking, asked in ((leader, one), (one, other), (other, leader)):
+        answer = asking.node.ask_member(asked.member_id, "how", b"now")
+        assert world.result(answer) == b"well now"
+    old = world.result(one.node.ask_member(other.member_id, "why", b""))
+    assert isinstance(old, PeerError)
+
+
+@pytest.fixture
+def requests():
+    context = SimpleNamespace(
+        settings=SimpleNamespace(member_id=1, election_seconds=1.0),
+        raft=SimpleNamespace(leader=0),
+        transport=None,
+        clock=Clock(),
+    )
+    return LeaderRequests(context)
+
+
+def test_requests_that_wait_are_limited(requests):
+    answers = [requests.ask("who", b"") for _ in range(PENDING_MAX)]
+    refused = []
+    requests.ask("who", b"").addErrback(lambda failure: refused.append(failure.value))
+    assert refused[0].reason is UnavailableReason.TOO_MANY_REQUESTS
+    answers[0].addErrback(lambda _: None).cancel()
+    assert len(requests) == PENDING_MAX - 1
+    requests.stop()
+    assert len(requests) == 0
+    for each in answers[1:]:
+        each.addErrback(lambda failure: refused.append(failure.value))
+    requests.ask("who", b"").addErrback(lambda failure: refused.append(failure.value))
+    assert {each.reason for each in refused[1:]} == {UnavailableReason.STOPPED}
+    assert len(refused) == PENDING_MAX + 1
+
+
+@pytest.mark.parametrize("end", ["stop", "time-out"])
+def test_who_gets_no_answer_may_give_up_others(requests, end):
+    first, second, third = (requests.ask("who", b"") for _ in "123")
+    failures = []
+    first.addErrback(lambda _: second.cancel())
+    for each in (second, third):
+        each.addErrback(lambda failure: failures.append(failure.type))
+    if end == "stop":
+        requests.stop()
+    else:
+        requests.tick(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert failures == [CancelledError, Unavailable]
+
+
+def test_what_a_leader_submits_is_never_forwarded():
+    world = World(3).start()
+    leader, follower = world.leader, world.followers[0]
+    commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]
+    assert not follower.node.submit_as_leader("v2", commands)
+    world.run(1)
+    assert value_or_none(leader, "/1") is None
+    assert leader.node.submit_as_leader("v2", commands)
+    world.run(1)
+    assert value_or_none(follower, "/1") == value_or_none(follower, "/2") == "x"
+    leader.node.transfer_leadership(follower.member_id)
+    assert not leader.node.submit_as_leader("v2", commands)
+    leader.stop()
+    assert not leader.node.submit_as_leader("v2", commands)

@@ -1,0 +1,334 @@
+"""Removed members: when they stop, and whose reports count."""
+
+import attrs
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from kvd.errors import Unavailable
+from kvd.raft.messages import ChangeKind, ConfigChange, HardState, RequestVote
+from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.membership import (
+    LEADERLESS_TICKS,
+    REPEAT_TICKS,
+    REPORTS_BEFORE_LOG,
+)
+from kvd.store.membership.codec import encode_record
+
+from .fakes import One, World
+from .test_node import put
+
+TICK_SECONDS = 0.1
+
+
+def remove(world: World, one: One):
+    return world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, one.member_id))
+
+
+def told(one: One, *others: One, times: int = 1) -> list[str]:
+    """The log lines that come of being told that it was removed."""
+    with capturedLogs() as events:
+        for _ in range(times):
+            for other in others:
+                one.node.removed(other.member_id, "it is gone")
+    return [formatEvent(event) for event in events]
+
+
+def cut_off(world: World, one: One) -> None:
+    for other in world.all():
+        if other is not one:
+            world.network.cut |= {
+                (one.member_id, other.member_id),
+                (other.member_id, one.member_id),
+            }
+
+
+def test_one_report_does_not_stop_a_member_of_a_majority():
+    # As when the third one was started with force-new-cluster.
+    world = World(3).start()
+    leader, follower = world.leader, world.followers[0]
+    forced = next(one for one in world.followers if one is not follower)
+    forced.stop()
+    for one in (leader, follower):
+        lines = told(one, forced, times=3 * REPORTS_BEFORE_LOG)
+        assert one.removed == []
+        assert len(lines) == 1
+        assert "Two clusters share one ID" in lines[0]
+        assert f"Stop {forced.member_id:x}, move its data directory aside" in lines[0]
+    assert isinstance(world.result(put(follower, "/a", "1")), Applied)
+
+
+def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
+    world = World(3).start()
+    one, *others = world.all()
+    cut_off(world, one)
+    world.run(3.0)
+    lines = told(one, others[0], times=2 * REPORTS_BEFORE_LOG)
+    assert one.removed == []
+    assert len(lines) == 1
+    assert "2 of 3 voting members have not confirmed this" in lines[0]
+    told(one, others[1])
+    assert one.removed == ["it is gone"]
+
+
+def test_a_member_that_accepts_us_again_reports_no_removal_any_more():
+    world = World(3).start()
+    one, *others = world.all()
+    cut_off(world, one)
+    told(one, others[0])
+    world.network.cut.clear()
+    told(one, others[1])
+    assert one.removed == []
+
+
+def test_a_member_that_knows_no_voters_believes_the_first_report():
+    world = World(1)
+    newcomer = world.network.members[2] = One(world, 2).start()
+    told(newcomer, world[1])
+    assert newcomer.removed == ["it is gone"]
+
+
+def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
+    # Its log says nothing yet, and one of them was started with force-new-cluster.
+    world = World(3).start()
+    newcomer = world.network.members[4] = One(world, 4)
+    newcomer.remotes = world.leader.cluster.members()
+    newcomer.start()
+    cut_off(world, newcomer)
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+    told(newcomer, world[2])
+    assert newcomer.removed == ["it is gone"]
+
+
+@pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
+def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
+    # Of two voters one is no majority; with the newcomer they are three.
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    members = world.leader.cluster.members()
+    if was_told:
+        newcomer.remotes = (*members, attrs.evolve(members[0], member_id=3))
+    newcomer.start()
+    cut_off(world, newcomer)
+    newcomer.node.driver.raft.configuration = (
+        world.leader.node.driver.raft.configuration
+    )
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+    told(newcomer, world[2])
+    assert newcomer.removed == ["it is gone"]
+
+
+def test_a_newcomer_counts_the_learners_that_it_was_told_of():
+    # They may have their votes by now; of the two voters alone one is no majority.
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    members = world.leader.cluster.members()
+    learners = [attrs.evolve(members[0], member_id=n, learner=True) for n in (3, 4)]
+    newcomer.remotes = (*members, *learners)
+    newcomer.start()
+    cut_off(world, newcomer)
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+    told(newcomer, world[2])
+    assert newcomer.removed == ["it is gone"]
+
+
+def test_a_newcomer_counts_itself_although_its_list_is_older_than_it():
+    world = World(2).start()
+    newcomer = world.network.members[3] = One(world, 3)
+    newcomer.remotes = world.leader.cluster.members()
+    cut_off(world, newcomer.start())
+    told(newcomer, world[1], times=3)
+    assert newcomer.removed == []
+
+
+def test_a_learner_counts_itself_since_it_may_have_been_promoted():
+    world = World(2).start()
+    record = attrs.evolve(
+        world.leader.cluster.members()[0],
+        member_id=3,
+        peer_urls=("http://peer-3:2380",),
+        learner=True,
+        stays_learner=True,
+    )
+    change = ConfigChange(ChangeKind.ADD_LEARNER, 3, encode_record(record))
+    world.result(world.leader.node.reconfigure(change))
+    learner = world.network.members[3] = One(world, 3)
+    learner.remotes = world.leader.cluster.members()
+    learner.start()
+    world.run(1.0)
+    assert learner.cluster.member(3).learner
+    cut_off(world, learner)
+    told(learner, world[1], times=3)
+    assert learner.removed == []
+    told(learner, world[2])
+    assert learner.removed == ["it is gone"]
+
+
+def test_a_newcomer_dials_all_whose_report_it_counts_on():
+    # Its log ends at a time at which the cluster had one member.
+    world = World(3).start()
+    newcomer = world.network.members[4] = One(world, 4)
+    newcomer.remotes = world.leader.cluster.members()
+    newcomer.disk.entries = {1: world[1].disk.entries[1]}
+    newcomer.disk.hard_state = HardState(term=1, commit=1)
+    cut_off(world, newcomer.start())
+    newcomer.node.driver.raft.established = 1  # former members are dialled no more
+    world.run(1.0)
+    assert [each.member_id for each in newcomer.cluster.members()] == [1]
+    assert set(newcomer.link.peers) == {1, 2, 3}
+
+
+LOST = "member 2 has already been bootstrapped"
+
+
+def test_a_member_that_joined_again_with_an_empty_disk_stops():
+    # Those it asked did not know of its first life; those who do never talk to it.
+    newcomer = One(World(1).start(), 2).start()
+    newcomer.node.bootstrapped(LOST)
+    (error,) = newcomer.fatal
+    assert str(error).startswith(
+        f"{LOST}, but this member has no data. Check that data-dir"
+    )
+
+
+def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
+    # What its first life published of itself is applied only then.
+    world = World(3, folder_id=7).start()
+    one = world.followers[0]
+    one.stop()
+    one.settings = {"folder_id": 8}
+    cut_off(world, one)
+    one.start()
+    one.node.bootstrapped(LOST)
+    world.run(1.0)
+    one.node.bootstrapped(LOST)
+    assert one.fatal == []  # what it published may come into force in a moment
+    world.run(1.0)
+    one.node.bootstrapped(LOST)
+    assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
+
+
+def test_a_member_whose_folder_is_in_the_log_goes_on_whoever_disowns_it():
+    world = World(3, folder_id=7).start()
+    world[2].node.bootstrapped(LOST)
+    assert world[2].fatal == []
+    assert isinstance(world.result(put(world[2], "/a", "1")), Applied)
+
+
+def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
+    world = World(3).start()
+    victim = world.followers[0]
+    with capturedLogs() as events:
+        assert isinstance(world.result(remove(world, victim)), Applied)
+        world.run(1.0)
+    (line,) = [
+        formatEvent(event)
+        for event in events
+        if "have a quorum without" in event.get("log_format", "")
+    ]
+    rest = ", ".join(f"{one.member_id:x}" for one in world.all() if one is not victim)
+    assert f"it will exit once the remaining members ({rest}) confirm" in line
+    assert victim.removed == []
+    for asked in (put(victim, "/a", "1"), victim.node.read_index()):
+        refusal = world.result(asked)
+        assert isinstance(refusal, Unavailable)
+        assert not refusal.may_take_effect
+    told(victim, world.leader)
+    assert victim.removed == ["it is gone"]
+
+
+def test_a_member_that_is_asked_for_its_own_removal_answers_before_it_goes():
+    world = World(3).start()
+    victim = world.followers[0]
+    change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
+    answer = victim.node.reconfigure(change)
+    world.run(1.0)
+    assert not answer.called, "it does not hear from the others that it may go"
+    told(victim, world.leader)
+    assert isinstance(world.result(answer), Applied)
+
+
+def test_a_removal_is_answered_when_the_disks_of_the_others_know():
+    world = World(3).start()
+    victim, slow = world.followers
+    slow.disk.sync_seconds = 0.4
+    answer = remove(world, victim)
+    world.run(0.6)
+    leader = world.leader
+    assert leader.node.status().raft.configuration.voters == {
+        leader.member_id,
+        slow.member_id,
+    }
+    assert not answer.called, "one that loses power would need the vote of the removed"
+    assert isinstance(world.result(answer, seconds=1.0), Applied)
+
+
+def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
+    world = World(3).start()
+    leader, followers = world.leader, world.followers
+    for follower in followers:
+        follower.disk.sync_seconds = 0.1
+    answer = remove(world, leader)
+    world.run(0.001)
+    handed = leader.node.transfer_leadership(leader.node.successor())
+    world.run(0.1)
+    assert not handed.called
+    assert world.result(handed) is True
+    assert isinstance(world.result(answer), Applied)
+    leader.stop()
+    world.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
+
+
+def test_a_write_at_a_follower_outlives_the_removal_of_the_leader():
+    world = World(3).start()
+    leader, follower = world.leader, world.followers[0]
+    for one in world.followers:
+        one.disk.sync_seconds = 0.02
+    remove(world, leader)
+    world.run(0.03)
+    writes = []
+    for number in range(5):
+        writes.append(put(follower, f"/{number}", "1"))
+        world.run(0.02)
+    for write in writes:
+        assert isinstance(world.result(write, seconds=30.0), Applied)
+
+
+def missed(world: World, ticks: int) -> list[str]:
+    """Log lines about a missing majority in so many ticks."""
+    with capturedLogs() as events:
+        world.run(ticks * TICK_SECONDS)
+    lines = map(formatEvent, events)
+    return [line for line in lines if line.startswith("no quorum")]
+
+
+def test_a_lost_majority_is_told_with_the_step_that_loses_least():
+    world = World(3).start()
+    _, second, third = world.all()
+    second.stop()
+    third.stop()
+    (line,) = missed(world, LEADERLESS_TICKS + 50)
+    assert "1 of 3 voting members are reachable, but 2 are needed" in line
+    assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
+    assert line.endswith(
+        "restart the most up-to-date member on its own data directory with "
+        "--force-new-cluster (docs/recovery.rst, Majority failure)"
+    )
+    assert len(missed(world, REPEAT_TICKS)) == 1
+    second.start()
+    assert missed(world, 2 * REPEAT_TICKS) == []
+
+
+def test_a_new_member_without_a_log_misses_no_voter():
+    world = World(1)
+    world.network.members[2] = One(world, 2).start()
+    assert missed(world, 2 * LEADERLESS_TICKS) == []
+
+
+def test_an_election_that_takes_long_is_no_lost_majority():
+    world = World(3).start()
+    world.network.lost = lambda message: isinstance(message, RequestVote)
+    world.leader.stop()
+    assert missed(world, 2 * LEADERLESS_TICKS) == []

@@ -1,0 +1,1485 @@
+"""Whole members on a Clock: what the door promises, and what happens when it cannot."""
+
+from itertools import pairwise
+from types import SimpleNamespace
+
+import attrs
+import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+
+from kvd.errors import (
+    InvariantViolated,
+    PeerError,
+    ReconfigurationRefused,
+    RequestError,
+    StorageError,
+    Unavailable,
+    UnavailableReason,
+    WatchersFailed,
+)
+from kvd.raft.codec import encode_change
+from kvd.raft.messages import (
+    AppendEntries,
+    ChangeKind,
+    ChangeRefusal,
+    ChangeRefused,
+    ConfigChange,
+    EntryKind,
+    InstallSnapshot,
+    Propose,
+    ReadIndexResponse,
+    SnapshotMeta,
+)
+from kvd.replica.apply.request import (
+    NO_REQUEST,
+    Request,
+    RequestId,
+    encode_request,
+    tag_change,
+)
+from kvd.replica.node import driver
+from kvd.replica.node.driver import READS_SECONDS
+from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.promotion import Promotion
+from kvd.replica.node.snapshots import CALM_SECONDS, FINISH_SECONDS, SHORT_PIECE_SECONDS
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
+from kvd.store.state_machine import Applying
+from kvd.store.v2.commands import Command, Op, encode_command
+from tests.replica.node.fakes import SYNC_SECONDS, One, World
+from tests.store.v2.states import state_of
+
+
+def put(one: One, path: str, value: str):
+    return one.node.propose("v2", encode_command(Command(Op.SET, path, value)))
+
+
+def value_of(one: One, path: str) -> str:
+    return one.v2.get(path, recursive=False, sorted=False).node.value
+
+
+def test_one_member_serves_by_itself():
+    world = World(1).start()
+    applied = world.result(put(world[1], "/a", "1"))
+    assert isinstance(applied, Applied)
+    assert applied.value.action == "set"
+    assert applied.value.node.modified_index == 4, "etcd's first write is 4"
+    assert world[1].node.applied_index == applied.index == world[1].node.commit_index
+    assert world[1].node.applied_term == applied.term
+
+
+def test_three_members_start_at_index_seven():
+    world = World(3).start()
+    world.run(2.0)
+    applied = world.result(put(world.leader, "/a", "1"))
+    assert applied.value.node.modified_index == 8
+
+
+def test_a_follower_forwards_and_answers_after_its_own_apply():
+    world = World(3).start()
+    follower = world.followers[0]
+    world.result(put(follower, "/a", "1"))
+    assert value_of(follower, "/a") == "1"
+
+
+def test_a_write_through_a_follower_does_not_wait_for_a_heartbeat():
+    world = World(3).start()
+    before = world.clock.seconds()
+    world.result(put(world.followers[0], "/a", "1"))
+    assert world.clock.seconds() - before < 0.05
+
+
+def test_many_writes_share_a_sync():
+    world = World(1).start()
+    before = world[1].disk.saves
+    answers = [put(world[1], f"/k{n}", "v") for n in range(100)]
+    world.result(answers[-1])
+    assert world[1].disk.saves - before < 5
+
+
+def test_what_takes_long_to_apply_is_applied_in_several_turns():
+    world = World(1).start()
+    world.run(1.0)
+    one = world[1]
+    apply_at_once = one.v2.apply
+
+    def apply_slowly(**entry: object) -> object:
+        world.clock.rightNow += 0.004
+        return apply_at_once(**entry)
+
+    one.v2.apply = apply_slowly
+    answered = []
+    for number in range(10):
+        put(one, "/a", str(number)).addCallback(answered.append)
+    first = one.node.applied_index
+    seen = [first]
+    while len(answered) < 10:
+        world.step()
+        if one.node.applied_index != seen[-1]:
+            seen.append(one.node.applied_index)
+    assert seen == [first + each for each in (0, 3, 6, 9, 10)]
+    assert [applied.index for applied in answered] == list(range(first + 1, first + 11))
+
+
+def test_what_takes_long_to_send_is_sent_in_several_turns():
+    """After an election there may be as much as 256 MiB that no leader has taken."""
+    world = World(3).start()
+    one, taken = world.followers[0], []
+    send = one.link.send
+
+    def send_slowly(messages: list[object]) -> None:
+        world.clock.rightNow += 0.004
+        taken.extend(each for each in messages if isinstance(each, Propose))
+        send(messages)
+
+    one.link.send = send_slowly
+    for number in range(8):  # each fills a message
+        put(one, f"/{number}", "v" * (600 << 10))
+    while not taken:
+        world.step()
+    assert len(taken) == 3
+
+
+def test_many_watchers_are_told_in_several_turns_before_more_is_applied():
+    world = World(1).start()
+    world.run(1.0)
+    one, told = world[1], []
+    for _ in range(1200):
+        how = {"recursive": False, "stream": True, "since": 0}
+        one.v2.watch("/a", callback=lambda event: told.append(event.node.value), **how)
+    world.result(put(one, "/b", "0"))
+    put(one, "/a", "1")
+    seen = [0]
+    while len(told) < 2400:
+        if len(told) == 500:
+            put(one, "/a", "2")
+        world.step()
+        if len(told) != seen[-1]:
+            seen.append(len(told))
+    assert told == ["1"] * 1200 + ["2"] * 1200
+    assert seen == [0, 500, 1000, 1200, 1700, 2200, 2400]
+
+
+def test_watchers_that_are_told_in_later_turns_wait_for_no_tick():
+    world = World(1).start()
+    one, told = world[1], []
+    for _ in range(2400):
+        how = {"recursive": False, "stream": True, "since": 0}
+        one.v2.watch("/a", callback=told.append, **how)
+    world.result(put(one, "/a", "1"))
+    world.run(0.01)
+    assert len(told) == 2400
+
+
+def test_a_stream_has_all_events_of_a_machine_that_applies_thousands_in_a_turn():
+    world = World(1).start()
+    one, told = world[1], []
+    how = {"recursive": True, "stream": True, "since": 0}
+    one.v2.watch("/", callback=told.append, **how)
+    world.result([put(one, f"/{number}", "") for number in range(3000)][-1])
+    world.run(1.0)
+    assert [event.node.key for event in told] == [f"/{each}" for each in range(3000)]
+
+
+def test_writes_wait_a_second_for_watchers_and_no_longer():
+    world = World(1).start()
+    one, told = world[1], []
+
+    def take_long(event) -> None:
+        world.clock.rightNow += 0.001
+        told.append(event.node.value)
+
+    for _ in range(5000):
+        how = {"recursive": False, "stream": True, "since": 0}
+        one.v2.watch("/a", callback=take_long, **how)
+    put(one, "/a", "1")
+    while not told:
+        world.step()
+    told_then = []
+    for _ in range(2):
+        answers = [put(one, "/b", str(number)) for number in range(600)]
+        while not answers[-1].called:
+            world.step()
+        told_then.append(len(told))
+    assert 1000 <= told_then[0] <= 3000
+    assert told_then[1] >= 5000, "so much is not applied before all have heard"
+
+
+def test_quorum_read_sees_every_write_answered_before_it():
+    world = World(3).start()
+    world.result(put(world.leader, "/a", "1"))
+    for one in world.all():
+        index = world.result(one.node.read_index())
+        assert index <= one.node.applied_index
+        assert value_of(one, "/a") == "1"
+
+
+def test_many_reads_are_answered_in_several_turns():
+    world = World(1).start()
+    answered = []
+
+    def answer(index):
+        answered.append(index)
+        world.clock.rightNow += READS_SECONDS / 2
+
+    for _ in range(20):
+        world[1].node.read_index().addCallback(answer)
+    while len(answered) < 20:
+        before = len(answered)
+        world.step()
+        assert len(answered) <= before + 2
+
+
+def test_a_lost_read_answer_is_asked_again():
+    world = World(3).start()
+    lost = []
+
+    def lose_first(message) -> bool:
+        if isinstance(message, ReadIndexResponse) and not lost:
+            lost.append(message)
+            return True
+        return False
+
+    world.network.lost = lose_first
+    assert isinstance(world.result(world.followers[0].node.read_index()), int)
+    assert lost
+
+
+def test_everything_survives_the_restart_of_all():
+    world = World(3).start()
+    world.result(put(world.leader, "/a", "1"))
+    term = world.leader.node.status().raft.term
+    for one in world.all():
+        one.stop()
+    world.run(1.0)
+    world.start()
+    assert all(value_of(one, "/a") == "1" for one in world.all())
+    assert world.leader.node.status().raft.term > term
+
+
+def test_writes_without_quorum_time_out_as_unknown():
+    world = World(3).start()
+    leader = world.leader
+    for one in world.followers:
+        one.stop()
+    began = world.clock.seconds()
+    error = world.result(put(leader, "/a", "1"))
+    assert isinstance(error, Unavailable)
+    assert error.may_take_effect
+    assert error.reason is UnavailableReason.TIMED_OUT
+    assert 6.9 < world.clock.seconds() - began < 7.3
+
+
+def test_without_a_leader_a_write_waits_and_then_certainly_has_no_effect():
+    world = World(3).start()
+    follower, *others = world.followers
+    world.leader.stop()
+    others[0].stop()
+    world.run(5.0)
+    assert follower.node.status().leader == 0
+    error = world.result(put(follower, "/a", "1"))
+    assert error.reason is UnavailableReason.TIMED_OUT
+    assert not error.may_take_effect
+
+
+def test_a_write_that_waited_for_a_leader_is_carried_out():
+    world = World(3).start()
+    follower, other = world.followers
+    world.leader.stop()
+    other.stop()
+    world.run(3.0)
+    answer = put(follower, "/a", "1")
+    world.run(1.0)
+    assert not answer.called
+    other.start()
+    assert isinstance(world.result(answer), Applied)
+
+
+def test_a_timeout_over_a_leader_failure_says_so():
+    world = World(3).start()
+    follower = world.followers[0]
+    leader = world.leader
+    world.network.lost = lambda message: isinstance(message, Propose)
+    answer = put(follower, "/a", "1")
+    leader.stop()
+    error = world.result(answer)
+    assert error.reason is UnavailableReason.LEADER_FAILURE
+
+
+def test_a_timeout_without_connection_to_the_leader_says_so():
+    world = World(3).start()
+    follower = world.followers[0]
+    world.run(3.0)
+    pair = (follower.member_id, world.leader.member_id)
+    world.network.cut.add(pair)
+    error = world.result(put(follower, "/a", "1"))
+    assert error.reason in (
+        UnavailableReason.CONNECTION_LOST,
+        UnavailableReason.LEADER_FAILURE,
+    )
+
+
+def test_a_plain_timeout_is_a_plain_timeout():
+    world = World(3).start()
+    follower = world.followers[0]
+    world.run(3.0)
+    world.network.lost = lambda message: isinstance(message, Propose)
+    error = world.result(put(follower, "/a", "1"))
+    assert error.reason is UnavailableReason.TIMED_OUT
+
+
+def test_a_read_without_quorum_times_out():
+    world = World(3).start()
+    leader = world.leader
+    for one in world.followers:
+        one.stop()
+    error = world.result(leader.node.read_index())
+    assert isinstance(error, Unavailable)
+    assert not error.may_take_effect
+
+
+def test_forwarded_write_never_proposed_twice():
+    """R26: a network that delivers twice does not make one request happen twice."""
+    world = World(3).start()
+    follower, leader = world.followers[0], world.leader
+    kept = []
+
+    def keep(message) -> bool:
+        if isinstance(message, Propose):
+            kept.append(message)
+        return False
+
+    world.network.lost = keep
+    world.result(
+        follower.node.propose(
+            "v2", encode_command(Command(Op.CREATE_IN_ORDER, "/queue", "job"))
+        )
+    )
+    leader.node.received(kept[0])
+    world.run(1.0)
+    queue = leader.v2.get("/queue", recursive=False, sorted=True).node.nodes
+    assert len(list(queue)) == 1
+
+
+def test_a_forwarded_change_is_deduplicated_too():
+    world = World(3).start()
+    leader = world.leader
+    change = tag_change(
+        ConfigChange(ChangeKind.REMOVE, 99), NO_REQUEST._replace(sequence=5)
+    )
+    message = Propose(
+        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(change)),)
+    )
+    before = leader.node.status().raft.last_index
+    leader.node.received(message)
+    leader.node.received(message)
+    world.run(1.0)
+    assert leader.node.status().raft.last_index == before + 1
+
+
+def test_what_was_seen_is_bounded(monkeypatch):
+    monkeypatch.setattr("kvd.replica.node.forwarded_requests.SEEN_MAX", 3)
+    world = World(3).start()
+    for n in range(10):
+        world.result(put(world.followers[0], f"/k{n}", "v"))
+    assert len(world.leader.node._forwarded) <= 3
+
+
+def test_a_request_too_large_is_refused_at_once():
+    world = World(1, request_bytes_max=500).start()
+    error = world.result(put(world[1], "/a", "x" * 1000))
+    assert isinstance(error, RequestError)
+
+
+def test_waiting_reads_do_not_keep_a_leader_from_confirming_its_leadership():
+    """Reads pile up while apply lags, and lease renewals must not fail with them."""
+    world = World(1, proposals_pending_max=2).start()
+    node = world[1].node
+    reads = [node.read_index() for _ in range(3)]
+    confirmed = node.confirm_leadership()
+    assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert world.result(confirmed) == node.commit_index
+
+
+def test_too_many_waiting_requests_are_refused_at_once():
+    world = World(1, proposals_pending_max=2).start()
+    answers = [put(world[1], "/a", "1") for _ in range(3)]
+    assert world.result(answers[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
+    reads = [world[1].node.read_index() for _ in range(3)]
+    assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert isinstance(world.result(answers[0]), Applied)
+    change = ConfigChange(ChangeKind.REMOVE, 9)
+    put(world[1], "/a", "1")
+    put(world[1], "/a", "1")
+    error = world.result(world[1].node.reconfigure(change))
+    assert error.reason is UnavailableReason.TOO_MANY_REQUESTS
+
+
+def test_writes_that_wait_for_a_leader_are_bounded_in_bytes():
+    world = World(3, outbox_bytes_max=1000).start()
+    follower, other = world.followers
+    world.leader.stop()
+    other.stop()
+    world.run(5.0)
+    first = put(follower, "/a", "x" * 600)
+    error = world.result(put(follower, "/a", "x" * 600))
+    assert error.reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert not error.may_take_effect
+    other.start()
+    assert isinstance(world.result(first), Applied)
+
+
+def test_a_failed_save_stops_the_member_and_acknowledges_nothing():
+    world = World(1).start()
+    one = world[1]
+    one.disk.broken = StorageError("fdatasync failed")
+    error = world.result(put(one, "/a", "1"))
+    assert isinstance(error, Unavailable)
+    assert error.may_take_effect
+    assert one.fatal == [one.disk.broken]
+    for ask in (one.node.propose("v2", b""), one.node.read_index()):
+        assert world.result(ask).reason is UnavailableReason.STOPPED
+    change = ConfigChange(ChangeKind.REMOVE, 9)
+    assert world.result(one.node.reconfigure(change)).reason is (
+        UnavailableReason.STOPPED
+    )
+
+
+def test_a_stop_ends_behind_the_save_under_way():
+    world = World(1).start()
+    one = world[1]
+    waiting = put(one, "/a", "1")
+    world.run(SYNC_SECONDS / 2)
+    assert one.node.driver.saving_seconds
+    saves = one.disk.saves
+    stopped = [one.node.stop(), one.node.stop()]
+    assert isinstance(world.result(waiting), Unavailable)
+    assert one.disk.saves == saves
+    for each in stopped:
+        world.result(each)
+    assert one.disk.saves == saves + 1
+
+
+def test_exception_in_raft_core_is_fatal(logged_failures):
+    """T03: no half-updated state lives on behind a logged failure."""
+    world = World(3).start()
+    follower = world.followers[0]
+
+    def boom(_message) -> None:
+        raise InvariantViolated("planted")
+
+    follower.node._raft.step = boom
+    world.run(1.0)
+    assert len(follower.fatal) == 1, "told once"
+    assert isinstance(follower.fatal[0], InvariantViolated)
+    assert world.result(follower.node.read_index()).reason is UnavailableReason.STOPPED
+    logged_failures.clear()
+
+
+def test_an_exception_in_a_machine_is_fatal(logged_failures):
+    world = World(1).start()
+
+    def boom(**_) -> None:
+        raise ZeroDivisionError
+
+    world[1].v2.apply = boom
+    world.result(put(world[1], "/a", "1"))
+    assert isinstance(world[1].fatal[0], ZeroDivisionError)
+    logged_failures.clear()
+
+
+def test_a_failure_while_watchers_are_told_is_not(logged_failures):
+    world = World(1).start()
+    publish = world[1].v2.publish
+    failures = [WatchersFailed(), WatchersFailed()]
+
+    def fail_at_first() -> bool:
+        if failures:
+            raise failures.pop()
+        return publish()
+
+    heard = []
+    world[1].v2.watch(
+        "/a", recursive=False, stream=True, since=0, callback=heard.append
+    )
+    world[1].v2.publish = fail_at_first
+    world.result(put(world[1], "/a", "1"))
+    world.run(0.1)
+    assert len(heard) == 1
+    assert world[1].fatal == []
+    assert len(logged_failures) == 2
+    logged_failures.clear()
+
+
+def test_too_little_room_refuses_writes_and_serves_reads_until_it_returns():
+    world = World(1).start()
+    one = world[1]
+    world.result(put(one, "/a", "1"))
+    one.disk.free = 1000
+    world.run(1.5)
+    error = world.result(put(one, "/a", "2"))
+    assert error.reason is UnavailableReason.NO_SPACE
+    assert not error.may_take_effect
+    assert one.node.status().out_of_space
+    assert isinstance(world.result(one.node.read_index()), int)
+    assert value_of(one, "/a") == "1"
+    one.disk.free = 1 << 40
+    world.run(1.5)
+    assert isinstance(world.result(put(one, "/a", "3")), Applied)
+
+
+def test_a_leader_without_room_makes_way_and_takes_no_forwarded_write():
+    world = World(3).start()
+    leader = world.leader
+    leader.disk.free = 0
+    world.run(3.0)
+    assert world.leader is not leader
+    assert isinstance(world.result(put(world.leader, "/a", "1")), Applied)
+    before = leader.node.status().raft.last_index
+    request = Request("v2", RequestId(2, 77), 0, b"")
+    proposal = ((EntryKind.NORMAL, encode_request(request)),)
+    leader.node.received(Propose(leader.member_id, 2, 0, proposal))
+    world.run(1.0)
+    assert leader.node.status().raft.last_index == before
+
+
+def test_a_leader_whose_disk_is_stuck_makes_way():
+    """Its heartbeats go on: without that it would lead, and apply nothing, for ever."""
+    world = World(3).start()
+    leader = world.leader
+    leader.disk.sync_seconds = 6.0
+    answer = put(leader, "/a", "1")
+    world.run(6.5)
+    assert world.leader is leader
+    assert isinstance(world.result(answer), Applied)
+    leader.disk.sync_seconds = 10_000.0
+    answer = put(leader, "/a", "2")
+    world.run(9.5)
+    assert world.leader is not leader
+    for one in world.followers:
+        if one is not leader:
+            assert isinstance(world.result(put(one, "/a", "3")), Applied)
+    assert world.result(answer).may_take_effect
+
+
+def test_a_single_member_keeps_its_leadership():
+    world = World(1).start()
+    world[1].disk.sync_seconds = 20.0
+    answer = put(world[1], "/a", "1")
+    assert world.result(answer, 10.0).may_take_effect
+    world.run(20.0)
+    assert world[1].node.is_leader
+    assert isinstance(world.result(world[1].node.read_index()), int)
+
+
+def test_a_snapshot_waits_for_room():
+    world = World(1, snapshot_count=50, disk_floor_bytes=1000).start()
+    one = world[1]
+    for n in range(100):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run(1.0)
+    first, content = one.disk.snapshot
+    one.disk.free = 1000 + len(content) - 1
+    world.run(1.5)
+    for n in range(100):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run(1.0)
+    assert one.disk.snapshot[0] == first
+    one.disk.free = 1 << 40
+    world.run(1.5)
+    world.result(put(one, "/a", "1"))
+    world.run(1.0)
+    assert one.disk.snapshot[0].index > first.index
+
+
+def test_below_the_floor_snapshots_are_made_all_the_same():
+    """Or the log of what goes on there would fill the disk."""
+    world = World(1, snapshot_count=20, disk_floor_bytes=100_000).start()
+    one = world[1]
+    one.disk.free = 99_999
+    world.run(1.5)
+    for _ in range(25):
+        deletion = encode_command(Command(Op.DELETE, "/a"))
+        world.result(one.node.propose("v2", deletion))
+    world.run(1.0)
+    assert one.disk.snapshot is not None
+
+
+def test_a_snapshot_is_given_up_when_the_floor_is_reached():
+    world = World(1, snapshot_count=50).start()
+    one = world[1]
+    one.disk.write_seconds = 2.0
+    for n in range(60):
+        put(one, f"/k{n}", str(n))
+    world.run_until(lambda: one.node.snapshots._running is not None)
+    one.disk.free = 0
+    world.run(3.0)
+    assert one.disk.snapshot is None
+    assert one.node.snapshots.lacks_room
+    assert one.fatal == []
+
+
+def test_a_snapshot_for_which_there_was_no_room_is_tried_again_after_a_minute(
+    log_lines,
+):
+    """Free bytes say nothing of a quota: only the attempt finds that out."""
+    world = World(1, snapshot_count=50).start()
+    one = world[1]
+    one.disk.quota = True
+    for n in range(60):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run(59.0)
+    assert one.disk.writers == 1
+    world.run(2.0)
+    assert one.disk.writers == 2
+    assert len([line for line in log_lines if "postponing a snapshot" in line]) == 1
+    one.disk.quota = False
+    world.run(61.0)
+    assert one.disk.snapshot is not None
+    assert not one.node.snapshots.lacks_room
+
+
+def test_a_restarted_member_knows_how_large_its_snapshot_is():
+    world = World(1, snapshot_count=50).start()
+    one = world[1]
+    for n in range(100):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run(1.0)
+    one.stop()
+    world.start()
+    assert one.node.snapshots.newest_bytes == len(one.disk.snapshot[1])
+
+
+def test_a_member_without_others_serves_again_within_a_tick():
+    world = World(1, snapshot_count=50).start()
+    one = world[1]
+    for n in range(100):
+        world.result(put(one, f"/k{n}", str(n)))
+    world.run(1.0)
+    one.stop()
+    stopped = world.clock.seconds()
+    world.start()
+    assert world.clock.seconds() - stopped < one.node._settings.tick_seconds
+
+
+def test_a_forwarded_request_without_an_id_is_the_peers_mistake():
+    world = World(3).start()
+    leader = world.leader
+    change = encode_change(ConfigChange(ChangeKind.REMOVE, 9))
+    cut = encode_request(Request("v2", RequestId(9, 1), 0, b""))[:-1]
+    for proposal in (
+        (EntryKind.NORMAL, b""),
+        (EntryKind.NORMAL, cut),
+        (EntryKind.CHANGE, change),
+    ):
+        with pytest.raises(PeerError):
+            leader.node.received(Propose(leader.member_id, 2, 0, (proposal,)))
+    assert leader.fatal == []
+
+
+def test_a_snapshot_of_an_earlier_term_leaves_its_room_to_the_next():
+    world = World(3).start()
+    one, leader = world.followers[0], world.leader.member_id
+    meta = SnapshotMeta(999, 1, one.node.driver.raft.configuration)
+    one.disk.received[meta.index] = (meta, b"")
+    one.node.received(InstallSnapshot(one.member_id, leader, 0, meta))
+    assert one.disk.received == {}
+
+
+def test_a_snapshot_is_made_and_the_log_forgotten():
+    world = World(1, snapshot_count=50, catchup_entries=10).start()
+    one = world[1]
+    for n in range(200):
+        world.result(put(one, f"/k{n % 7}", str(n)))
+    world.run(1.0)
+    assert one.disk.snapshot is not None
+    assert one.disk.snapshot[0].index > 150
+    assert one.disk.compacted, "the log before the snapshot before is released"
+    assert one.disk.compacted[-1] < one.disk.snapshot[0].index
+    assert one.node.status().raft.first_index > 100
+    digest = state_of(one.v2)
+    one.stop()
+    world.start()
+    assert value_of(one, "/k0") == "196"
+    assert digest != state_of(one.v2), "one index for publishing itself again"
+
+
+@pytest.mark.parametrize(("count", "kept"), [(1, 0), (3, 10)])
+def test_entries_before_a_snapshot_stay_in_memory_for_other_members(count, kept):
+    world = World(count, snapshot_count=50, catchup_entries=10).start()
+    for n in range(100):
+        world.result(put(world.leader, f"/k{n}", "v"))
+    world.run(1.0)
+    first = world.leader.node.status().raft.first_index
+    assert world.leader.disk.snapshot[0].index - first + 1 == kept
+
+
+def memory_of(one: One) -> int:
+    """Bytes of the entries that the log in memory has."""
+    log = one.node._raft.log
+    return log.bytes_between(log.offset, log.last)
+
+
+def test_large_entries_make_a_snapshot_and_are_forgotten():
+    world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
+    one = world[1]
+    for n in range(200):
+        world.result(put(one, f"/{n % 2}", "x" * 400 * (n % 2)))
+    assert one.disk.writers == 0
+    for _ in range(20):
+        world.result(put(one, "/k", "x" * 40_000))
+        assert memory_of(one) < 1_000_000
+    world.run(1.0)
+    assert one.disk.writers > 1
+    last, first = one.node.applied_index, one.node.status().raft.first_index
+    assert last - first < 20, "not the 5,000 that small entries may be"
+
+
+def test_a_long_log_is_freed_in_several_turns(monkeypatch):
+    monkeypatch.setattr(driver, "COMPACTED_BYTES_MAX", 25_000)
+    world = World(1, snapshot_log_bytes=100_000).start()
+    one = world[1]
+    firsts = [one.node.status().raft.first_index]
+    one.node.on_log_compacted(lambda: firsts.append(one.node.status().raft.first_index))
+    while not one.disk.writers:
+        world.result(put(one, "/k", "x" * 10_000))
+    world.run(1.0)  # without requests
+    assert firsts[-1] == one.disk.snapshot[0].index + 1
+    assert [later - first for first, later in pairwise(firsts[1:-1])] == [2, 2, 2]
+
+
+def test_snapshots_of_a_large_store_are_rare():
+    world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
+    one = world[1]
+    for n in range(400):
+        world.result(put(one, f"/{n}", "x" * 10_000))
+    made = one.disk.writers
+    assert made < 20, "a snapshot each time that the store is half as large again"
+    assert memory_of(one) < len(one.disk.snapshot[1])
+    for n in range(400):
+        world.result(put(one, f"/{n}", "y" * 10_000))
+    assert 1 <= one.disk.writers - made <= 3
+
+
+@pytest.mark.parametrize("snapshot_count", [1, 10])
+def test_a_small_snapshot_count_does_not_keep_rewriting_a_large_store(snapshot_count):
+    world = World(1, snapshot_count=snapshot_count).start()
+    one = world[1]
+    for number in range(30):
+        world.result(put(one, f"/{number}", "x" * 100_000))
+    world.run(1.0)
+    made = one.disk.writers
+    for _ in range(200):
+        world.result(put(one, "/small", "x"))
+    assert one.disk.writers == made
+    for number in range(30):
+        world.result(put(one, f"/{number}", "y" * 100_000))
+    assert 1 <= one.disk.writers - made <= 5
+
+
+def test_a_snapshot_is_made_earlier_once_hardly_anything_is_written():
+    """Beside a few small writes, but not between two large ones."""
+    world = World(1, snapshot_log_bytes=8_000_000).start()
+    one = world[1]
+    for n in range(7):
+        world.result(put(one, f"/{n}", "x" * 1_100_000))
+        world.run(CALM_SECONDS - 1)
+    assert one.disk.writers == 0
+    for _ in range(3):
+        world.result(put(one, "/k", "x"))
+        world.run(1.0)
+    assert one.disk.writers == 1
+    for n in range(2):
+        world.result(put(one, f"/{n}", "y" * 900_000))
+    world.run(2 * CALM_SECONDS)
+    assert one.disk.writers == 1, "less than a quarter of what makes one under load"
+
+
+def test_a_snapshot_is_written_faster_than_the_log_grows():
+    world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
+    one = world[1]
+    for n in range(200):
+        world.result(put(one, f"/{n}", "x" * 10_000))
+    world.run(1.0)
+    one.disk.write_seconds = one.disk.sync_seconds = 0.1  # a turn, and a piece with it
+    made = one.disk.writers
+    while one.disk.writers == made:
+        world.result(put(one, "/k", "x" * 300_000))
+    before, first = memory_of(one), one.disk.snapshot[0]
+    while one.disk.snapshot[0] == first:
+        world.result(put(one, "/k", "x" * 300_000))
+    assert memory_of(one) - before < len(one.disk.snapshot[1]) + 600_000
+
+
+@pytest.mark.parametrize(
+    ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_PIECE_SECONDS, 2)]
+)
+def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
+    chunk_seconds, chunks_in_piece
+):
+    world = World(1, snapshot_piece_bytes=8_000).start()
+    snapshots = world[1].node.snapshots
+
+    def chunks():
+        while True:
+            world.clock.rightNow += chunk_seconds
+            yield bytes(1_000)
+
+    assert len(snapshots._piece(chunks(), 0)) == chunks_in_piece * 1_000
+
+
+def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():
+    world = World(3).start()
+    world.run(1.0)
+    leader, order = world.leader, []
+    send, save_for = leader.link.send, leader.disk.save_for
+    leader.link.send = lambda messages: (order.append("queued"), send(messages))
+    leader.link.flush = lambda: order.append("sent")
+    leader.disk.save_for = lambda *what: (order.append("saved"), save_for(*what))
+    world.result(put(leader, "/k", "v"))
+    assert order[order.index("sent") - 1 :][:3] == ["queued", "sent", "saved"]
+
+
+def test_a_follower_far_behind_gets_a_snapshot():
+    world = World(3, snapshot_count=20, catchup_entries=5).start()
+    follower = world.followers[0]
+    follower.stop()
+    for n in range(100):
+        world.result(put(world.leader, f"/k{n}", "v"))
+    world.run(1.0)
+    follower.start()
+    world.run_until(lambda: value_or_none(follower, "/k99") == "v")
+    world.run(2.0)
+    assert state_of(follower.v2) == state_of(world.leader.v2)
+    assert follower.node.status().raft.configuration.voters == {1, 2, 3}
+
+
+def test_every_member_seals_its_wal_shortly_after_a_save():
+    world = World(3).start()
+    put(world.leader, "/k", "v")
+    world.run(0.5)
+    for member in (world.leader, *world.followers):
+        assert member.disk.sealed_saves == member.disk.saves > 0
+
+
+def test_what_can_be_read_of_a_running_node():
+    world = World(3, snapshot_count=20, catchup_entries=5)
+    before = world[1].start().node
+    assert before.room.free_bytes is None
+    assert before.snapshots.newest is None
+    world = World(3, snapshot_count=20, catchup_entries=5).start()
+    leader, follower = world.leader, world.followers[0]
+    node = leader.node
+    assert node.timeout_reasons.leaders_seen == 1
+    assert node.room.free_bytes == leader.disk.free
+    world.run(1.0)
+    waiting = put(leader, "/k", "v")
+    leader.node.read_index()
+    assert len(node.proposals) == 1
+    assert node.proposals.outbox[0] == 1
+    assert node.proposals.outbox[1] > len("/kv")
+    assert len(node.reads) == 1
+    assert node.driver.saving_seconds == 0
+    world.run(SYNC_SECONDS / 2)
+    assert node.proposals.outbox == (0, 0)
+    assert 0 < node.driver.saving_seconds < SYNC_SECONDS
+    world.result(waiting)
+    assert len(node.reads) == len(node.proposals) == 0
+    follower.stop()
+    for n in range(100):
+        world.result(put(leader, f"/k{n}", "v"))
+    world.run(1.0)
+    made = node.snapshots
+    assert made.newest.index == leader.disk.snapshot[0].index
+    assert made.newest_bytes == len(leader.disk.snapshot[1])
+    assert made.newest_since < world.clock.seconds()
+    assert sum(made.save_seconds.counts) > 1
+    follower.start()
+    taken = follower.node
+    open_snapshot, slow = follower.disk.open_snapshot, Deferred()
+    follower.disk.open_snapshot = lambda: slow
+    world.run_until(lambda: taken.driver.is_restoring)
+    open_snapshot().chainDeferred(slow)
+    world.run_until(lambda: not taken.driver.is_restoring)
+    assert taken.snapshots.newest.index == made.newest.index
+    assert taken.snapshots.newest_since is not None
+    assert sum(taken.snapshots.save_seconds.counts) == 0
+    leader.stop()
+    leader.start()
+    world.run(0.05)
+    assert leader.node.snapshots.newest_since is None
+
+
+def far_behind() -> tuple[World, One]:
+    """A world in which somebody is sent a snapshot, at the moment when it has come."""
+    world = World(3, snapshot_count=20, catchup_entries=5).start()
+    leader, follower = world.leader, world.followers[0]
+    follower.stop()
+    for n in range(1_000):
+        put(leader, f"/k{n}", "v")
+    world.result(put(leader, "/last", "v"))
+    world.run(1.0)
+    follower.start()
+    while not follower.node.driver.is_restoring:
+        world.step()
+    return world, follower
+
+
+def test_a_member_does_other_things_while_it_restores():
+    world, follower = far_behind()
+    turns = 0
+    while follower.node.driver.is_restoring:
+        assert value_or_none(follower, "/last") is None
+        turns += 1
+        world.step()
+    assert turns > 4
+    assert value_or_none(follower, "/last") == "v"
+    world.run(2.0)
+    assert state_of(follower.v2) == state_of(world.leader.v2)
+
+
+def test_a_member_that_is_stopped_while_it_restores_gives_it_up():
+    world, follower = far_behind()
+    restored = follower.node.driver
+    for _ in range(3):
+        world.step()
+    assert restored.is_restoring
+    world.result(follower.node.stop())
+    assert value_or_none(follower, "/last") is None
+
+
+def test_requests_that_were_given_up_on_are_counted():
+    world = World(3).start()
+    leader = world.leader
+    for follower in world.followers:
+        follower.stop()
+    put(leader, "/k", "v").addErrback(lambda _: None)
+    leader.node.read_index().addErrback(lambda _: None)
+    world.run(10.0)
+    assert leader.node.proposals.expired == 1
+    assert leader.node.reads.expired == 1
+
+
+def value_or_none(one: One, path: str) -> str | None:
+    try:
+        return value_of(one, path)
+    except RequestError:
+        return None
+
+
+def test_a_ttl_ends_through_the_log_by_the_leaders_clock():
+    world = World(3).start()
+    now = int((1_700_000_000 + world.clock.seconds()) * 1e9)
+    command = Command(Op.SET, "/a", "1", expiration_ns=now + 2 * 10**9)
+    world.result(world.leader.node.propose("v2", encode_command(command)))
+    world.run(1.5)
+    assert value_or_none(world.leader, "/a") == "1"
+    world.run(1.5)
+    assert all(value_or_none(one, "/a") is None for one in world.all())
+
+
+def test_leadership_is_handed_over():
+    world = World(3).start()
+    leader = world.leader
+    target = leader.node.successor()
+    assert target not in (0, leader.member_id)
+    assert world.result(leader.node.transfer_leadership(target)) is True
+    assert world.leader.member_id == target
+    assert world.result(leader.node.transfer_leadership(target)) is False
+    assert world.result(world.leader.node.transfer_leadership(99)) is False
+
+
+def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
+    world = World(3).start()
+    leader, follower = world.leader, world.followers[0]
+    target = next(o for o in world.followers if o is not follower)
+    # The target's disk is slow, so that the handover takes a while.
+    target.disk.sync_seconds = 0.3
+    put(leader, "/first", "1")
+    world.run(0.01)
+    handover = leader.node.transfer_leadership(target.member_id)
+    command = Command(Op.CREATE_IN_ORDER, "/queue", "job")
+    answer = follower.node.propose("v2", encode_command(command))
+    world.run(0.05)
+    assert not handover.called
+    assert leader.node.proposals.has_outgoing
+    change = encode_change(tag_change(ConfigChange(ChangeKind.REMOVE, 9), NO_REQUEST))
+    leader.node.received(Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),)))
+    assert world.result(handover) is True
+    leader.stop()
+    assert isinstance(world.result(answer, seconds=3.0), Applied)
+    world.run(1.0)
+    queue = target.v2.get("/queue", recursive=False, sorted=True).node.nodes
+    assert len(list(queue)) == 1
+
+
+def test_a_handover_to_somebody_gone_ends_with_false():
+    world = World(3).start()
+    leader = world.leader
+    target = world.followers[0]
+    target.stop()
+    assert world.result(leader.node.transfer_leadership(target.member_id)) is False
+
+
+def test_leader_changes_are_told():
+    world = World(3).start()
+    follower = world.followers[0]
+    seen = []
+    follower.node.on_leader_changed(seen.append)
+    world.leader.stop()
+    world.run(5.0)
+    assert 0 in seen
+    assert seen[-1] == world.leader.member_id
+
+
+def learner_9(**fields):
+    record = MemberRecord(9, "", ("http://peer-9:2380",), (), learner=True, **fields)
+    return record, ConfigChange(ChangeKind.ADD_LEARNER, 9, encode_record(record))
+
+
+def test_a_learner_joins_and_is_promoted_by_the_leader():
+    # M14, M15: it costs no index that clients could count, and nobody asks for it.
+    world = World(3).start()
+    leader = world.leader
+    record, change = learner_9()
+    applied = world.result(world.followers[0].node.reconfigure(change))
+    assert applied.value == record
+    world.run(3.0)
+    assert leader.node.status().raft.configuration.learners == {9}
+    index = leader.v2.index
+    newcomer = One(world, 9)
+    world.network.members[9] = newcomer
+    newcomer.start()
+    world.run_until(
+        lambda: leader.node.status().raft.configuration.voters == {1, 2, 3, 9}
+    )
+    world.run(1.0)
+    assert newcomer.node.applied_index == leader.node.applied_index
+    assert newcomer.node.status().ready_to_serve
+    assert leader.v2.index == index + 1, "only its own name"
+    assert isinstance(world.result(put(newcomer, "/a", "1")), Applied)
+
+
+def test_a_learner_without_client_urls_is_not_promoted():
+    # Should it lose its disk now, it is let in again with nothing, and whatever it
+    # voted for and acknowledged would be forgotten.
+    world = World(3).start()
+    leader = world.leader
+    _, change = learner_9()
+    world.result(leader.node.reconfigure(change))
+    world.network.lost = lambda message: (
+        isinstance(message, Propose) and message.sender == 9
+    )
+    newcomer = One(world, 9)
+    world.network.members[9] = newcomer
+    newcomer.start()
+    world.run(5.0)
+    assert newcomer.node.applied_index == leader.node.applied_index
+    assert leader.node.status().raft.configuration.learners == {9}
+    world.network.lost = lambda message: False
+    world.run_until(
+        lambda: leader.node.status().raft.configuration.voters == {1, 2, 3, 9}
+    )
+    assert leader.cluster.member(9).client_urls
+
+
+def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
+    world = World(3).start()
+    leader = world.leader
+    record, change = learner_9(stays_learner=True)
+    assert world.result(leader.node.reconfigure(change)).value == record
+    promotion = ConfigChange(ChangeKind.ADD_VOTER, 9)
+    # One that never started (T35) could still come back with an empty disk, and vote.
+    refusal = world.result(leader.node.reconfigure(promotion))
+    assert str(refusal) == ChangeRefusal.NOT_CAUGHT_UP.value
+    newcomer = world.network.members[9] = One(world, 9).start()
+    world.run_until(lambda: leader.cluster.member(9).client_urls)
+    world.run(5.0)
+    assert newcomer.node.applied_index == leader.node.applied_index
+    assert leader.node.status().raft.configuration.learners == {9}
+    assert isinstance(world.result(newcomer.node.reconfigure(promotion)), Applied)
+    assert leader.node.status().raft.configuration.voters == {1, 2, 3, 9}
+
+
+def test_a_learner_serves_like_any_member():
+    world = World(3, promote_learners=False).start()
+    _, change = learner_9()
+    world.result(world.leader.node.reconfigure(change))
+    newcomer = One(world, 9, promote_learners=False)
+    world.network.members[9] = newcomer
+    newcomer.start()
+    world.run_until(lambda: newcomer.node.status().ready_to_serve)
+    assert world.leader.node.status().raft.configuration.learners == {9}
+    assert world.leader.cluster.member(9).name == "m9"
+    assert isinstance(world.result(put(newcomer, "/a", "1")), Applied)
+    assert isinstance(world.result(newcomer.node.read_index()), int)
+    assert value_of(newcomer, "/a") == "1"
+
+
+def test_a_promotion_that_is_refused_is_tried_again():
+    world = World(3).start()
+    leader = world.leader
+    asked = []
+    learner = attrs.evolve(learner_9()[0], learner=True, client_urls=("http://c:1",))
+    context = SimpleNamespace(
+        raft=SimpleNamespace(commit=1, promotable=lambda among: min(among, default=0)),
+        cluster=SimpleNamespace(members=lambda: [learner], can_vote=lambda _: True),
+        clock=world.clock,
+        settings=SimpleNamespace(election_seconds=1.0),
+    )
+    promotion = Promotion(
+        context, lambda change: (asked.append(change), answers[len(asked) - 1])[1]
+    )
+    first: Deferred = Deferred()
+    answers = [
+        first,
+        fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)),
+        succeed(Applied(1, 1, None)),
+        Deferred(),
+    ]
+    promotion.tick()
+    promotion.tick()
+    assert asked == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
+    first.errback(ReconfigurationRefused("another one is on its way"))
+    promotion.tick()
+    assert len(asked) == 1, "after a while"
+    world.run(1.0)
+    promotion.tick()
+    assert len(asked) == 2
+    world.run(1.0)
+    promotion.tick()
+    promotion.tick()
+    assert len(asked) == 4
+    assert leader.running
+
+
+def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
+    """M02: with the reason, and not by a time-out."""
+    world = World(3).start()
+    one, two = world.followers
+    _, change = learner_9()
+    answers = [
+        one.node.reconfigure(change),
+        two.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77)),
+    ]
+    began = world.clock.seconds()
+    results = [world.result(answer) for answer in answers]
+    assert world.clock.seconds() - began < 1.0
+    (refused,) = [each for each in results if not isinstance(each, Applied)]
+    assert isinstance(refused, ReconfigurationRefused)
+    assert "another membership change" in str(refused)
+
+
+def test_a_change_during_a_handover_is_refused_at_its_asker():
+    world = World(3).start()
+    leader, (asker, target) = world.leader, world.followers
+    world.network.cut.add((leader.member_id, target.member_id))
+    put(leader, "/a", "1")
+    world.run(0.01)
+    leader.node.transfer_leadership(target.member_id)
+    _, change = learner_9()
+    refused = world.result(asker.node.reconfigure(change))
+    assert isinstance(refused, ReconfigurationRefused)
+    assert "transferred" in str(refused)
+
+
+def test_a_repetition_of_a_refused_change_is_refused_for_ever():
+    # R26, R27: who was told that nothing happened must be able to rely on it.
+    world = World(3).start()
+    leader = world.leader
+    leader.node.room.measured(0)
+    _, change = learner_9()
+    tagged = tag_change(change, RequestId(2, 5))
+    message = Propose(
+        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(tagged)),)
+    )
+    leader.node.received(message)
+    leader.node.room.measured(1 << 40)
+    leader.node.received(message)
+    world.run(1.0)
+    assert leader.cluster.member(9) is None
+
+
+def test_a_refusal_of_nothing_is_the_peers_mistake():
+    world = World(1).start()
+    change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
+    refused = ChangeRefused(1, 2, 0, ChangeRefusal.PENDING, change)
+    with pytest.raises(PeerError):
+        world[1].node.received(refused)
+    # One for somebody else, or for a request that is over, is none of our business.
+    for request_id in (RequestId(2, 1), RequestId(1, 1)):
+        tagged = tag_change(ConfigChange(ChangeKind.REMOVE, 9), request_id)
+        world[1].node.received(refused._replace(change=encode_change(tagged)))
+
+
+def test_one_config_change_in_flight():
+    """M02: the second is refused with an error, not dropped."""
+    world = World(3).start()
+    leader = world.leader
+    first = leader.node.reconfigure(
+        ConfigChange(
+            ChangeKind.ADD_LEARNER,
+            9,
+            encode_record(MemberRecord(9, "", ("http://peer-9:1",), ())),
+        )
+    )
+    second = leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 9))
+    assert isinstance(world.result(second), ReconfigurationRefused)
+    assert isinstance(world.result(first), Applied)
+
+
+def test_a_refused_change_leaves_the_configuration_alone():
+    world = World(3).start()
+    applied = world.result(
+        world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77))
+    )
+    assert not isinstance(applied.value, MemberRecord)
+    assert world.leader.node.status().raft.configuration.voters == {1, 2, 3}
+    assert isinstance(world.result(put(world.leader, "/a", "1")), Applied)
+
+
+def test_a_removed_member_is_a_peer_until_its_last_message_has_left():
+    # M07: that its removal is committed leaves in the turn after it was applied.
+    world = World(3).start()
+    leader, victim = world.leader, world.followers[0]
+    told = []
+    keep = leader.link.set_peers
+
+    def set_peers(peer_urls):
+        told.append(set(peer_urls))
+        keep(peer_urls)
+
+    leader.link.set_peers = set_peers
+    rest = {1, 2, 3} - {leader.member_id, victim.member_id}
+    world.result(
+        leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
+    )
+    assert told == [rest | {victim.member_id}]
+    world.run(0.2)
+    assert told == [rest | {victim.member_id}, rest]
+
+
+def test_a_removed_member_is_told_once():
+    world = World(3).start()
+    victim = world.followers[0]
+    world.result(
+        world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
+    )
+    world.run(2.0)
+    victim.node.removed(world.leader.member_id, "again")
+    assert len(victim.removed) == 1
+    assert victim.member_id not in world.leader.link.peers
+
+
+def test_a_leader_that_removes_itself_leaves_the_rest_able_to_elect():
+    world = World(2).start()
+    leader, other = world.leader, world.followers[0]
+    world.result(
+        leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, leader.member_id))
+    )
+    world.run_until(lambda: bool(leader.removed))
+    leader.stop()
+    world.run_until(lambda: other.node.is_leader)
+    assert isinstance(world.result(put(other, "/a", "1")), Applied)
+
+
+def test_status_shows_the_member():
+    world = World(3).start()
+    status = world.leader.node.status()
+    assert status.is_leader
+    assert status.ready_to_serve
+    assert status.leader == world.leader.member_id
+    assert status.connected == {o.member_id for o in world.followers}
+    assert status.pending_proposals == 0
+
+
+def test_when_ready_fires_once_published():
+    world = World(1)
+    one = world[1].start()
+    ready = one.node.when_ready()
+    assert not ready.called
+    world.result(ready)
+    assert one.cluster.member(1).name == "m1"
+    assert one.node.when_ready().called
+
+
+def test_stopping_waits_for_the_disk_and_tells_the_waiters():
+    world = World(1).start()
+    answer = put(world[1], "/a", "1")
+    world.clock.advance(0)
+    stopped = world[1].node.stop()
+    assert world.result(answer).reason is UnavailableReason.STOPPED
+    assert not stopped.called
+    world.result(stopped)
+
+
+def writing_a_snapshot(write_seconds):
+    """A lone member whose second snapshot has begun."""
+    world = World(1, snapshot_count=5).start()
+    one = world[1]
+    for n in range(10):
+        world.result(put(one, f"/k{n}", "v"))
+    world.run(1.0)
+    one.disk.write_seconds = write_seconds
+    for n in range(10):
+        put(one, f"/k{n}", "w")
+    world.run_until(lambda: one.node.snapshots._running is not None)
+    return world, one, one.disk.snapshot[0].index
+
+
+def test_a_stop_finishes_the_snapshot_that_is_being_written():
+    world, one, before = writing_a_snapshot(write_seconds=0.1)
+    world.result(one.node.stop())
+    assert one.disk.aborted == 0
+    assert one.disk.snapshot[0].index > before
+    assert one.disk.snapshot[0].index == one.node.applied_index
+    assert one.fatal == []
+    assert world.clock.getDelayedCalls() == []
+
+
+def test_a_stop_gives_a_snapshot_up_that_takes_too_long():
+    world, one, before = writing_a_snapshot(write_seconds=FINISH_SECONDS + 1)
+    began = world.clock.seconds()
+    world.result(one.node.stop())
+    assert world.clock.seconds() - began < FINISH_SECONDS + 1.1
+    assert one.disk.aborted == 1
+    assert one.disk.snapshot[0].index == before
+    assert one.fatal == []
+
+
+def test_a_member_that_has_failed_writes_no_snapshot():
+    world, one, before = writing_a_snapshot(write_seconds=0.1)
+    one.node.driver.fail(StorageError("the disk is gone"))
+    world.result(one.node.stop())
+    assert one.disk.aborted == 1
+    assert one.disk.snapshot[0].index == before
+
+
+def test_traffic_is_counted():
+    world = World(3).start()
+    for n in range(10):
+        world.result(put(world.leader, f"/k{n}", "v"))
+    traffic = world.leader.node.traffic
+    assert traffic.sent_appends.count > 10
+    assert set(traffic.followers) == {o.member_id for o in world.followers}
+    follower = world.followers[0]
+    assert follower.node.traffic.received_appends.count > 10
+    world.leader.node.unreachable(follower.member_id)
+    assert traffic.followers[follower.member_id].fail == 1
+
+
+def test_a_slow_disk_does_not_stop_the_heartbeats():
+    """S19: with a sync of two seconds the leader keeps its term."""
+    world = World(3).start()
+    leader = world.leader
+    term = leader.node.status().raft.term
+    leader.disk.sync_seconds = 2.0
+    answer = put(leader, "/a", "1")
+    assert isinstance(world.result(answer), Applied)
+    world.run(3.0)
+    assert world.leader is leader
+    assert leader.node.status().raft.term == term
+
+
+def test_no_append_answer_leaves_before_it_is_durable():
+    """R04 at member level: the leader's commit waits for the followers' disks."""
+    world = World(3).start()
+    leader = world.leader
+    for one in world.followers:
+        one.disk.sync_seconds = 1.0
+    sent = []
+
+    def watch(message) -> bool:
+        if isinstance(message, AppendEntries) and message.entries:
+            sent.append(world.clock.seconds())
+        return False
+
+    world.network.lost = watch
+    world.result(put(leader, "/a", "1"))
+    assert world.clock.seconds() - sent[0] >= 1.0
+
+
+def test_a_request_that_takes_many_turns_delays_no_heartbeat():
+    world = World(3).start()
+    leader = world.leader
+    term = leader.node.status().raft.term
+    apply = leader.v2.apply
+
+    def slow(body):
+        for _ in range(1000):  # 4 s in all, four times an election timeout
+            world.clock.rightNow += 0.004
+            yield
+        return apply(index=1, time_ns=0, body=body)
+
+    def long_once(*, index, time_ns, body):
+        leader.v2.apply = apply
+        return Applying(slow(body))
+
+    leader.v2.apply = long_once
+    answers = [put(leader, "/a", "1"), put(leader, "/a", "2")]
+    done = [world.result(answer).value for answer in answers]
+    assert [(event.node.value, event.prev) for event in done[:1]] == [("1", None)]
+    assert done[1].prev.value == "1", "in the order of the log"
+    assert leader.node.is_leader
+    assert leader.node.status().raft.term == term
+
+
+class Listener:
+    def __init__(self):
+        self.told = []
+
+    def applied(self, applied):
+        self.told.append(applied.value.node.value)
+
+    def failed(self, error):
+        self.told.append(error.reason)
+
+
+def propose_for(one: One, listener: Listener, value: str) -> int:
+    body = encode_command(Command(Op.SET, "/a", value))
+    return one.node.propose_for(listener, "v2", body)
+
+
+def test_a_listener_is_told_the_answer_as_a_deferred_is():
+    world = World(3).start()
+    listener, nobody = Listener(), Listener()
+    follower = world.followers[0]
+    propose_for(follower, listener, "1")
+    follower.node.forget(propose_for(follower, nobody, "2"))
+    assert listener.told == [], "in a later turn"
+    world.run(1.0)
+    assert listener.told == ["1"]
+    assert nobody.told == []
+    assert value_of(follower, "/a") == "2", "what was forgotten goes on"
+
+
+def test_a_listener_hears_that_the_log_does_not_answer_or_the_member_stops():
+    world = World(3, request_timeout_seconds=2.0).start()
+    late, stopped = Listener(), Listener()
+    for one in world.followers:
+        one.stop()
+    propose_for(world.leader, late, "1")
+    world.run(3.0)
+    assert len(late.told) == 1
+    assert isinstance(late.told[0], UnavailableReason)
+    one = next(each for each in world.all() if each.running)
+    one.stop()
+    with pytest.raises(Unavailable):
+        propose_for(one, stopped, "1")
+    assert stopped.told == []
+
+
+def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
+    world = World(3).start()
+    node, results = world.followers[0].node, []
+    body = encode_command(Command(Op.SET, "/a", "1"))
+    node.forget(node.propose_for(Listener(), "v2", body, results.append))
+    removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
+    for waiter in (
+        node.propose("v2", body, results.append),
+        node.reconfigure(removal, results.append),
+    ):
+        waiter.addErrback(lambda _: None).cancel()
+    world.run(2.0)
+    kinds = sorted(type(result).__name__ for result in results)
+    assert kinds == ["Event", "Event", "MemberRecord"]

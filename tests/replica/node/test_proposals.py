@@ -1,0 +1,258 @@
+"""Waiters and their answers; nothing is proposed twice."""
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.raft.codec import decode_message, encode_message
+from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
+from kvd.replica.apply.request import RequestId
+from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, Proposals
+
+
+def make(pending_max: int = 10, bytes_max: int = 100) -> Proposals:
+    return Proposals(
+        member_id=7,
+        sequence_start=100,
+        pending_max=pending_max,
+        bytes_max=bytes_max,
+    )
+
+
+def failure_of(deferred: Deferred) -> Exception:
+    caught = []
+    deferred.addErrback(lambda f: caught.append(f.value))
+    assert caught, "it has not failed"
+    return caught[0]
+
+
+def test_ids_are_ours_and_rise():
+    proposals = make()
+    assert proposals.next_id() == RequestId(7, 101)
+    assert proposals.next_id() == RequestId(7, 102)
+
+
+def test_a_request_leaves_the_outbox_once():
+    proposals = make()
+    for data in (b"a", b"b", b"c"):
+        proposals.put(proposals.next_id(), data, now=0.0)
+    assert proposals.peek_batch() == [b"a", b"b", b"c"]
+    proposals.drop_batch(2)
+    assert proposals.peek_batch() == [b"c"]
+    proposals.drop_batch(1)
+    assert not proposals.has_outgoing
+
+
+def test_a_batch_is_bounded_but_never_empty():
+    proposals = make()
+    big = bytes(BATCH_BYTES_MAX + 1)
+    proposals.put(proposals.next_id(), big, now=0.0)
+    proposals.put(proposals.next_id(), b"x", now=0.0)
+    assert proposals.peek_batch() == [big]
+
+
+def test_a_batch_of_small_requests_is_a_message_that_the_leader_reads():
+    """Those of callers that have given up stay, so there may be more of them than may wait."""
+    proposals = make()
+    for _ in range(ENTRIES_MAX + 1):
+        proposals.put(proposals.next_id(), b"x", now=0.0)
+    batch = tuple((EntryKind.NORMAL, data) for data in proposals.peek_batch())
+    message = Propose(1, 2, 0, batch)
+    assert decode_message(encode_message(message)) == message
+    proposals.drop_batch(len(batch))
+    assert proposals.peek_batch() == [b"x"]
+
+
+def test_the_waiter_gets_what_was_applied():
+    proposals = make()
+    request_id = proposals.next_id()
+    answer = proposals.wait(request_id, now=0.0)
+    proposals.resolve(request_id, Applied(5, 2, "value"))
+    got = []
+    answer.addCallback(got.append)
+    assert got == [Applied(5, 2, "value")]
+    assert len(proposals) == 0
+
+
+def test_another_members_request_answers_no_waiter():
+    proposals = make()
+    request_id = proposals.next_id()
+    answer = proposals.wait(request_id, now=0.0)
+    proposals.resolve(RequestId(8, request_id.sequence), Applied(5, 2, None))
+    assert not answer.called
+    assert len(proposals) == 1
+
+
+def test_cancelling_frees_the_place_but_takes_nothing_back():
+    proposals = make(pending_max=1)
+    request_id = proposals.next_id()
+    answer = proposals.wait(request_id, now=0.0)
+    proposals.put(request_id, b"data", now=0.0)
+    answer.addErrback(lambda _: None)
+    answer.cancel()
+    assert len(proposals) == 0
+    assert proposals.peek_batch() == [b"data"]
+    proposals.resolve(request_id, Applied(1, 1, None))
+
+
+def test_beyond_the_limit_a_request_is_refused():
+    proposals = make(pending_max=1)
+    proposals.wait(proposals.next_id(), now=0.0)
+    with pytest.raises(Unavailable) as caught:
+        proposals.wait(proposals.next_id(), now=0.0)
+    assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert not caught.value.may_take_effect
+
+
+def test_lost_proposal_answers_unknown_not_failure():
+    """R27: what the core has taken may still commit."""
+    proposals = make()
+    taken, kept = proposals.next_id(), proposals.next_id()
+    first = proposals.wait(taken, now=0.0)
+    second = proposals.wait(kept, now=1.0)
+    third = proposals.wait(proposals.next_id(), now=9.0)
+    proposals.put(taken, b"taken", now=0.0)
+    proposals.put(kept, b"kept", now=0.0)
+    proposals.drop_batch(1)
+    proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert failure_of(first).may_take_effect
+    assert not failure_of(second).may_take_effect
+    assert not third.called
+    assert not proposals.has_outgoing, "a request given up on is never proposed"
+
+
+def test_requests_without_a_waiter_leave_the_outbox_in_time():
+    # A forwarded request, and one whose client has gone; a leader may come after hours.
+    proposals = make()
+    proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
+    left = proposals.next_id()
+    proposals.wait(left, now=2.0).addErrback(lambda _: None).cancel()
+    proposals.put(left, b"left", now=2.0)
+    proposals.put(proposals.next_id(), b"young", now=9.0)
+    proposals.expire(before=1.5, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert proposals.peek_batch() == [b"left", b"young"]
+    proposals.expire(before=2.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert proposals.peek_batch() == [b"young"]
+    assert proposals.outbox == (1, len(b"young"))
+
+
+def test_a_callback_may_ask_again_while_requests_expire():
+    proposals = make()
+    first_id = proposals.next_id()
+    first = proposals.wait(first_id, now=0.0)
+    second = proposals.wait(proposals.next_id(), now=0.0)
+    second.addErrback(lambda _: None)
+    first.addErrback(lambda _: second.cancel())
+    proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert len(proposals) == 0
+
+
+def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
+    proposals = make(bytes_max=10)
+    assert proposals.has_room(1000), "one of any size while it is empty"
+    ids = [proposals.next_id() for _ in range(4)]
+    for request_id in ids:
+        proposals.put(request_id, b"12", now=0.0)
+    assert proposals.has_room(2)
+    assert not proposals.has_room(3)
+    proposals.drop_batch(1)
+    assert proposals.has_room(4)
+    late = proposals.wait(ids[2], now=0.0)
+    proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert not failure_of(late).may_take_effect
+    assert proposals.has_room(6)
+    proposals.drop_batch(2)
+    proposals.put(proposals.next_id(), b"1234567890", now=0.0)
+    assert not proposals.has_room(1)
+    forwarded = Propose(7, 8, 0, ((EntryKind.NORMAL, b"1"),))
+    proposals.hold(forwarded, now=0.0)
+    assert proposals.peek_batch() == [b"1234567890"]
+    proposals.stop()
+    proposals.hold(forwarded, now=0.0)
+    assert proposals.peek_batch() == [b"1"]
+
+
+def test_stopping_fails_every_waiter():
+    proposals = make()
+    sent, unsent = proposals.next_id(), proposals.next_id()
+    first = proposals.wait(sent, now=0.0)
+    second = proposals.wait(unsent, now=0.0)
+    proposals.put(unsent, b"x", now=0.0)
+    proposals.stop()
+    error = failure_of(first)
+    assert error.reason is UnavailableReason.STOPPED
+    assert error.may_take_effect
+    assert not failure_of(second).may_take_effect
+
+
+def test_a_waiter_may_give_up_others_when_it_fails():
+    proposals = make()
+    first, second, third = (proposals.wait(proposals.next_id(), now=0) for _ in "123")
+    first.addErrback(lambda _: second.cancel())
+    proposals.stop()
+    assert isinstance(failure_of(second), CancelledError)
+    assert isinstance(failure_of(third), Unavailable)
+
+
+def test_a_request_refused_at_once_tells_its_waiter():
+    proposals = make()
+    request_id = proposals.next_id()
+    answer = proposals.wait(request_id, now=0.0)
+    proposals.refuse(
+        request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
+    )
+    assert failure_of(answer).reason is UnavailableReason.NO_SPACE
+    proposals.refuse(
+        request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
+    )
+
+
+def observed(proposals, results):
+    """Propose a request whose observer appends to a list; returns its ID and waiter."""
+    request_id = proposals.next_id()
+    waiter = proposals.wait(request_id, now=0.0).addErrback(lambda _: None)
+    proposals.observe(request_id, results.append)
+    proposals.put(request_id, b"a", now=0.0)
+    return request_id, waiter
+
+
+def time_out(proposals):
+    proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+
+
+@pytest.mark.parametrize("interruption", ["none", "cancel", "timeout"])
+def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interruption):
+    proposals, results = make(), []
+    request_id, waiter = observed(proposals, results)
+    observed(proposals, results)
+    proposals.drop_batch(2)
+    waiter.addCallback(lambda applied: applied and results.append("waiter"))
+    if interruption == "cancel":
+        waiter.cancel()
+    elif interruption == "timeout":
+        time_out(proposals)
+    proposals.resolve(RequestId(8, request_id.sequence), Applied(1, 1, "foreign"))
+    for _ in range(2):
+        proposals.resolve(request_id, Applied(2, 1, "result"))
+    assert results == (["result", "waiter"] if interruption == "none" else ["result"])
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
+    proposals = make()
+    _, waiter = observed(proposals, [])
+    if is_cancelled:
+        waiter.cancel()
+    time_out(proposals)
+    assert not proposals._observers
+
+
+def test_observers_of_lost_proposals_do_not_accumulate():
+    proposals, results = make(), []
+    request_ids = [proposals.next_id() for _ in range(OBSERVERS_MAX + 1)]
+    for request_id in request_ids:
+        proposals.observe(request_id, results.append)
+    for value, request_id in enumerate(request_ids[:2]):
+        proposals.resolve(request_id, Applied(1, 1, value))
+    assert results == [1]

@@ -1,0 +1,367 @@
+"""Corruption at rest never makes a member start with less than it acknowledged."""
+
+import contextlib
+import copy
+import errno
+from itertools import combinations
+from zlib import crc32
+
+import pytest
+
+from kvd.errors import Damaged, StorageError
+from kvd.replica.storage.contents import read_contents
+from kvd.replica.storage.records import RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES
+from kvd.replica.storage.tail import flipped_bit
+from tests.replica.storage.fakes import (
+    SECTOR,
+    WAL,
+    Machine,
+    entries,
+    entry,
+    meta_at,
+    seeded,
+    state,
+)
+from tests.replica.storage.test_backup import run
+from tests.replica.storage.test_tail_rule import offsets
+
+LAST_SAVES = {
+    "entry": (None, [entry(8, 2)]),
+    "vote": (state(3, vote=3, commit=7), []),
+    "zeros": (None, [entry(8, 2, bytes(2 * SECTOR) + b"end")]),
+}
+
+
+def seal(machine):
+    machine.do(machine.persistence.seal_tail())
+
+
+def crash(machine):
+    """Leave the last save unsealed."""
+
+
+ENDS = {"crash": crash, "crash when idle": seal, "clean stop": Machine.close}
+
+
+def member(last_save, **settings):
+    """Return a member with two snapshots, several segments and a replaced entry."""
+    machine = Machine(**{"segment_bytes": 300, "wals_keep": 0} | settings).open()
+    machine.do(machine.persistence.folder())
+    for index in range(1, 7):
+        machine.save(state(commit=index - 1), entries(index, index))
+        if index in {3, 5}:
+            machine.write_snapshot(meta_at(index - 1), history(entries(1, index - 1)))
+    machine.save(state(2, vote=2, commit=5))
+    machine.save(None, entries(6, 7, term=2))
+    seal(machine)
+    machine.save(*last_save)
+    return machine
+
+
+def history(log):
+    return b"".join(b"%d:%s;" % (item.term, item.data) for item in log)
+
+
+def clone(machine):
+    """Return a stopped machine with a copy of the files."""
+    other = Machine()
+    other.settings = machine.settings
+    other.disk.folders = copy.deepcopy(machine.disk.folders)
+    return other
+
+
+def started(machine):
+    """Start a member, and return all entries, the term and the vote."""
+    found = machine.look()
+    machine.do(machine.persistence.folder())
+    content = machine.read_snapshot()[1] if found.snapshot else b""
+    hard_state = found.hard_state
+    return content + history(found.entries), hard_state.term, hard_state.vote
+
+
+def backed_up(machine):
+    """Return all entries that a backup would contain."""
+    contents, _ = run(read_contents(machine.disk, machine.settings, pause=lambda _: 0))
+    return b"".join(contents.pieces()) + history(contents.entries)
+
+
+def files(machine):
+    return [
+        f"{path}/{name}"
+        for path, folder in machine.disk.folders.items()
+        for name in folder.names
+    ]
+
+
+def check_all_or_nothing(machine, expected, what):
+    """Return whether the member starts. ``Damaged`` is reported with the remedy."""
+    with contextlib.suppress(Damaged):
+        assert backed_up(machine) == expected[0], what
+    try:
+        assert started(machine) == expected, what
+    except Damaged:
+        return False
+    return True
+
+
+def check_bit_flips(machine, *, stride):
+    expected = started(clone(machine))
+    outcomes = set()
+    for path in files(machine):
+        for at in range(0, len(machine.bytes_of(path)), stride):
+            other = clone(machine)
+            other.bytes_of(path)[at] ^= 1 << at % 7
+            outcomes.add(check_all_or_nothing(other, expected, (path, at)))
+    assert outcomes == {True, False}
+
+
+@pytest.mark.parametrize("stride", [pytest.param(1, marks=pytest.mark.slow), 29])
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize(
+    ("last_save", "settings"),
+    [
+        ("entry", {"ahead_bytes": 100}),
+        ("vote", {"segment_bytes": 1 << 20}),
+        ("zeros", {"segment_bytes": 1 << 20, "ahead_bytes": 100}),
+    ],
+)
+def test_a_bit_flip_in_any_file_loses_nothing(last_save, settings, end, stride):
+    machine = member(LAST_SAVES[last_save], **settings)
+    ENDS[end](machine)
+    check_bit_flips(machine, stride=stride)
+
+
+def test_a_bit_flip_around_an_empty_last_segment_loses_nothing():
+    machine = member(LAST_SAVES["vote"])
+    machine.persistence.log.cut()
+    assert len(machine.bytes_of(machine.segments()[-1])) == SEGMENT_HEADER_BYTES
+    check_bit_flips(machine, stride=13)
+
+
+def with_last_record_at(start, save):
+    """Return a crashed member, and the path and end of its unsealed last record."""
+    machine = Machine(ahead_bytes=4 * SECTOR).open()
+    overhead = SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 50
+    machine.save(state(), [entry(1, data=b"x" * (start - overhead))])
+    (path,) = machine.segments()
+    assert SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes == start
+    machine.save(*save)
+    return machine, path, SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes
+
+
+@pytest.mark.parametrize("before_boundary", [0, 3, 20, 32, 50, 60, 68, 200])
+def test_corruption_of_an_unsealed_vote_is_rejected(before_boundary):
+    """A vote ends in zeros, which may be all that it has in its last sector."""
+    start = SECTOR - before_boundary
+    machine, path, end = with_last_record_at(start, (state(7, vote=7), []))
+    for at in range(start, end):
+        other = clone(machine)
+        other.bytes_of(path)[at] ^= 0x20
+        with pytest.raises(Damaged, match="not a torn write"):
+            other.look()
+
+
+def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
+    machine, path, end = with_last_record_at(500, (None, [entry(2, data=b"v" * 600)]))
+    for at in range(500, end - 8, 5):
+        other = clone(machine)
+        other.bytes_of(path)[at : at + 8] = b"garbage!"
+        with pytest.raises(Damaged, match="not a torn write"):
+            other.look()
+
+
+@pytest.mark.parametrize("before_boundary", [1, 3, 12, 22, 31, 32, 33, 60, SECTOR])
+@pytest.mark.parametrize("value", [b"v" * 1100, b"v" + bytes(1100) + b"\1"])
+def test_a_write_that_lost_any_sectors_is_truncated(before_boundary, value):
+    start = 2 * SECTOR - before_boundary
+    machine, path, end = with_last_record_at(start, (None, [entry(2, data=value)]))
+    sectors = range(SECTOR, end, SECTOR)
+    for count in range(1, len(sectors) + 1):
+        for lost in combinations(sectors, count):
+            other = clone(machine)
+            data = other.bytes_of(path)
+            for sector in lost:
+                first = max(sector, start)
+                data[first : sector + SECTOR] = bytes(sector + SECTOR - first)
+            is_whole = data == machine.bytes_of(path)
+            assert len(other.look().entries) == 1 + is_whole
+
+
+@pytest.mark.parametrize("end", ["crash when idle", "clean stop", "restart"])
+@pytest.mark.parametrize("fill", [b"", b"\0", b"\xee"])
+def test_what_looks_torn_is_rejected_once_the_tail_is_sealed(end, fill):
+    machine = member(LAST_SAVES["entry"], segment_bytes=1 << 20)
+    (path,) = machine.segments()
+    starts = offsets(machine.bytes_of(path))
+    ENDS.get(end, Machine.reopen)(machine)
+    for at in (SEGMENT_HEADER_BYTES, SECTOR, starts[-2], starts[-1] - 1):
+        other = clone(machine)
+        data = other.bytes_of(path)
+        data[at:] = fill * (len(data) - at)
+        for read in (backed_up, started):
+            with pytest.raises(Damaged):
+                read(other)
+
+
+def test_a_bit_flip_after_the_last_save_does_not_block_a_start():
+    for end in ENDS.values():
+        machine, path, size = with_last_record_at(400, (state(2), []))
+        end(machine)
+        expected = started(clone(machine))
+        for at in range(size, min(size + 60, len(machine.bytes_of(path)))):
+            other = clone(machine)
+            other.bytes_of(path)[at] ^= 4
+            assert started(other) == expected
+
+
+def corrupt_value(machine, index):
+    """Flip two bits in the last copy of an entry's data; return the segment's path."""
+    for path in reversed(machine.segments()):
+        at = machine.bytes_of(path).rfind(b"entry %d of" % index)
+        if at >= 0:
+            machine.bytes_of(path)[at] ^= 3
+            return path
+    raise AssertionError(f"entry {index} is not in the WAL")
+
+
+def with_snapshot(index, *, last):
+    """Return a stopped member whose only vote precedes the snapshot."""
+    machine = Machine().open()
+    machine.save(state(4, vote=9))
+    for number in range(1, last + 1):
+        machine.save(None, entries(number, number, term=4))
+    (path,) = machine.segments()
+    starts = offsets(machine.bytes_of(path))
+    machine.write_snapshot(meta_at(index, 4), history(entries(1, index, term=4)))
+    machine.close()
+    return machine, path, starts
+
+
+@pytest.mark.parametrize("last", [3, 5])
+def test_no_bit_flip_in_a_record_that_a_snapshot_covers_blocks_a_start(last):
+    machine, path, starts = with_snapshot(3, last=last)
+    expected = started(clone(machine))
+    for at in range(SEGMENT_HEADER_BYTES, starts[4]):
+        other = clone(machine)
+        other.bytes_of(path)[at] ^= 1 << at % 7
+        assert backed_up(other) == expected[0]
+        assert started(other) == expected
+        (note,) = other.recovered.notes
+        assert "skipped it because it is no longer needed" in note
+        other.persistence.log.cut()
+        other.save(None, entries(last + 1, last + 1, term=4))
+        assert other.reopen().recovered.entries == entries(4, last + 1, term=4)
+
+
+def test_zeros_over_all_covered_records_do_not_block_a_start():
+    machine, path, starts = with_snapshot(3, last=5)
+    expected = started(clone(machine))
+    machine.bytes_of(path)[starts[0] : starts[4]] = bytes(starts[4] - starts[0])
+    assert started(machine) == expected
+
+
+@pytest.mark.parametrize("index", [4, 5])
+def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
+    machine, path, starts = with_snapshot(3, last=5)
+    corrupt_value(machine, index)
+    with pytest.raises(Damaged) as caught:
+        machine.look()
+    assert (caught.value.path, caught.value.offset) == (path, starts[index])
+
+
+def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
+    """kvd 1.0 did not restate the hard state after a snapshot."""
+    machine = Machine().open()
+    machine.save(state(4, vote=9), entries(1, 1, term=4))
+    machine.save(None, entries(2, 3, term=4))
+    machine.persistence.mark = lambda meta: None
+    machine.write_snapshot(meta_at(2, 4))
+    corrupt_value(machine, 1)
+    with pytest.raises(Damaged):
+        machine.reopen()
+
+
+@pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
+def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
+    machine = Machine(segment_bytes=segment_bytes).open()
+    machine.save(state(1), entries(1, 3))
+    machine.save(state(2), entries(3, 3, term=2))
+    machine.save(state(2, commit=3), entries(4, 4, term=2))
+    corrupt_value(machine, 3)
+    with pytest.raises(Damaged):
+        machine.reopen()
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted):
+    machine = Machine().open()
+    for index in (1, 2, 3):
+        machine.save(state(), entries(index, index))
+    meta = meta_at(2, term=2)
+    machine.write_snapshot(meta, received=True)
+    corrupt_value(machine, 2)
+    if is_adopted:
+        corrupt_value(machine, 3)
+        machine.save(state(2, commit=2), (), meta)
+        assert machine.reopen().recovered.entries == ()
+    else:
+        machine.persistence._snapshots.adopt(meta)
+        with pytest.raises(Damaged):
+            machine.reopen()
+
+
+def test_no_bit_flip_in_an_older_snapshot_blocks_a_start():
+    machine = member(LAST_SAVES["entry"])
+    expected = started(clone(machine))
+    older = min(path for path in files(machine) if path.endswith(".snap"))
+    for at in range(len(machine.bytes_of(older))):
+        other = clone(machine)
+        other.bytes_of(older)[at] ^= 2
+        assert started(other) == expected
+
+
+def seals(machine):
+    return [name for name in machine.disk.list(WAL) if ".seal" in name]
+
+
+def test_sealing_is_one_rename_and_only_after_a_save():
+    machine = member(LAST_SAVES["entry"])
+    machine.disk.calls.clear()
+    seal(machine)
+    seal(machine)
+    (name,) = seals(machine)
+    assert machine.disk.calls == [("rename", f"{WAL}/{name}")]
+    assert name.endswith(".tmp"), "kvd 1.0 rejects other unknown names"
+
+
+def test_sealing_does_not_queue_behind_a_save():
+    machine = member(LAST_SAVES["entry"])
+    machine.persistence.save(state(3), (), None)
+    assert machine.persistence.seal_tail().called
+    assert len(machine.worker.jobs) == 1
+
+
+def test_a_seal_that_was_removed_is_created_again():
+    machine = member(LAST_SAVES["entry"])
+    machine.disk.remove(f"{WAL}/{seals(machine)[0]}")
+    seal(machine)
+    assert len(seals(machine)) == 1
+
+
+def test_sealing_survives_a_full_disk_but_no_other_error():
+    machine = member(LAST_SAVES["entry"])
+    machine.disk.failing["rename"] = OSError(errno.ENOSPC, "No space left on device")
+    seal(machine)
+    machine.disk.failing["rename"] = OSError(errno.EIO, "Input/output error")
+    with pytest.raises(StorageError, match="Input/output error"):
+        seal(machine)
+
+
+def test_flipped_bit_locates_exactly_the_single_bit_errors():
+    data = seeded(1).randbytes(100)
+    for bit in range(8 * len(data)):
+        changed = bytearray(data)
+        changed[bit // 8] ^= 1 << bit % 8
+        assert flipped_bit(bytes(changed), crc32(data)) == bit
+        changed[(bit // 8 + 7) % len(data)] ^= 1
+        assert flipped_bit(bytes(changed), crc32(data)) == -1

@@ -1,0 +1,207 @@
+"""Locks and identity of a data folder."""
+
+import attrs
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.errors import StorageError
+from kvd.replica.storage.data_dir import (
+    DataDir,
+    Identity,
+    StorageSettings,
+    decode_identity,
+    encode_identity,
+    refused,
+)
+from kvd.replica.storage.folder import Folder, decode_folder, encode_folder
+from kvd.store.membership.folders import Founders
+from tests.replica.storage.fakes import IDENTITY, FakeDisk, Machine, entries, state
+
+IDS = st.integers(0, 2**64 - 1)
+
+
+def test_data_dir_lock():
+    machine = Machine().open()
+    with pytest.raises(StorageError) as caught:
+        Machine(machine.disk).open()
+    assert caught.value.path == "/data/lock"
+    assert "the directory is in use by another kvd (process 4242)" in str(caught.value)
+    # It did not disturb the first, which lets go when it ends.
+    machine.save(state(), entries(1, 1))
+    machine.close()
+    other = Machine(machine.disk).open()
+    assert len(other.recovered.entries) == 1
+
+
+def test_a_log_folder_of_its_own_is_locked_too():
+    machine = Machine(wal_folder="/log").open()
+    machine.save(state(), entries(1, 1))
+    assert machine.disk.list("/log") == [f"{0:016x}-{1:016x}.wal", "lock"]
+    machine.disk.inode("/log/lock").data.clear()
+    settings = StorageSettings(data_folder="/other", wal_folder="/log")
+    folders = DataDir(machine.disk, settings)
+    with pytest.raises(StorageError) as caught:
+        folders.open()
+    assert str(caught.value) == "/log/lock: the directory is in use by another kvd"
+    folders.release()
+    machine.reopen()
+    assert len(machine.recovered.entries) == 1
+
+
+def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
+    machine = Machine().open()
+    machine.save(state(), entries(1, 3))
+    machine.do(machine.persistence.quarantine("the state at log index 3 is wrong"))
+    machine.close()
+    path = "/data/member/quarantine"
+    for use in (machine.open, DataDir(machine.disk, machine.settings).identity_there):
+        with pytest.raises(StorageError, match="log index 3 is wrong; the other") as e:
+            use()
+        assert e.value.path == path
+    machine.disk.remove(path)
+    machine.reopen()
+    assert len(machine.recovered.entries) == 3
+
+
+def test_an_unfinished_identity_is_written_anew():
+    disk = FakeDisk()
+    folders = DataDir(disk, StorageSettings(data_folder="/data"))
+    assert folders.open() is None
+    disk.create(folders.identity_path + ".tmp")
+    folders.write_identity(Identity(3, 4))
+    folders.release()
+    assert folders.open() == Identity(3, 4)
+
+
+def test_a_registration_is_known_again_and_no_other():
+    disk = FakeDisk()
+    folders = DataDir(disk, StorageSettings(data_folder="/data"))
+    folders.open()
+    assert not folders.has_registration("1 at x")
+    folders.write_registration("2 at x")
+    assert not folders.has_registration("1 at x")
+    disk.create(folders.discovery_path + ".tmp")
+    folders.write_registration("1 at x")
+    assert folders.has_registration("1 at x")
+    for other in ("1 at ", "1 at xx", "1 at y", ""):
+        assert not folders.has_registration(other)
+    # docs/design/disk-format
+    data = bytes(disk.inode("/data/member/discovery").data)
+    assert data == b"kvd 1\nregistered 1 at x\n"
+    folders.release()
+    assert folders.open() is None  # it is still nobody's
+
+
+def test_a_registration_is_there_before_a_member_is_made():
+    machine = Machine()
+    assert machine.look().identity is None
+    assert not machine.do(machine.persistence.has_registered("1 at x"))
+    machine.do(machine.persistence.register("1 at x"))
+    machine.disk.restart()
+    assert machine.look().identity is None
+    assert machine.do(machine.persistence.has_registered("1 at x"))
+
+
+@given(member=IDS, cluster=IDS)
+def test_an_identity_comes_back(member, cluster):
+    identity = Identity(member_id=member, cluster_id=cluster)
+    assert decode_identity(encode_identity(identity)) == (identity, None)
+    old = Identity(member_id=cluster, cluster_id=member)
+    assert decode_identity(encode_identity(identity, old)) == (identity, old)
+
+
+def test_a_backup_is_told_from_a_member_until_it_is_claimed():
+    machine = Machine().open()
+    machine.save(state(), entries(1, 1))
+    machine.close()
+    path = "/data/member/identity"
+    old = Identity(3, 4)
+    machine.set_bytes(path, encode_identity(IDENTITY, old))
+    assert machine.look().backup_of == old
+    machine.save(state(), entries(2, 2))
+    machine.do(machine.persistence.claim())
+    assert bytes(machine.bytes_of(path)) == encode_identity(IDENTITY)
+    machine.close()
+    found = machine.look()
+    assert (found.identity, found.backup_of) == (IDENTITY, None)
+    assert len(found.entries) == 2
+
+
+def test_these_bytes_are_the_format():
+    assert encode_identity(IDENTITY) == (
+        b"kvd 1\nmember 8e9e05c52164694d\ncluster cdf818194e3a8c32\ncrc32 68d1cc45\n"
+    )
+    assert encode_identity(Identity(0x1234, 0x5678), IDENTITY) == (
+        b"kvd 1\nmember 1234\ncluster 5678\n"
+        b"backup of 8e9e05c52164694d cdf818194e3a8c32\ncrc32 45361202\n"
+    )
+
+
+@given(data=st.binary(max_size=80), at=st.integers(0, 60), byte=st.integers(0, 255))
+def test_a_changed_identity_is_refused(data, at, byte):
+    with pytest.raises(ValueError):
+        decode_identity(data)
+    good = encode_identity(Identity(member_id=77, cluster_id=1 << 60))
+    bad = bytearray(good)
+    bad[at % len(bad)] = byte
+    if bad != good:
+        with pytest.raises(ValueError):
+            decode_identity(bytes(bad))
+    good = encode_identity(IDENTITY, Identity(5, 6))
+    for line in (b"backup of 5", b"backup of 5 6 7", b"backup of 5 x", b"backup"):
+        with pytest.raises(ValueError):
+            decode_identity(good.replace(b"backup of 5 6", line))
+
+
+def test_an_error_of_the_system_names_its_file():
+    assert str(refused(OSError(2, "No such file", "/x"))) == "/x: No such file"
+    assert str(refused(OSError("odd"), "/y")) == "/y: odd"
+    assert str(refused(OSError())) == "failed"
+
+
+def test_a_data_folder_keeps_its_id_and_another_has_another():
+    machine = Machine().open()
+    folder = machine.do(machine.persistence.folder())
+    assert folder.folder_id
+    assert folder.founders == Founders({})
+    founders = Founders({3: folder.folder_id, 9: 0xAB}, 4)
+    machine.do(machine.persistence.keep_founders(founders))
+    machine.reopen()
+    again = machine.do(machine.persistence.folder())
+    assert again == Folder(folder.folder_id, founders)
+    new = machine.do(machine.persistence.new_folder())
+    assert new.folder_id != folder.folder_id
+    assert machine.do(machine.persistence.folder()) == new == Folder(new.folder_id)
+    other = Machine()
+    other.random.seed(2)
+    other.open()
+    assert other.do(other.persistence.folder()).folder_id != folder.folder_id
+
+
+def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
+    founders = Founders({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
+    folder = Folder(0x5C0F9D7A1B2E3D4F, founders)
+    data = encode_folder(folder)
+    assert data == (
+        b"kvd 1\nfolder 5c0f9d7a1b2e3d4f\nfounder 3 5c0f9d7a1b2e3d4f\nfounder 9 e1\n"
+        b"crc32 2aad2b63\n"
+    )
+    assert decode_folder(data) == folder
+    folder = attrs.evolve(folder, founders=attrs.evolve(founders, feature_level=4))
+    data = encode_folder(folder)
+    assert b"founder 9 e1\nlevel 4\ncrc32 " in data
+    assert decode_folder(data) == folder
+    for at in range(len(data)):
+        for other in (data[:at], data[:at] + b"x" + data[at + 1 :]):
+            with pytest.raises(
+                ValueError, match="the file with the data directory's ID is corrupt"
+            ):
+                decode_folder(other)
+    machine = Machine().open()
+    machine.do(machine.persistence.folder())
+    machine.disk.inode("/data/member/folder").data[-3:] = b"xx\n"
+    with pytest.raises(
+        StorageError, match="/data/member/folder: the file with the data directory's ID"
+    ):
+        machine.do(machine.persistence.folder())

@@ -1,0 +1,530 @@
+"""The real disk, on a real file system."""
+
+import errno
+import fcntl
+import os
+import stat
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.errors import StorageError
+from kvd.replica.storage.data_dir import take_lock
+from kvd.replica.storage.disk import RealDisk
+from kvd.replica.storage.open import StorageSettings, open_storage
+from tests.replica.storage.fakes import IDENTITY, FakeWorker, entries, meta_at, state
+
+JOURNALLED = {"ext4/sdx1/journal_task": "417\n"}
+
+
+@pytest.fixture
+def disk(tmp_path_factory):
+    return disk_on(tmp_path_factory.mktemp("sys"), JOURNALLED)
+
+
+@pytest.fixture
+def path(tmp_path):
+    return str(tmp_path / "file")
+
+
+def disk_on(folder, file_systems):
+    """A disk whose files lie on sdx1, with what Linux says of its file systems."""
+    device = os.stat(folder).st_dev
+    link = folder / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"
+    link.parent.mkdir(parents=True)
+    link.symlink_to("../../devices/sdx/sdx1")
+    for name, content in file_systems.items():
+        file = folder / "fs" / name
+        file.parent.mkdir(parents=True)
+        file.write_text(content)
+    return RealDisk(str(folder))
+
+
+def test_what_is_appended_is_read(disk, path):
+    file = disk.create(path)
+    file.append(b"hello ")
+    file.append(b"")
+    file.append(b"world")
+    file.sync()
+    file.close()
+    file.close()
+    file = disk.append_to(path)
+    file.append(b"!")
+    file.sync()
+    file.close()
+    assert disk.size(path) == 12
+    assert disk.read(path, 0, 100) == b"hello world!"
+    assert disk.read(path, 6, 3) == b"wor"
+    assert disk.read(path, 12, 3) == b""
+    disk.truncate(path, 5)
+    assert disk.read(path, 0, 100) == b"hello"
+    assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
+
+
+def test_what_is_appended_lies_in_allocated_space(disk, path):
+    file = disk.create(path)
+    file.append(b"one")
+    assert file.allocate(100)
+    assert disk.read(path, 0, 1000) == b"one" + bytes(100)
+    file.append(b"two")
+    assert disk.read(path, 0, 1000) == b"onetwo" + bytes(97)
+    assert file.allocate(10)
+    assert disk.size(path) == 113
+    file.trim()
+    assert disk.read(path, 0, 1000) == b"onetwo"
+    file.append(b"three")
+    file.close()
+    file = disk.append_to(path)
+    file.append(b"four")
+    file.trim()
+    assert disk.read(path, 0, 1000) == b"onetwothreefour"
+    file.close()
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EBADF])
+def test_a_file_without_space_ahead_grows(disk, path, monkeypatch, number):
+    def refuse(descriptor, offset, size):
+        os.pwrite(descriptor, bytes(size // 2), offset)  # as ext4 does when it is full
+        raise OSError(number, "refused")
+
+    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    file = disk.create(path)
+    file.append(b"one")
+    assert not file.allocate(4)
+    file.append(b"two")
+    assert disk.read(path, 0, 1000) == b"onetwo"
+    file.close()
+
+
+@pytest.mark.parametrize(
+    ("file_systems", "allocates"),
+    [
+        (JOURNALLED, True),
+        ({"xfs/sdx1/stats/stats": ""}, True),
+        ({"ext4/sdx1/journal_task": "<none>\n"}, True),
+        ({"ext4/sdx2/journal_task": "417\n"}, False),
+        ({}, False),
+    ],
+)
+def test_space_is_allocated_where_a_sync_keeps_what_is_written_there(
+    tmp_path, path, file_systems, allocates
+):
+    (tmp_path / "sys").mkdir()
+    file = disk_on(tmp_path / "sys", file_systems).create(path)
+    file.append(b"one")
+    assert file.allocate(10) == allocates
+    assert os.path.getsize(path) == (13 if allocates else 3)
+    file.close()
+
+
+def test_on_ext4_without_a_journal_zeros_are_written_and_synced_first(
+    tmp_path, path, monkeypatch
+):
+    """
+    In space that is only reserved there, Linux 6.1.176 lost what was synced: a copy of the
+    device had zeros from the first allocated block on.
+    """
+    made = []
+    pwrite, fsync = os.pwrite, os.fsync
+
+    def write(descriptor, data, offset):
+        made.append((len(data), offset))
+        return pwrite(descriptor, data[:1_000_000], offset)
+
+    def sync(descriptor):
+        made.append("fsync")
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "pwrite", write)
+    monkeypatch.setattr(os, "fsync", sync)
+    monkeypatch.delattr(os, "posix_fallocate")
+    (tmp_path / "sys").mkdir()
+    disk = disk_on(tmp_path / "sys", {"ext4/sdx1/journal_task": "<none>\n"})
+    file = disk.create(path)
+    file.append(b"one")
+    assert file.allocate(1_500_000)
+    assert made == [(1 << 20, 3), (500_000, 1_000_003), "fsync"]
+    file.append(b"two")
+    assert disk.read(path, 0, 8) == b"onetwo\0\0"
+    assert disk.size(path) == 1_500_003
+    file.close()
+
+
+def test_no_library_imitates_an_allocation(disk, path, monkeypatch):
+    """It would write into each block, but for a descriptor with O_APPEND."""
+    flags = []
+
+    def note(descriptor, _offset, _size):
+        flags.append(fcntl.fcntl(descriptor, fcntl.F_GETFL))
+
+    monkeypatch.setattr(os, "posix_fallocate", note)
+    file = disk.create(path)
+    file.allocate(10)
+    assert flags[0] & os.O_APPEND
+    assert not fcntl.fcntl(file._descriptor, fcntl.F_GETFL) & os.O_APPEND
+    file.close()
+
+
+def test_memory_is_dropped_once_all_is_synced(disk, path, monkeypatch):
+    disk.create(path).append(b"one")
+    made = []
+    monkeypatch.setattr(os, "fdatasync", lambda _: made.append("sync"))
+    monkeypatch.setattr(os, "posix_fadvise", lambda *args: made.append(args[1:]))
+    disk.drop_cache(path)
+    assert made == ["sync", (0, 0, os.POSIX_FADV_DONTNEED)]
+    monkeypatch.undo()
+    disk.drop_cache(path)
+    assert disk.read(path, 0, 9) == b"one"
+
+
+def test_names_change(disk, path):
+    disk.create(path).close()
+    with pytest.raises(FileExistsError):
+        disk.create(path)
+    disk.create(path + "2").close()
+    disk.rename(path, path + "2")
+    folder = os.path.dirname(path)
+    disk.sync_folder(folder)
+    assert not disk.exists(path)
+    assert disk.exists(path + "2")
+    assert disk.list(folder) == ["file2"]
+    disk.remove(path + "2")
+    assert disk.list(folder) == []
+    assert disk.free_bytes(folder) > 0
+
+
+def test_a_held_file_outlives_its_name(disk, path):
+    file = disk.create(path)
+    file.append(b"hello")
+    held = disk.hold(path)
+    disk.rename(path, path + "2")
+    file.append(b" world")
+    disk.remove(path + "2")
+    assert held.size() == 11
+    assert held.read(0, 5) == b"hello"
+    assert held.read(6, 100) == b"world"
+    held.close()
+    held.close()
+    file.close()
+
+
+def test_what_is_held_is_a_file_and_nothing_it_leads_to(disk, path):
+    with pytest.raises(FileNotFoundError):
+        disk.hold(path)
+    disk.create(path + ".there").close()
+    os.symlink(path + ".there", path)
+    with pytest.raises(
+        OSError, match="expected a regular file, found a symbolic link"
+    ) as caught:
+        disk.hold(path)
+    assert caught.value.filename == path
+    os.remove(path)
+    os.mkfifo(path)  # whose writer nobody waits for
+    with pytest.raises(OSError, match="not a regular file") as caught:
+        disk.hold(path)
+    assert caught.value.filename == path
+
+
+def test_a_folder_takes_the_place_of_an_empty_one(disk, path):
+    disk.make_folder(path + "/inner")
+    disk.create(path + "/inner/file").close()
+    disk.make_folder(path + "2")
+    disk.rename(path, path + "2")
+    assert disk.list(path + "2/inner") == ["file"]
+    with pytest.raises(OSError) as caught:
+        disk.remove_folder(path + "2/inner")
+    assert caught.value.errno == errno.ENOTEMPTY
+    disk.remove(path + "2/inner/file")
+    disk.remove_folder(path + "2/inner")
+    assert disk.list(path + "2") == []
+
+
+def test_what_may_not_be_looked_at_is_not_called_absent(disk, path):
+    disk.create(path).close()
+    with pytest.raises(NotADirectoryError):
+        disk.exists(path + "/inside")
+
+
+def test_folders_are_made_with_their_parents_each_synced_before_its_name(
+    disk, tmp_path, monkeypatch
+):
+    synced = []
+    monkeypatch.setattr(
+        os, "fsync", lambda fd: synced.append(os.readlink(f"/proc/self/fd/{fd}"))
+    )
+    disk.make_folder(f"{tmp_path}/a/b/c")
+    a, b, c = f"{tmp_path}/a", f"{tmp_path}/a/b", f"{tmp_path}/a/b/c"
+    assert synced == [a, f"{tmp_path}", b, a, c, b]
+    assert stat.S_IMODE(os.stat(f"{tmp_path}/a/b").st_mode) == 0o700
+    disk.make_folder(c)
+    assert len(synced) == 6
+
+
+# -- S08 ----------------------------------------------------------------------------
+
+
+def test_short_write_and_eintr(disk, path, monkeypatch):
+    """The system may take less than it was given, any number of times."""
+    real, sizes = os.write, []
+
+    def short(descriptor, data):
+        sizes.append(len(data))
+        return real(descriptor, bytes(data[: max(1, len(data) // 3)]))
+
+    monkeypatch.setattr(os, "write", short)
+    data = bytes(range(256)) * 5
+    file = disk.create(path)
+    file.append(data)
+    file.close()
+    assert disk.read(path, 0, 5000) == data
+    assert len(sizes) > 5
+    pread = os.pread
+    monkeypatch.setattr(os, "pread", lambda fd, size, at: pread(fd, min(size, 7), at))
+    assert disk.read(path, 0, 5000) == data
+
+
+def test_a_signal_in_the_middle_of_a_write_is_no_error(disk, path):
+    """A child is sent signals while its writes to a slow pipe wait (PEP 475)."""
+    code = """
+import os, signal, sys, threading
+from kvd.replica.storage.disk import _RealFile
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
+read, write = os.pipe()
+got = []
+def drain():
+    while piece := os.read(read, 1000):
+        got.append(piece)
+reader = threading.Thread(target=drain)
+reader.start()
+file = _RealFile(write, "pipe", "/sys")
+data = bytes(range(256)) * 8000
+file.append(data)
+signal.setitimer(signal.ITIMER_REAL, 0)
+file.close()
+reader.join()
+sys.exit(b"".join(got) != data)
+"""
+    done = subprocess.run([sys.executable, "-c", code], check=False, timeout=20)
+    assert done.returncode == 0
+
+
+def held_read(disk, path):
+    held = disk.hold(path)
+    try:
+        held.read(0, 1)
+    finally:
+        held.close()
+
+
+def trim(disk, path):
+    file = disk.append_to(path)
+    try:
+        file.trim()
+    finally:
+        file.close()
+
+
+@pytest.mark.parametrize(
+    ("call", "act"),
+    [
+        ("write", lambda disk, path: disk.append_to(path).append(b"x")),
+        ("fdatasync", lambda disk, path: disk.append_to(path).sync()),
+        ("posix_fallocate", lambda disk, path: disk.append_to(path).allocate(9)),
+        ("ftruncate", trim),
+        ("pread", lambda disk, path: disk.read(path, 0, 1)),
+        ("pread", held_read),
+        ("ftruncate", lambda disk, path: disk.truncate(path, 0)),
+        ("fdatasync", lambda disk, path: disk.drop_cache(path)),
+        ("fsync", lambda disk, path: disk.sync_folder(os.path.dirname(path))),
+    ],
+)
+def test_an_error_names_the_file(disk, path, monkeypatch, call, act):
+    disk.create(path).close()
+
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    opened = []
+    real_open = os.open
+
+    def note(*args):
+        opened.append(real_open(*args))
+        return opened[-1]
+
+    monkeypatch.setattr(os, "open", note)
+    monkeypatch.setattr(os, call, fail)
+    with pytest.raises(OSError) as caught:
+        act(disk, path)
+    assert caught.value.filename in {path, os.path.dirname(path)}
+    if call in {"pread", "ftruncate", "fsync"}:
+        with pytest.raises(OSError):
+            os.fstat(opened[0])
+    else:
+        with suppress(OSError):
+            os.close(opened[0])
+
+
+def test_files_are_not_inherited(disk, path, monkeypatch):
+    flags = []
+    real = os.open
+
+    def note(path, flag, *rest):
+        flags.append(flag)
+        return real(path, flag, *rest)
+
+    monkeypatch.setattr(os, "open", note)
+    file = disk.create(path)
+    file.append(b"x")
+    file.close()
+    disk.append_to(path).close()
+    disk.read(path, 0, 1)
+    disk.truncate(path, 0)
+    disk.sync_folder(os.path.dirname(path))
+    disk.lock(path + ".lock").release()
+    assert len(flags) == 7
+    assert all(flag & os.O_CLOEXEC for flag in flags)
+
+
+def test_a_removed_lock_file_leaves_the_folder_locked(disk, path):
+    """By an operator who takes it for a stale one, or by what clears old files away."""
+    lock = disk.lock(path)
+    os.unlink(path)
+    with pytest.raises(BlockingIOError):
+        RealDisk().lock(path)
+    with pytest.raises(StorageError, match="in use by another kvd"):
+        take_lock(RealDisk(), os.path.dirname(path))
+    lock.release()
+    RealDisk().lock(path).release()
+
+
+def test_a_file_system_that_locks_no_folders_locks_files(disk, path, monkeypatch):
+    real = fcntl.flock
+
+    def files_only(descriptor, operation):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EBADF, "Bad file descriptor")
+        real(descriptor, operation)
+
+    monkeypatch.setattr(fcntl, "flock", files_only)
+    lock = disk.lock(path)
+    with pytest.raises(BlockingIOError):
+        RealDisk().lock(path)
+    lock.release()
+    RealDisk().lock(path).release()
+
+
+def test_a_lock_names_its_holder_and_keeps_others_out(disk, path):
+    lock = disk.lock(path)
+    assert disk.read(path, 0, 64) == b"%d\n" % os.getpid()
+    with pytest.raises(BlockingIOError) as caught:
+        RealDisk().lock(path)
+    assert caught.value.filename == path
+    code = "import sys; from kvd.replica.storage.disk import RealDisk; RealDisk().lock(sys.argv[1])"
+    command = [sys.executable, "-c", code, path]
+    done = subprocess.run(command, check=False, capture_output=True, timeout=20)
+    assert done.returncode != 0
+    assert b"BlockingIOError" in done.stderr
+    lock.release()
+    lock.release()
+    assert subprocess.run(command, check=False, timeout=20).returncode == 0
+
+
+# -- the whole storage on it ------------------------------------------------------------
+
+
+def opened(tmp_path, disk=None, **settings):
+    worker = FakeWorker()
+    opening: Deferred = open_storage(
+        disk=disk or RealDisk(),
+        worker=worker,
+        settings=StorageSettings(data_folder=str(tmp_path / "d"), **settings),
+        random_bytes=os.urandom,
+        progress=print,
+    )
+    found = worker.finish(opening)
+    if found.recovered.identity is None:
+        worker.finish(found.persistence.initialise(IDENTITY))
+    return found.persistence, found.recovered, worker
+
+
+def test_a_storage_on_a_real_file_system(tmp_path, disk):
+    settings = {
+        "disk": disk,
+        "segment_bytes": 3000,
+        "ahead_bytes": 1 << 20,
+        "snapshots_keep": 1,
+        "wals_keep": 1,
+        "wal_folder": str(tmp_path / "w"),
+    }
+    persistence, _, worker = opened(tmp_path, **settings)
+    for index in range(1, 101):
+        saving = persistence.save(state(commit=index), entries(index, index), None)
+        worker.finish(saving)
+    for index in (50, 90):
+        writer = persistence.create_snapshot(meta_at(index))
+        for _ in range(40):
+            worker.finish(writer.write(b"z" * 65536))
+        worker.finish(writer.commit())
+    worker.finish(persistence.compact(90))
+    with pytest.raises(StorageError, match=f"another kvd .process {os.getpid()}."):
+        opened(tmp_path, **settings)
+    worker.finish(persistence.close())
+    persistence, recovered, worker = opened(tmp_path, **settings)
+    assert recovered.snapshot == meta_at(90)
+    assert recovered.entries == entries(91, 100)
+    assert recovered.hard_state == state(commit=100)
+    reader = worker.finish(persistence.open_snapshot())
+    size = 0
+    while piece := worker.finish(reader.read(1 << 22)):
+        assert len(piece) <= 1 << 20
+        size += len(piece)
+    assert size == reader.size == 40 * 65536
+    reader.close()
+    assert worker.finish(persistence.free_bytes()) > 0
+    worker.finish(persistence.close())
+    assert len(os.listdir(tmp_path / "w")) < 5
+
+
+def test_a_torn_end_of_a_real_file_is_cut(tmp_path):
+    persistence, _, worker = opened(tmp_path)
+    worker.finish(persistence.save(state(), entries(1, 5), None))
+    worker.finish(persistence.close())
+    (path,) = (tmp_path / "d/member/wal").glob("*.wal")
+    with open(path, "ab") as file:
+        file.write(b"\x17" * 777)
+    persistence, recovered, worker = opened(tmp_path)
+    assert recovered.entries == entries(1, 5)
+    assert len(recovered.notes) == 1
+    worker.finish(persistence.close())
+
+
+def test_a_failing_sync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
+    persistence, _, worker = opened(tmp_path)
+    worker.finish(persistence.save(state(), entries(1, 1), None))
+
+    def fail(_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as broken:
+        broken.setattr(os, "fdatasync", fail)
+        with pytest.raises(StorageError, match=r"wal at offset .*Input/output error"):
+            worker.finish(persistence.save(None, entries(2, 2), None))
+    with pytest.raises(StorageError, match="after an earlier failure"):
+        worker.finish(persistence.save(None, entries(2, 2), None))
+    worker.finish(persistence.close())
+
+
+@pytest.mark.skipif(
+    not os.path.exists("/dev/full"), reason="Linux has a device that is always full"
+)
+def test_a_full_disk_is_an_error(disk):
+    file = disk.append_to("/dev/full")
+    with pytest.raises(OSError) as caught:
+        file.append(b"x")
+    assert caught.value.errno == errno.ENOSPC
+    assert caught.value.filename == "/dev/full"
+    file.close()

@@ -1,0 +1,69 @@
+"""A folder of etcd's is called that, and left as it is."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.errors import StorageError
+from kvd.replica.storage.backup import back_up
+from kvd.replica.storage.data_dir import DataDir, StorageSettings
+from tests.replica.storage.fakes import FakeDisk, Machine, entries, state
+
+# The beginnings of two logs of etcd 3.4.23's: a new one, and a later segment.
+FIRST = bytes.fromhex("0400000000000084080410000000000020")
+LATER = bytes.fromhex("0800000000000000080410bb81c7fc0500")
+NAME = f"{0:016x}-{0:016x}.wal"
+
+
+def with_files(files):
+    disk = FakeDisk()
+    for path, data in files.items():
+        disk.make_folder(path.rpartition("/")[0])
+        disk.create(path).append(data)
+    return disk
+
+
+def refusal(disk, wal_folder=""):
+    settings = StorageSettings(data_folder="/data", wal_folder=wal_folder)
+    folders, calls = set(disk.folders), len(disk.calls)
+    with pytest.raises(StorageError, match="this is etcd data") as caught:
+        DataDir(disk, settings).open()
+    backup = StorageSettings(data_folder="/backup")
+    with pytest.raises(StorageError, match="this is etcd data"):
+        list(
+            back_up(
+                disk,
+                member=settings,
+                backup=backup,
+                identity=None,
+                random_bytes=bytes,
+                pause=lambda _: None,
+            )
+        )
+    assert set(disk.folders) == folders
+    assert len(disk.calls) == calls
+    assert not disk.locks
+    return caught.value.path
+
+
+@pytest.mark.parametrize("head", [FIRST, LATER])
+def test_a_log_of_etcds_is_recognized(head):
+    path = f"/data/member/wal/{NAME}"
+    assert refusal(with_files({path: head})) == path
+
+
+def test_a_database_of_etcds_is_recognized_whose_log_lies_elsewhere():
+    assert refusal(with_files({"/data/member/snap/db": b"x"})) == "/data/member/snap/db"
+
+
+def test_a_log_folder_of_etcds_is_recognized():
+    path = f"/log/{NAME}"
+    assert refusal(with_files({"/log/0.tmp": b"", path: FIRST}), "/log") == path
+
+
+def test_a_member_is_not_kept_from_its_data_by_a_database_beside_it():
+    machine = Machine().open()
+    machine.save(state(), entries(1, 1))
+    machine.disk.create("/data/member/snap/db")
+    machine.reopen()
+    assert len(machine.recovered.entries) == 1

@@ -1,0 +1,202 @@
+"""Salvaging the intact part of a corrupt data directory."""
+
+import errno
+
+import pytest
+
+from kvd.errors import StorageError
+from kvd.raft.messages import EntryKind
+from kvd.replica.storage.salvage import read_intact
+from tests.replica.storage.fakes import (
+    FOLDER,
+    IDENTITY,
+    SNAP,
+    WAL,
+    FakeHeldFile,
+    Machine,
+    entries,
+    entry,
+    meta_at,
+    state,
+)
+from tests.replica.storage.test_backup import run
+from tests.replica.storage.test_corruption import (
+    LAST_SAVES,
+    clone,
+    corrupt_value,
+    files,
+    history,
+    member,
+    started,
+    with_snapshot,
+)
+
+COMPLETE = "no log entries were left out"
+
+
+def salvage(machine, *, skip_lost=False):
+    return run(read_intact(machine.disk, machine.settings, skip_lost=skip_lost))[0]
+
+
+def indexes(contents):
+    return [item.index for item in contents.entries if item.kind is EntryKind.NORMAL]
+
+
+@pytest.mark.parametrize(("segment_bytes", "mask"), [(300, 3), (1 << 20, 3), (300, 8)])
+def test_all_data_is_salvaged_or_the_loss_reported(segment_bytes, mask):
+    machine = member(LAST_SAVES["entry"], segment_bytes=segment_bytes)
+    machine.close()
+    everything = started(clone(machine))[0]
+    # Entry 6 of term 1 was in the log before a new leader replaced it.
+    earlier = history(entries(1, 6))
+    for path in files(machine):
+        for at in range(0, len(machine.bytes_of(path)), 7):
+            other = clone(machine)
+            other.disk.calls.clear()
+            other.bytes_of(path)[at] ^= mask
+            contents = salvage(other)
+            found = b"".join(contents.pieces()) + history(contents.entries)
+            assert contents.identity == IDENTITY
+            assert everything.startswith(found) or found == earlier
+            if found != everything:
+                assert mask.bit_count() > 1, "a single flipped bit is corrected"
+                assert contents.notes[-1].startswith("left out"), (path, at)
+            assert other.disk.calls == []
+
+
+def test_the_backup_ends_before_the_first_lost_entry():
+    machine, path, starts = with_snapshot(3, last=8)
+    corrupt_value(machine, 6)
+    contents = salvage(machine)
+    assert (contents.snapshot.meta.index, indexes(contents)) == (3, [4, 5])
+    corruption, loss = contents.notes
+    assert corruption.startswith(f"{path} at offset {starts[6]}: ")
+    assert loss == (
+        "left out log entries 6 to 8, of which 2 are readable;"
+        " --skip-lost-entries includes those"
+    )
+
+
+def test_a_corrected_bit_is_reported():
+    machine, path, starts = with_snapshot(3, last=5)
+    machine.bytes_of(path)[starts[5] - 1] ^= 16
+    assert salvage(machine).notes == (
+        f"{path} at offset {starts[4]}: corrected a flipped bit",
+        COMPLETE,
+    )
+
+
+def test_the_loss_of_the_bootstrap_entries_is_reported():
+    machine = Machine().open()
+    for index in (1, 2):
+        machine.save(state(), entries(index, index))
+    corrupt_value(machine, 1)
+    assert "bootstrapped the cluster" in salvage(machine, skip_lost=True).notes[-1]
+
+
+def test_lost_entries_can_be_skipped():
+    machine, _, _ = with_snapshot(3, last=8)
+    corrupt_value(machine, 6)
+    contents = salvage(machine, skip_lost=True)
+    assert [item.index for item in contents.entries] == [4, 5, 6, 7, 8]
+    assert indexes(contents) == [4, 5, 7, 8]
+    assert contents.notes[1:] == ("left out log entries 6 to 6",)
+
+
+def test_a_truncated_wal_is_reported():
+    machine, path, starts = with_snapshot(3, last=8)
+    del machine.bytes_of(path)[starts[7] :]
+    assert salvage(machine).notes == (
+        "left out any log entries after 6: they are lost",
+    )
+
+
+def test_records_are_read_although_the_start_of_their_segment_is_gone():
+    machine, path, starts = with_snapshot(3, last=5)
+    machine.bytes_of(path)[: starts[2] + 5] = bytes(starts[2] + 5)
+    contents = salvage(machine)
+    assert (indexes(contents), contents.notes[-1]) == ([4, 5], COMPLETE)
+
+
+def test_missing_and_unreadable_segments_and_foreign_files_are_tolerated():
+    machine = Machine(segment_bytes=1).open()
+    for index in range(1, 6):
+        machine.save(state(commit=index), entries(index, index))
+    _, second, _, fourth, _ = machine.segments()
+    machine.disk.remove(second)
+    machine.set_bytes(fourth, b"garbage" * 20)
+    machine.disk.create(f"{WAL}/notes.txt")
+    assert indexes(salvage(machine)) == [1]
+    assert indexes(salvage(machine, skip_lost=True)) == [1, 3, 5]
+
+
+def test_entries_that_a_lost_record_may_have_replaced_are_not_continued():
+    machine = Machine().open()
+    machine.save(state(1), entries(1, 3))
+    machine.save(state(2), entries(3, 3, term=2))
+    machine.save(state(2), entries(4, 4, term=2))
+    corrupt_value(machine, 3)
+    assert salvage(machine).entries == entries(1, 3)
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
+    machine = Machine().open()
+    machine.save(state(), entries(1, 5))
+    meta = meta_at(3, term=2)
+    machine.write_snapshot(meta, received=True)
+    if is_marked:
+        machine.save(state(2, commit=3), (), meta)
+    else:
+        machine.persistence._snapshots.adopt(meta)
+    assert salvage(machine).entries == ()
+
+
+def test_a_snapshot_of_another_member_is_not_used():
+    machine, _, _ = with_snapshot(3, last=5)
+    other = Machine()
+    other.look()
+    other.do(other.persistence.initialise(type(IDENTITY)(1, 2)))
+    other.save(state(), entries(1, 4))
+    other.write_snapshot(meta_at(4))
+    path = f"{SNAP}/{other.disk.list(SNAP)[0]}"
+    machine.disk.create(path).append(other.bytes_of(path))
+    assert salvage(machine).snapshot.meta.index == 3
+
+
+def test_a_bad_block_loses_only_its_own_records(monkeypatch):
+    machine = Machine().open()
+    for index in range(1, 6):
+        machine.save(state(), [entry(index, data=b"v" * 3000)])
+    read = FakeHeldFile.read
+
+    def failing(self, offset, size):
+        if offset <= 5000 < offset + size and self.size() > 5000:
+            raise OSError(errno.EIO, "Input/output error")
+        return read(self, offset, size)
+
+    monkeypatch.setattr(FakeHeldFile, "read", failing)
+    contents = salvage(machine, skip_lost=True)
+    assert indexes(contents) == [1, 4, 5]
+    assert sum("4096: Input/output error" in note for note in contents.notes) == 1
+    monkeypatch.undo()
+    machine.disk.failing["read"] = OSError(errno.EACCES, "Permission denied")
+    machine.disk.read = lambda path, offset, size: bytes(machine.bytes_of(path))
+    with pytest.raises(StorageError, match="Permission denied"):
+        salvage(machine)
+
+
+def test_errors_say_why_nothing_was_salvaged():
+    machine = Machine().open()
+    machine.save(state(), entries(1, 1))
+    corrupt_value(machine, 1)
+    with pytest.raises(StorageError, match="first log entry is lost; try --skip"):
+        salvage(machine)
+    machine.set_bytes(f"{FOLDER}/member/identity", b"")
+    machine.set_bytes(machine.segments()[0], b"")
+    with pytest.raises(StorageError, match="identity"):
+        salvage(machine)
+    machine.disk.folders.pop(WAL)
+    with pytest.raises(StorageError, match=WAL):
+        salvage(machine)
+    assert machine.disk.holding == 0

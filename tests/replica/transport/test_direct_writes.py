@@ -1,0 +1,82 @@
+"""Messages on a real connection that we have dialled go to the kernel at once."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+from twisted.internet.abstract import FileDescriptor
+from twisted.internet.tcp import Client
+
+from kvd.replica.transport.commands import PIECE_BYTES_MAX
+from kvd.replica.transport.message_connection import MessageConnection
+from kvd.replica.transport.message_stream import batch_box
+from kvd.replica.transport.settings import PeerIdentity, PeerSettings
+
+
+class Reactor:
+    """Knows who wants to write, and never says that he may."""
+
+    def __init__(self):
+        self.writers = set()
+
+    def addWriter(self, writer):
+        self.writers.add(writer)
+
+
+@pytest.fixture
+def reactor():
+    return Reactor()
+
+
+@pytest.fixture
+def sockets():
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    theirs.setblocking(False)
+    with ours, theirs:
+        yield ours, theirs
+
+
+@pytest.fixture
+def connection(reactor, sockets):
+    transport = Client.__new__(Client)  # without dialling anybody
+    FileDescriptor.__init__(transport, reactor)
+    transport.socket, _ = sockets
+    transport.connected = True
+    made = MessageConnection(
+        clock=None, settings=PeerSettings(), identity=PeerIdentity(1, 2, 3)
+    )
+    made.transport = transport
+    return made
+
+
+def test_a_message_leaves_without_the_reactor(connection, reactor, sockets):
+    connection.send_piece(b"hello")
+    assert sockets[1].recv(1000) == batch_box(b"hello")
+    assert reactor.writers == set()
+
+
+def test_what_the_kernel_does_not_take_waits_for_the_reactor_in_order(
+    connection, reactor, sockets
+):
+    pieces = [bytes([number]) * PIECE_BYTES_MAX for number in range(40)]
+    for piece in pieces:
+        connection.send_piece(piece)
+    transport = connection.transport
+    assert reactor.writers == {transport}
+    received = b""
+    while True:
+        try:
+            received += sockets[1].recv(1 << 20)
+        except BlockingIOError:
+            break
+    waiting = transport.dataBuffer + b"".join(transport._tempDataBuffer)
+    assert received
+    assert received + waiting == b"".join(map(batch_box, pieces))
+
+
+def test_a_lost_connection_is_left_to_the_reactor(connection, reactor, sockets):
+    sockets[1].close()
+    connection.send_piece(b"hello")
+    assert reactor.writers == {connection.transport}

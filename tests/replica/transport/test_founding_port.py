@@ -1,0 +1,212 @@
+"""Members without data ask each other, and those that have begun."""
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.errors import DataLost, PeerError
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import RequestVote
+from kvd.replica.transport.accepted_connection import AcceptedConnection
+from kvd.replica.transport.founding_port import FoundingTransport
+from kvd.replica.transport.listener import PeerListener
+from kvd.replica.transport.member_query import ask_members
+from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.settings import PeerIdentity
+from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
+from tests.replica.transport.network import FEATURE_LEVEL, World, folder_of
+from tests.replica.transport.test_hello import Raw
+
+FOUNDERS = {1: folder_of(1), 2: folder_of(2)}
+
+
+def url_of(member_id):
+    return f"http://m{member_id}:2380"
+
+
+def alone(member_id, level=4):
+    """The answer of a founder before it has heard of all others."""
+    return FounderState(Founders({member_id: folder_of(member_id)}, level), begun=False)
+
+
+def founder(world, member_id, *, folder_id=None, cluster_id=0xC1, urls=()):
+    """A member without data, on its peer port."""
+    new_connection = FoundingTransport(
+        connect=world.network.endpoint,
+        clock=world.clock,
+        identity=PeerIdentity(member_id, cluster_id, folder_id or folder_of(member_id)),
+        urls={1: (url_of(1),), 2: urls or (url_of(2),)},
+        founders=alone(member_id).founders,
+        persistence=None,  # of use only for who takes a snapshot
+    )
+    new_connection.start()
+    world.network.listening[url_of(member_id)] = new_connection.factory
+    return new_connection
+
+
+def said(world, question, seconds=0.01):
+    """The answer, or the error, or None while there is neither."""
+    found = []
+    question.addBoth(lambda result: found.append(getattr(result, "value", result)))
+    world.run(seconds)
+    return found[0] if found else None
+
+
+def begun(**changes):
+    """Member 2 has begun, with member 1 as it was then."""
+    world = World().start()
+    first, second = world.members
+    first.transport.stop()
+    world.run(1)
+    second.founders.update(FOUNDERS | changes.pop("founders", {}))
+    return world, second
+
+
+def test_two_founders_without_data_tell_each_other_what_they_know():
+    world = World(0)
+    one, two = founder(world, 1), founder(world, 2)
+    assert said(world, one.ask(2)) == alone(2)
+    assert said(world, two.ask(1)) == alone(1)
+    known = Founders({1: 0xF7, 2: UNKNOWN}, 3)
+    one.tell(known)
+    assert said(world, two.ask(1)) == FounderState(known, begun=False)
+
+
+def test_a_founder_is_asked_with_the_folder_that_it_told_last():
+    world, _ = begun(founders={1: 0xF7})
+    one = founder(world, 1)
+    assert isinstance(said(world, one.ask(2)), DataLost)
+    one.tell(Founders({1: 0xF7, 2: folder_of(2)}, 4))
+    assert said(world, one.ask(2)).begun
+
+
+def test_a_founder_that_has_begun_tells_the_founders():
+    world, _ = begun()
+    state = FounderState(Founders(FOUNDERS, FEATURE_LEVEL), begun=True)
+    assert said(world, founder(world, 1).ask(2)) == state
+
+
+def older(monkeypatch):
+    """Members of a release that says nothing of levels, nor of what it knows."""
+    respond = AcceptedConnection._hello_response
+
+    def older_response(self, *arguments):
+        return respond(self, *arguments) | {"known": None, "level": None}
+
+    monkeypatch.setattr(AcceptedConnection, "_hello_response", older_response)
+
+
+def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
+    older(monkeypatch)
+    world = World(0)
+    founder(world, 2)
+    assert said(world, founder(world, 1).ask(2)) == alone(2, level=1)
+    world, _ = begun()
+    state = FounderState(Founders(FOUNDERS, 1), begun=True)
+    assert said(world, founder(world, 1).ask(2)) == state
+
+
+def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log_lines):
+    world, _ = begun()
+    answer = said(world, founder(world, 1, folder_id=7).ask(2))
+    assert isinstance(answer, DataLost)
+    assert "member 1 has already been bootstrapped" in str(answer)
+    assert any(
+        "rejected a peer connection" in line and "already been bootstrapped" in line
+        for line in log_lines
+    )
+
+
+def test_a_founder_that_answers_every_process_would_be_noticed(monkeypatch):
+    monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
+    with pytest.raises(AssertionError):
+        test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data([])
+
+
+def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
+    world, second = begun()
+    second.publishes(1, folder_of(1))
+    assert isinstance(said(world, founder(world, 1).ask(2)), DataLost)
+
+
+def test_a_removed_member_does_not_begin_again():
+    world, second = begun()
+    second.removed_ids.add(1)
+    answer = said(world, founder(world, 1).ask(2))
+    assert isinstance(answer, DataLost)
+    assert "was removed from the cluster; add the member again" in str(answer)
+    assert "initial-cluster-state: existing" in str(answer)
+
+
+def test_an_answer_of_another_cluster_is_ignored():
+    world, second = begun()
+    second.removed_ids.add(1)
+    answer = said(world, founder(world, 1, cluster_id=0xC2).ask(2))
+    assert isinstance(answer, PeerError)
+    assert "tried to connect to cluster c1" in str(answer)
+
+
+def test_silence_has_a_reason_for_each_url():
+    world = World(0)
+    world.network.unreachable.add("http://silent:2380")
+    urls = ("http://nowhere:2380", "no url", "http://silent:2380")
+    answer = said(world, founder(world, 1, urls=urls).ask(2), seconds=5)
+    assert isinstance(answer, PeerError)
+    assert "refused" in str(answer)
+    assert "not a URL" in str(answer)
+    assert "no response within 3 seconds" in str(answer)
+    founder(world, 2)
+    two = founder(world, 1, urls=(*urls, url_of(2)))
+    assert said(world, two.ask(2), seconds=5) == alone(2)
+
+
+def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
+    monkeypatch.setattr(
+        "kvd.replica.transport.accepted_connection.encode_founders", lambda _: b"x" * 17
+    )
+    world, _ = begun()
+    answer = said(world, founder(world, 1).ask(2))
+    assert isinstance(answer, PeerError)
+    assert "invalid length: 17 bytes" in str(answer)
+
+
+def test_a_stopped_founder_asks_no_more():
+    world = World(0)
+    world.network.unreachable.add(url_of(2))
+    one = founder(world, 1)
+    question = one.ask(2)
+    question.cancel()
+    assert isinstance(said(world, question), CancelledError)
+    one.stop()
+    world.run(1)
+    assert world.clock.getDelayedCalls() == []
+
+
+def test_one_without_data_takes_no_messages_and_knows_no_members():
+    world = World(0)
+    one = founder(world, 1)
+    for purpose in (b"messages", b"snapshot"):
+        assert Raw(world, MemberAt(1)).hello(purpose=purpose).answer()["refusal"]
+    asking = ask_members(world.network.endpoint, world.clock, [url_of(1)])
+    answer = said(world, Deferred.fromCoroutine(asking))
+    assert "empty member list" in str(answer)
+    one.stop()
+
+
+class MemberAt:
+    """A founder with the address at which it listens."""
+
+    def __init__(self, member_id):
+        self.url = url_of(member_id)
+
+
+def test_a_question_carries_no_messages_and_replaces_no_connection():
+    world = World().start()
+    one, two = world.members
+    one.founders[2] = folder_of(2)
+    vote = RequestVote(1, 2, 9, 5, 5, False, True)
+    box = batch_box(frame(encode_message(vote)))
+    asked = Raw(world, one).hello(purpose=b"founding", folder=folder_of(2))
+    assert asked.answer()["refusal"] == b""
+    assert asked.write(box).ended
+    assert one.messages == []
+    assert two.transport.connected() == {1}

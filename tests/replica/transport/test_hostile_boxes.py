@@ -1,0 +1,141 @@
+"""No turn of the reactor is as long as the bytes that arrive at the peer port."""
+
+from __future__ import annotations
+
+import struct
+
+import pytest
+from twisted.protocols import amp
+
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import (
+    ENTRIES_MAX,
+    AppendEntries,
+    Entry,
+    EntryKind,
+    Heartbeat,
+    RequestVote,
+    TimeoutNow,
+)
+from kvd.replica.apply.request import Request, RequestId, encode_request
+from kvd.replica.node.proposals import BATCH_BYTES_MAX
+from kvd.replica.transport.commands import PIECE_BYTES_MAX
+from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.settings import PROTOCOL_VERSION
+from tests.replica.transport.network import Stream, World
+from tests.replica.transport.test_hello import Raw
+from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
+
+READ = 64 << 10  # what a transport reads at one time
+ONE = struct.pack(">Q", 1)
+VERSION = struct.pack(">Q", PROTOCOL_VERSION)
+
+
+def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") -> float:
+    """The longest turn of a member to whose peer port this is sent."""
+
+    def run(turn: Turn) -> None:
+        world = World().start()
+        raw = Raw(world, world.members[0])
+        if hello:
+            raw.hello(purpose=purpose)
+            assert not raw.ended
+        stream: Stream = raw.stream.other
+        for at in range(0, len(data), READ):
+            if not stream.lost:
+                turn(lambda: stream.protocol.dataReceived(data[at : at + READ]))
+                turn(lambda: world.clock.advance(0))
+
+    return longest_turn_ms(run)
+
+
+def box(**values: bytes) -> bytes:
+    return amp.AmpBox(
+        {key.encode(): value for key, value in values.items()}
+    ).serialize()
+
+
+def pieces(message: bytes) -> bytes:
+    """A framed message as it goes over the line."""
+    framed = frame(message)
+    return b"".join(
+        batch_box(framed[at : at + PIECE_BYTES_MAX])
+        for at in range(0, len(framed), PIECE_BYTES_MAX)
+    )
+
+
+def many(unit: bytes, size: int = READ) -> bytes:
+    return unit * (size // len(unit))
+
+
+STRANGERS = {
+    "questions": box(
+        _command=b"Members", _ask=b"1", newest=VERSION, oldest=VERSION, start=ONE
+    ),
+    "Hellos": box(_command=b"Hello", _ask=b"1", newest=VERSION, oldest=VERSION),
+    "empty boxes": b"\0\0",
+    "keys": b"\0\1a\0\0",
+}
+
+
+@pytest.mark.parametrize("unit", STRANGERS.values(), ids=STRANGERS)
+def test_no_stranger_keeps_a_member_busy(unit):
+    assert longest(many(unit), hello=False) < TURN_MAX_MS
+
+
+MEMBERS = {
+    "pings": many(box(_command=b"Ping", _ask=b"1")),
+    "signs of life": many(box(_command=b"Received", size=ONE)),
+    "urgent": many(
+        box(_command=b"Urgent", message=encode_message(Heartbeat(1, 2, 1, 0, 3)))
+    ),
+    "empty pieces": many(batch_box(b"")),
+    "small messages": batch_box(
+        many(frame(encode_message(TimeoutNow(1, 2, 1))), PIECE_BYTES_MAX)
+    ),
+    "votes": batch_box(
+        many(
+            frame(encode_message(RequestVote(1, 2, 1, 5, 5, False, True))),
+            PIECE_BYTES_MAX,
+        )
+    ),
+    "a long entry": pieces(
+        encode_message(
+            AppendEntries(
+                1, 2, 9, 0, 0, (Entry(1, 1, EntryKind.NORMAL, bytes(12 << 20)),), 0
+            )
+        )
+    ),
+}
+
+
+@pytest.mark.parametrize("data", MEMBERS.values(), ids=MEMBERS)
+def test_nothing_that_a_member_sends_keeps_another_one_busy(data):
+    assert longest(data) < TURN_MAX_MS
+
+
+def empty_entries(count: int) -> bytes:
+    head = struct.pack(">BBQQQ", 1, 3, 1, 2, 9) + struct.pack(">QQQI", 0, 0, 0, count)
+    return head + ONE * count + bytes(5 * count)
+
+
+def empty_proposals(count: int) -> bytes:
+    head = struct.pack(">BBQQQ", 1, 9, 1, 2, 9) + struct.pack(">I", count)
+    return head + bytes(5 * count)
+
+
+@pytest.mark.parametrize("make", [empty_entries, empty_proposals])
+@pytest.mark.parametrize("count", [ENTRIES_MAX, ENTRIES_MAX + 1, 2_000_000])
+def test_a_message_has_a_limited_number_of_entries(make, count):
+    data = pieces(make(count))
+    assert longest(data) < TURN_MAX_MS
+    world = World().start()
+    raw = Raw(world, world.members[0]).hello()
+    raw.write(data)
+    assert raw.ended == (count > ENTRIES_MAX)
+    assert len(world.members[0].messages) == (count <= ENTRIES_MAX)
+
+
+def test_no_member_forwards_more_requests_than_another_one_takes():
+    shortest = encode_request(Request("v2", RequestId(1, 1), 0, bytes(29)))
+    assert BATCH_BYTES_MAX // len(shortest) < ENTRIES_MAX

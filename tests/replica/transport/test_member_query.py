@@ -1,0 +1,232 @@
+"""Processes that are no members may ask for the list of members, and nothing else."""
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.protocols import amp
+
+from kvd.errors import PeerError
+from kvd.raft.codec import encode_message
+from kvd.raft.messages import RequestVote
+from kvd.replica.transport.accepted_connection import AcceptedConnection
+from kvd.replica.transport.commands import FACTS_BYTES_MAX, PIECE_BYTES_MAX, Members
+from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
+from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
+from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.members import MemberRecord
+from tests.replica.transport.network import World
+from tests.replica.transport.test_hello import Raw
+
+RECORDS = (
+    MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",)),
+    MemberRecord(2, "", ("http://m2:2380", "http://other:2380"), (), learner=True),
+)
+
+
+class Asked:
+    """A question to the peer ports, and what came of it."""
+
+    def __init__(self, world, *urls):
+        self.result = None
+        began = world.clock.seconds()
+        self.after_seconds = None
+        self.question = Deferred.fromCoroutine(
+            ask_members(world.network.endpoint, world.clock, urls)
+        )
+
+        def ended(result):
+            self.result = getattr(result, "value", result)
+            self.after_seconds = world.clock.seconds() - began
+
+        self.question.addBoth(ended)
+        world.run(0.01)
+
+    @property
+    def problem(self):
+        assert type(self.result) is PeerError
+        return str(self.result)
+
+
+def knowing(records=RECORDS):
+    world = World().start()
+    for member in world.members:
+        member.records = records
+    return world
+
+
+def question(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
+    values = {"newest": newest, "oldest": oldest, "start": start}
+    box = Members.makeArguments(values, None)
+    box[b"_command"], box[b"_ask"] = b"Members", b"1"
+    return box.serialize()
+
+
+def test_any_process_is_told_the_cluster_and_its_members(log_lines):
+    world = knowing()
+    log_lines.clear()
+    asked = Asked(world, "http://m1:2380")
+    assert asked.result == ClusterFacts(0xC1, "3.4.0", RECORDS)
+    world.run(10)
+    assert log_lines == []
+    _, client, server = world.network.connections[-1]
+    assert client.lost and server.lost
+
+
+def test_a_long_list_comes_in_pieces_and_is_that_of_one_moment():
+    urls = tuple(f"http://host-{number}.example:2380" for number in range(5000))
+    records = (MemberRecord(1, "one", urls, ()),)
+    world = knowing(records)
+    one = world.members[0]
+    raw = Raw(world, one).write(question())
+    one.records = RECORDS
+    first = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    assert len(first["piece"]) == PIECE_BYTES_MAX < first["size"]
+    raw.received.clear()
+    raw.write(question(start=PIECE_BYTES_MAX))
+    second = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    assert second["size"] == first["size"]
+    assert Asked(world, "http://m2:2380").result.members == records
+
+
+def test_the_urls_are_tried_in_turn_and_each_has_its_time():
+    world = knowing()
+    world.network.unreachable.add("http://dark:2380")
+    asked = Asked(world, "no url", "http://dark:2380", "http://m2:2380")
+    assert asked.result is None
+    world.run(ASK_SECONDS)
+    assert asked.result.members == RECORDS
+    assert asked.after_seconds == ASK_SECONDS
+
+
+def test_without_an_answer_each_urls_error_is_given():
+    world = knowing(records=())
+    world.members[1].transport.stop()
+    world.run(1)
+    asked = Asked(world, "http://m1:2380", "http://m2:2380", "http://none:2380")
+    assert (
+        "http://m1:2380: the peer returned an empty member list; it may still be "
+        "starting"
+    ) in asked.problem
+    assert "http://m2:2380: " in asked.problem
+    assert "http://none:2380: " in asked.problem
+    assert "no peer URL is known" in Asked(world).problem
+
+
+def test_a_cancelled_query_closes_its_connection():
+    world = knowing()
+    world.network.unreachable.add("http://dark:2380")
+    asked = Asked(world, "http://dark:2380", "http://m1:2380")
+    asked.question.cancel()
+    assert isinstance(asked.result, CancelledError)
+    world.network.attempts.clear()
+    world.run(ASK_SECONDS + 1)
+    assert [url for _, url in world.network.attempts if "m1" in url] == []
+
+
+def test_a_query_cancelled_amid_the_answer_closes_its_connection():
+    world = knowing()
+    slow = Deferred.fromCoroutine(
+        ask_members(world.network.endpoint, world.clock, ["http://m1:2380"])
+    )
+    _, client, _ = world.network.connections[-1]
+    slow.cancel()
+    world.run(0.01)
+    assert client.lost
+    found = []
+    slow.addErrback(found.append)
+    assert isinstance(found[0].value, CancelledError)
+
+
+def vote_box():
+    vote = RequestVote(1, 2, 1_000_000, 5, 5, False, True)
+    return batch_box(frame(encode_message(vote)))
+
+
+def test_a_query_cannot_move_a_term():
+    # P02: the connection of somebody who asked carries nothing of Raft, ever.
+    world = knowing()
+    one = world.members[0]
+    assert not Raw(world, one).write(question()).ended
+    assert Raw(world, one).write(question()).write(vote_box()).ended
+    assert Raw(world, one).write(question()).hello().ended
+    assert Raw(world, one).write(vote_box()).ended
+    assert one.messages == []
+
+
+def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
+    was = AcceptedConnection.dispatch
+
+    def dispatch(self, box):
+        was(self, box)
+        self.member_id = 2
+
+    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
+    with pytest.raises(AssertionError):
+        test_a_query_cannot_move_a_term()
+
+
+def test_a_query_connection_is_closed_in_time():
+    world = knowing()
+    raw = Raw(world, world.members[0]).write(question())
+    world.run(PeerSettings().hello_seconds - 0.1)
+    assert not raw.ended
+    world.run(0.1)
+    assert raw.ended
+
+
+def test_queries_are_bounded():
+    world = knowing()
+    one = world.members[0]
+    first = Raw(world, one).write(question())
+    for _ in range(PeerSettings().strangers_max):
+        Raw(world, one).write(question())
+    assert first.ended
+    assert one.transport.connected() == {2}
+
+
+def test_a_question_without_sense_ends_the_connection():
+    world = knowing()
+    one = world.members[0]
+    assert Raw(world, one).write(question(start=1 << 63)).ended
+    assert Raw(world, one).write(b"\0\x08_command\0\x07Members\0\0").ended
+
+
+def test_versions_that_do_not_meet_are_told_apart():
+    world = knowing()
+    raw = Raw(world, world.members[0]).write(question(newest=9, oldest=9))
+    values = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    assert values == {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
+    assert raw.ended
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"version": 9}, "the peer uses unsupported protocol version 9"),
+        ({"size": FACTS_BYTES_MAX + 1}, f"too large: {FACTS_BYTES_MAX + 1} bytes"),
+        ({"piece": b""}, "does not match its declared size"),
+        ({"size": 3}, "does not match its declared size"),
+        ({"piece": b"{}", "size": 2}, "cannot decode"),
+        ({"piece": b"[", "size": 1}, "cannot decode"),
+    ],
+)
+def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
+    world = knowing()
+    was = Members.makeResponse
+    monkeypatch.setattr(
+        Members, "makeResponse", lambda values, amp: was(values | changes, amp)
+    )
+    assert problem in Asked(world, "http://m1:2380").problem
+
+
+def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
+    world = knowing()
+
+    def dispatch(self, box):
+        self.transport.write(question())
+
+    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
+    assert (
+        "unexpected command during a member list request"
+        in Asked(world, "http://m1:2380").problem
+    )

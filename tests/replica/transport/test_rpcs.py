@@ -1,0 +1,106 @@
+"""Peer RPCs: the bytes that kvd 1.0 expects, and the limits that AMP itself lacks."""
+
+import struct
+
+import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.protocols import amp
+
+from kvd.errors import PeerError
+from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ_MAX
+from kvd.replica.transport.commands import Declined, Ping, Question, Received
+from tests.replica.transport.network import World
+from tests.replica.transport.test_garbage import box
+from tests.replica.transport.test_hello import Raw
+
+
+def connected():
+    """Return the world, the accepting member, and both ends of its connection."""
+    world = World().start()
+    one, two = world.members
+    return world, two, *world.streams(one, two)[0]
+
+
+def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
+    world, two, client, server = connected()
+    two.events.asked = lambda _, body: succeed(body) if body else fail(PeerError("no"))
+    tag = sum(b"_ask" in sent for sent in amp.parseString(bytes(client.written)))
+    assert tag < 7
+    first, second, third = (b"%x" % (tag + step) for step in (1, 2, 3))
+    client.written.clear()
+    server.written.clear()
+    client.protocol.callRemote(Ping)
+    client.protocol.tell(Received, size=1)  # uses no tag
+    client.protocol.callRemote(Question, kind=b"k", body=b"b")
+    client.protocol.callRemote(Question, kind=b"k", body=b"").addErrback(lambda _: None)
+    world.run(0.001)
+    assert client.written == (
+        box(_ask=first, _command=b"Ping")
+        + box(_command=b"Received", size=struct.pack(">Q", 1))
+        + box(_ask=second, _command=b"Question", kind=b"k", body=b"b")
+        + box(_ask=third, _command=b"Question", kind=b"k", body=b"")
+    )
+    assert server.written == (
+        box(_answer=first)
+        + box(_answer=second, body=b"b")
+        + box(_error=third, _error_code=b"declined", _error_description=b"no")
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({}, "the peer returned an error without a description"),
+        ({"_error_code": b"UNHANDLED", "_error_description": b"a\nb"}, "a?b"),
+        ({"_error_description": b"x" * 5000}, "x" * 300),
+    ],
+)
+def test_any_error_box_reaches_a_caller_that_adds_its_errback_late(fields, message):
+    world, two, client, server = connected()
+    two.events.asked = lambda *_: Deferred()
+    client.written.clear()
+    response = client.protocol.callRemote(Question, kind=b"", body=b"")
+    (request,) = amp.parseString(bytes(client.written))
+    server.write(box(_error=request[b"_ask"], **fields))
+    world.run(0.001)
+    failures = []
+    response.addErrback(failures.append)
+    assert [(f.type, str(f.value)) for f in failures] == [(Declined, message)]
+    assert not client.lost
+
+
+def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures):
+    world, _two, client, server = connected()
+    server.protocol.question_received = lambda *_: 1 / 0
+    server.written.clear()
+    failures = []
+    client.protocol.callRemote(Question, kind=b"", body=b"").addErrback(failures.append)
+    world.run(0.001)
+    assert logged_failures.pop().type is ZeroDivisionError
+    assert failures[0].type is PeerError
+    assert server.lost
+    assert not server.written
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_the_requests_in_one_read_are_limited(excess):
+    world = World().start()
+    raw = Raw(world, world.members[0]).hello()
+    for _ in range(2):
+        raw.write(box(_command=b"Ping", _ask=b"1") * (REQUESTS_PER_READ_MAX + excess))
+    assert raw.ended == bool(excess)
+
+
+def test_a_box_that_repeats_one_key_is_limited():
+    world = World().start()
+    raw = Raw(world, world.members[0]).hello()
+    assert not raw.write(b"\0\1a\0\0" * BOX_KEYS_MAX).ended
+    assert raw.write(b"\0\1a\0\0").ended
+
+
+def test_the_starttls_command_of_amp_is_not_served():
+    world = World().start()
+    raw = Raw(world, world.members[0]).hello()
+    raw.received.clear()
+    assert raw.write(box(_command=b"StartTLS", _ask=b"2")).ended
+    assert not raw.received

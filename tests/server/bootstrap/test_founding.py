@@ -1,0 +1,412 @@
+"""Founding by members without data: silence is no answer, one refusal is enough."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+import attrs
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.task import Clock
+from twisted.logger import formatEvent, globalLogPublisher
+
+from kvd.errors import DataLost, PeerError
+from kvd.server.bootstrap.founding import LOG_SECONDS, RETRY_SECONDS, Founding
+from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
+
+SILENT = PeerError("no response within 3 seconds")
+LOST = DataLost("member 1 has already been bootstrapped")
+LEVEL = 4
+ALL = Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
+ANSWERS_MAX = 100
+
+
+def alone(member_id, folder_id=UNKNOWN, level=LEVEL):
+    """The answer of a founder that has not heard of all others, or was started anew."""
+    return FounderState(Founders({member_id: folder_id}, level), begun=False)
+
+
+def knows(founders, *, begun=False):
+    return FounderState(founders, begun)
+
+
+class Asking:
+    """Member 1 asks 2 and 3; what they answer is in ``said``."""
+
+    def __init__(self, two, three):
+        self.clock = Clock()
+        self.said = {2: two, 3: three}
+        self.asked = 0
+        self.kept = []
+        self.waiting = []
+        self.result = None
+        founding = Founding(
+            founders=alone(1).founders,
+            folder_id=0xF1,
+            others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
+            ask=self.ask,
+            keep=self.keep,
+            waiting=self.waiting.append,
+            clock=self.clock,
+        )
+        self.question = Deferred.fromCoroutine(founding.agree())
+        self.question.addBoth(self.ended)
+
+    def ask(self, member_id):
+        self.asked += 1
+        assert self.asked < ANSWERS_MAX, "it asks without a pause"
+        said = self.said[member_id]
+        if isinstance(said, list):
+            said = said.pop(0) if len(said) > 1 else said[0]
+        if isinstance(said, Deferred):
+            return said
+        return fail(said) if isinstance(said, Exception) else succeed(said)
+
+    def keep(self, founders):
+        self.kept.append(founders)
+        return succeed(None)
+
+    def ended(self, result):
+        self.result = getattr(result, "value", result)
+
+    def run(self, seconds):
+        for _ in range(int(seconds / RETRY_SECONDS)):
+            self.asked = 0
+            self.clock.advance(RETRY_SECONDS)
+
+
+def test_founders_that_know_the_same_of_each_other_begin():
+    first = Founders({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
+    asking = Asking(
+        [alone(2), knows(Founders({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), knows(ALL)],
+        [alone(3), knows(Founders({1: 0xF1, 2: UNKNOWN, 3: 0xF3}, LEVEL)), knows(ALL)],
+    )
+    assert asking.result == ALL
+    assert asking.kept == [first, ALL], "written down before others count on it"
+    assert asking.clock.getDelayedCalls() == []
+
+
+def test_no_folder_has_an_id_that_others_know_before_all_are_there():
+    """An image of this machine would have it, too."""
+    asking = Asking(SILENT, alone(3))
+    asking.run(60)
+    assert asking.kept == []
+
+
+def test_founders_begin_with_what_all_of_them_can_apply():
+    older = attrs.evolve(ALL, feature_level=2)
+    asking = Asking([alone(2, level=2), knows(older)], [alone(3), knows(older)])
+    assert asking.result == older
+
+
+@pytest.mark.parametrize("two", [SILENT, PeerError("connection refused")])
+def test_silence_is_no_answer_however_long_it_lasts(two):
+    asking = Asking(two, knows(ALL))
+    asking.run(600)
+    assert asking.result is None
+    asking.said[2] = knows(ALL)
+    asking.run(1)
+    assert asking.result == ALL
+
+
+def test_a_founder_that_does_not_know_the_same_is_waited_for():
+    """It may have been started anew, and not have heard of all."""
+    asking = Asking(knows(ALL), alone(3, 0xF3))
+    asking.run(600)
+    assert asking.result is None
+    asking.said[3] = knows(ALL)
+    asking.run(1)
+    assert asking.result == ALL
+
+
+def test_one_founder_that_reaches_all_is_enough():
+    """Here 3 cannot be reached, there it is known."""
+    asking = Asking(knows(Founders({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT)
+    assert asking.kept == [ALL]
+    asking.run(60)
+    assert asking.result is None, "it has not heard all itself"
+    asking.said[2] = knows(ALL, begun=True)
+    asking.run(1)
+    assert asking.result == ALL
+
+
+def test_a_founder_that_was_there_when_others_began_needs_only_one_of_them():
+    known = Founders({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
+    asking = Asking(knows(known, begun=True), SILENT)
+    assert asking.result == known
+    assert asking.kept == [known]
+
+
+def test_a_member_that_took_part_before_does_not_begin_whatever_others_say():
+    for others in (SILENT, alone(3), knows(ALL, begun=True), Deferred()):
+        assert Asking(LOST, others).result is LOST
+
+
+def test_a_founder_that_lost_its_disk_meanwhile_has_another_folder():
+    other = Founders(ALL.folder_ids | {3: 0xF4}, LEVEL)
+    asking = Asking(
+        [knows(ALL), knows(ALL), knows(other)], [alone(3, 0xF4), knows(other)]
+    )
+    asking.run(1)
+    assert asking.result == other
+
+
+def test_a_question_that_is_cancelled_ends_all_of_them():
+    never = Deferred()
+    asking = Asking(never, SILENT)
+    asking.question.cancel()
+    assert isinstance(asking.result, CancelledError)
+    assert never.called
+    waiting = Asking(SILENT, SILENT)
+    waiting.question.cancel()
+    assert isinstance(waiting.result, CancelledError)
+    assert waiting.clock.getDelayedCalls() == []
+
+
+def test_the_log_names_the_missing_founders_at_once_and_again():
+    lines = []
+
+    def observe(event):
+        lines.append((event["log_level"].name, formatEvent(event)))
+
+    globalLogPublisher.addObserver(observe)
+    try:
+        asking = Asking(SILENT, alone(3))
+        assert [level for level, _ in lines] == ["info"]
+        assert lines[0][1].startswith(
+            "waiting for initial members: two at http://m2:2380 (no response within 3 "
+            "seconds); "
+        )
+        assert asking.waiting == ["two at http://m2:2380"]
+        # All members of a new cluster say it, so it gives no advice yet.
+        assert "lost" not in lines[0][1]
+        asking.run(3 * LOG_SECONDS)
+        assert lines[1][1].endswith(
+            "not mounted (docs/clusters.rst, Replacing a lost disk)"
+        )
+    finally:
+        globalLogPublisher.removeObserver(observe)
+    assert [level for level, _ in lines] == ["info", "warn", "warn", "warn"]
+
+
+class Founder:
+    """
+    A founder with a disk that can be lost, or be set back to the state before the founding.
+
+    :ivar life: of its data: another one each time that it begins.
+    :ivar met: lives of others that it has taken part in the cluster with.
+    """
+
+    def __init__(self, world, member_id):
+        self.world = world
+        self.member_id = member_id
+        self.up = False
+        self.lose_disk()
+
+    def lose_disk(self):
+        self.folder_id = self.world.random.randrange(1, 1 << 64)
+        self.kept = Founders({})
+        self.life = None
+        self.met = set()
+
+    def start(self):
+        self.up = True
+        if self.life is not None:
+            return
+        if len(self.kept.folder_ids) < 2:
+            self.image = self.folder_id, self.kept
+        is_known = self.kept.folder_ids.get(self.member_id) == self.folder_id
+        if not is_known:
+            self.folder_id = self.world.random.randrange(1, 1 << 64)
+        others = {each: str(each) for each in self.world.founders}
+        del others[self.member_id]
+        self.told = Founders(
+            {self.member_id: self.folder_id if is_known else UNKNOWN},
+            self.world.random.randint(1, 3),
+        )
+        asking = Founding(
+            founders=self.told,
+            folder_id=self.folder_id,
+            others=others,
+            ask=self.ask,
+            keep=self.keep,
+            waiting=lambda _: None,
+            clock=self.world.clock,
+        )
+        self.question = Deferred.fromCoroutine(asking.agree())
+        self.question.addCallbacks(self.begin, self.refused)
+
+    def stop(self):
+        self.up = False
+        if self.life is None:
+            self.question.cancel()
+
+    def set_back(self):
+        self.folder_id, self.kept = self.image
+        self.life = None
+        self.met = set()
+
+    def keep(self, founders):
+        self.told = self.kept = founders
+        return succeed(None)
+
+    def ask(self, member_id):
+        folder_id = self.told.folder_ids[self.member_id]
+        return self.world.answer(self.member_id, folder_id, member_id)
+
+    def refused(self, failure):
+        failure.trap(DataLost, CancelledError)
+        self.up = False
+
+    def begin(self, founders):
+        """Begin, and count the members that remember another life of this one."""
+        self.world.begun += 1
+        self.life = self.world.begun
+        for other in self.world.founders.values():
+            for member_id, life in other.met:
+                if member_id == self.member_id and life != self.life:
+                    self.world.forgotten += 1
+
+
+class World:
+    """Founders that come and go, lose their disks, and answer late or never."""
+
+    def __init__(self, seed, count):
+        self.random = Random(seed)
+        self.clock = Clock()
+        self.begun = self.forgotten = self.differing = 0
+        self.founders = {}
+        for member_id in range(1, count + 1):
+            self.founders[member_id] = Founder(self, member_id)
+
+    def answer(self, asker, folder_id, member_id):
+        done = Deferred()
+        there, back = (
+            self.random.random() * 2 if self.random.random() < 0.1 else 0.001
+            for _ in range(2)
+        )
+
+        def judged():
+            other = self.founders[member_id]
+            if not other.up:
+                answer = SILENT
+            elif other.life and other.kept.folder_ids.get(asker) != folder_id:
+                answer = LOST
+            elif other.life:
+                answer = knows(other.kept, begun=True)
+            else:
+                answer = knows(other.told)
+            self.clock.callLater(back, answered, answer)
+
+        def answered(answer):
+            if not done.called:
+                give = done.errback if isinstance(answer, Exception) else done.callback
+                give(answer)
+
+        self.clock.callLater(there, judged)
+        return done
+
+    def advance(self, seconds):
+        """Advance from deadline to deadline."""
+        clock = self.clock
+        end = clock.seconds() + seconds
+        while clock.calls and clock.calls[0].getTime() <= end:
+            clock.advance(max(0.0, clock.calls[0].getTime() - clock.seconds()))
+        clock.advance(max(0.0, end - clock.seconds()))
+
+    def run(self, steps):
+        for _ in range(steps):
+            self.advance(self.random.random() * 0.6)
+            founder = self.random.choice(list(self.founders.values()))
+            if not founder.up:
+                founder.start()
+            elif self.random.random() < 0.3:
+                founder.stop()
+                if self.random.random() < 0.7:
+                    founder.lose_disk()
+                else:
+                    founder.set_back()
+            self._meet()
+        for founder in self.founders.values():
+            if founder.up:
+                founder.stop()
+
+    def _meet(self):
+        begun = [each for each in self.founders.values() if each.up and each.life]
+        for one in begun:
+            one.met |= {(each.member_id, each.life) for each in begun}
+            self.differing += one.kept != begun[0].kept
+
+
+def storm():
+    """Counts of founders that began, had forgotten something, and knew other founders."""
+    worlds = [World(seed, 2 + seed % 3) for seed in range(120)]
+    for world in worlds:
+        world.run(40)
+    return tuple(
+        sum(getattr(each, name) for each in worlds)
+        for name in ("begun", "forgotten", "differing")
+    )
+
+
+def test_no_founder_begins_that_has_forgotten_what_another_remembers():
+    begun, forgotten, differing = storm()
+    assert begun > 150
+    assert forgotten == differing == 0
+
+
+def test_a_founder_that_takes_silence_for_a_yes_would_be_noticed(monkeypatch):
+    heard = Founding._heard
+
+    async def agree(self):
+        states = await self._round({})
+        states = {each: alone(each, 1) for each in self._others} | states
+        founders = heard(self, states)
+        await self._keep(founders)
+        return founders
+
+    monkeypatch.setattr(Founding, "agree", agree)
+    _, forgotten, _ = storm()
+    assert forgotten > 0
+
+
+def test_a_folder_whose_id_is_known_before_all_are_there_would_be_noticed(monkeypatch):
+    """A machine that is set back to before the founding would have it again."""
+    start = Founder.start
+
+    def keeps_its_id(self):
+        if not self.kept.folder_ids:
+            self.kept = Founders({self.member_id: self.folder_id})
+        start(self)
+
+    monkeypatch.setattr(Founder, "start", keeps_its_id)
+    _, forgotten, _ = storm()
+    assert forgotten > 0
+
+
+def test_a_founder_that_does_not_ask_what_others_know_would_be_noticed(monkeypatch):
+    """Then two may begin with different founders, and with different feature levels."""
+    agree = Founding.agree
+
+    async def without_asking(self):
+        self._round = partial(believes, self, self._round)
+        return await agree(self)
+
+    async def believes(self, ask, silent):
+        states = await ask(silent)
+        heard = self._heard(states)
+        if (
+            not silent
+            and heard == self._founders
+            and UNKNOWN not in heard.folder_ids.values()
+        ):
+            return {
+                each: state if state.begun else knows(heard)
+                for each, state in states.items()
+            }
+        return states
+
+    monkeypatch.setattr(Founding, "agree", without_asking)
+    _, _, differing = storm()
+    assert differing > 0

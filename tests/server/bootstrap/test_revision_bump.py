@@ -1,0 +1,141 @@
+"""No restore lowers the v3 revision or the v2 index, or lets a watch skip changes."""
+
+import json
+
+import attrs
+import pytest
+
+from kvd.errors import ConfigError
+from kvd.server import service
+from kvd.server.bootstrap.forced_log import follow
+from kvd.server.options.values import AutoOrWhole
+from kvd.store.membership.feature_level import REVISION_BUMP
+from kvd.store.membership.machine import ClusterMachine
+from tests.replica.apply.conftest import NOW, SECOND
+from tests.server.bootstrap.test_force import RESTORED, back_up_house, forced, founded
+from tests.server.test_service import CONFIG, GET, PUT, House
+
+
+@pytest.fixture
+def house(monkeypatch):
+    """A running member with one write, whose wall clock gains a second per start."""
+    house = House()
+    house.time_ns = NOW
+    monkeypatch.setattr(service.time, "time_ns", lambda: house.time_ns)
+    house.start(attrs.evolve(CONFIG, snapshot_count=5))
+    house.run()
+    write(house)
+    yield house
+    house.stop()
+
+
+def post(house, method, **message):
+    body = json.dumps(message).encode()
+    head = b"POST /v3/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+    return house.ask(head % (method, len(body)) + body)
+
+
+def document(response):
+    return json.loads(response.partition(b"\r\n\r\n")[2])
+
+
+def write(house):
+    """Write through both APIs; return the v2 index and the v3 revision."""
+    index = document(house.ask(PUT))["node"]["modifiedIndex"]
+    header = document(post(house, b"kv/put", key="YQ=="))["header"]
+    return index, int(header["revision"])
+
+
+def restart(house, config):
+    house.stop()
+    house.time_ns += SECOND
+    house.start(config)
+    house.run()
+
+
+def restore_and_check(house, data_dir, **options):
+    """Write, restore, and check what the clients of the old cluster see."""
+    for _ in range(3):
+        index, revision = write(house)
+    restart(house, attrs.evolve(RESTORED, data_dir=data_dir, **options))
+    watch = GET.replace(b"/a", b"/a?wait=true&waitIndex=%d" % (index + 1))
+    assert b'"errorCode":401' in house.ask(watch)
+    create = {"key": "YQ==", "start_revision": revision + 1}
+    assert b"compact_revision" in post(house, b"watch", create_request=create)
+    assert b'"value":"1"' in house.ask(GET)
+    assert b'"count":"1"' in post(house, b"kv/range", key="YQ==")
+    new_index, new_revision = write(house)
+    assert index < new_index < 2**53
+    assert revision < new_revision < 2**53
+
+
+def test_the_same_backup_can_be_restored_twice(house):
+    back_up_house(house, "/first")
+    back_up_house(house, "/second")
+    restore_and_check(house, "/first")
+    restore_and_check(house, "/second")
+
+
+@pytest.mark.parametrize("clock_step_seconds", [0, -3600])
+def test_a_backup_of_a_restored_cluster_can_be_restored(house, clock_step_seconds):
+    restore_and_check(house, "/data")
+    back_up_house(house)
+    house.time_ns += clock_step_seconds * SECOND
+    restore_and_check(house, "/backup")
+
+
+def copy_directory(disk, source, target):
+    for directory in ("/member", "/member/snap", "/member/wal"):
+        disk.make_folder(target + directory)
+        for name in set(disk.list(source + directory)) - {"snap", "wal"}:
+            path = f"{directory}/{name}"
+            file = disk.create(target + path)
+            file.append(disk.read(source + path, 0, disk.size(source + path)))
+            file.close()
+
+
+def test_a_file_copy_of_a_restored_member_can_be_restored(house):
+    """The copy also says that the last start was forced."""
+    restore_and_check(house, "/data")
+    copy_directory(house.disk, "/data", "/copy")
+    restore_and_check(house, "/copy")
+
+
+def test_a_number_is_added_to_the_revision(house):
+    _, revision = write(house)
+    restart(house, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
+    assert write(house)[1] == revision + 1001
+
+
+def test_a_later_start_replays_the_same_bump(house):
+    restore_and_check(house, "/data")
+    _, revision = write(house)
+    restart(house, CONFIG)
+    assert write(house)[1] == revision + 1
+
+
+def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():
+    machine = founded().reopen()
+    cluster = ClusterMachine()
+    follow(cluster, machine.recovered.entries)
+    assert cluster.feature_level < REVISION_BUMP
+    *entries, bump = forced(machine).entries
+    cluster = ClusterMachine()
+    follow(cluster, entries)
+    assert cluster.feature_level == REVISION_BUMP
+    assert b"revision-bump" in bump.data
+
+
+@pytest.mark.parametrize("time_ns", [60 * SECOND, 2**53 * 1000])
+def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
+    machine = founded().reopen()
+    before = machine.recovered.entries
+    with pytest.raises(ConfigError, match="set the clock, or pass --bump-revision"):
+        forced(machine, time_ns=time_ns)
+    assert machine.reopen().recovered.entries == before
+    forced(machine, time_ns=time_ns, bump_revision=1000)
+
+
+def test_an_invalid_option_value_names_the_alternatives():
+    with pytest.raises(ValueError, match="from 0 to 9, or auto"):
+        AutoOrWhole(0, 9).read("-1")

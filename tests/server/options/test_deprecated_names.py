@@ -1,0 +1,52 @@
+"""Options that were renamed keep working under their old names, with a warning."""
+
+import attrs
+import pytest
+
+from kvd.cli.tap import split_flags
+from kvd.config import DEPRECATED_FIELDS, Config
+from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES
+from tests.server.options.test_load import loaded
+
+
+def variable(name):
+    return name.upper().replace("-", "_")
+
+
+SOURCES = {
+    "flag": lambda name: loaded(flags=split_flags([f"--{name}", "4096"])),
+    "file": lambda name: loaded(f"{name}: 4096"),
+    "environment": lambda name: loaded(environ={f"KVD_{variable(name)}": "4096"}),
+}
+
+
+def test_names_of_release_1_0_are_still_known():
+    assert {"disk-floor-bytes", "segment-ahead-bytes"} <= DEPRECATED_NAMES.keys()
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(("old", "current"), DEPRECATED_NAMES.items())
+def test_deprecated_name_sets_the_option_and_warns(source, old, current):
+    result = SOURCES[source](old)
+    assert result.config == Config(**{BY_NAME[current].field: 4096})
+    (warning,) = result.warnings
+    assert warning.startswith(f"option {old} is deprecated")
+    assert f"use {current} instead" in warning
+    assert SOURCES[source](current).warnings == ()
+
+
+@pytest.mark.parametrize("old", DEPRECATED_NAMES)
+def test_etcd_variable_does_not_set_a_deprecated_kvd_option(old):
+    assert loaded(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
+
+
+@pytest.mark.parametrize(("old", "current"), DEPRECATED_FIELDS.items())
+def test_deprecated_config_field_works_and_warns(old, current):
+    expected = Config(**{current: 4096})
+    with pytest.deprecated_call(match=f"use {current}") as caught:
+        assert Config(**{old: 4096}) == expected
+    assert caught[0].filename == __file__
+    with pytest.deprecated_call():
+        assert attrs.evolve(Config(), **{old: 4096}) == expected
+    with pytest.deprecated_call():
+        assert getattr(expected, old) == 4096

@@ -1,0 +1,28 @@
+"""The option ``feature-gates``, and what it has to do with an older option."""
+
+import pytest
+
+from kvd.config import Config
+from kvd.server.options.values import FeatureGates
+
+
+def test_gates_are_read():
+    gates = FeatureGates().read("LeaseCheckpoint=true, PriorityRequest=false,")
+    assert gates == (("LeaseCheckpoint", True), ("PriorityRequest", False))
+
+
+@pytest.mark.parametrize(
+    "text", ["LeaseCheckpoint", "Leases=true", "LeaseCheckpoint=perhaps"]
+)
+def test_others_are_refused(text):
+    with pytest.raises(ValueError, match=r"expected|unrecognized"):
+        FeatureGates().read(text)
+
+
+def test_a_gate_goes_before_the_older_option():
+    off = (("LeaseCheckpoint", False),)
+    assert not Config().lease_checkpoints
+    assert Config(experimental_enable_lease_checkpoint=True).lease_checkpoints
+    assert not Config(
+        experimental_enable_lease_checkpoint=True, feature_gates=off
+    ).lease_checkpoints

@@ -1,0 +1,195 @@
+"""A proxy's client port before members that a test speaks for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+import pytest
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.python.failure import Failure
+from twisted.web.client import ResponseDone
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import UNKNOWN_LENGTH
+
+from kvd.config import Config
+from kvd.net.http.client_shares import ClientShares
+from kvd.server.proxy.client import UpstreamRequest
+from kvd.server.proxy.endpoints import Endpoints
+from kvd.server.proxy.forwarder import Counts, Forwarder
+from kvd.server.proxy.port import ProxyPort
+from tests.client_port import Client, Said, read_answers
+
+NOW_NS = 1_700_000_000 * 10**9
+ONE, TWO, THREE = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
+
+
+class Taker:
+    """The protocol of a body, as the member's side of it speaks to it."""
+
+    def __init__(self, protocol) -> None:
+        self.piece = protocol.dataReceived
+        self._lost = protocol.connectionLost
+
+    def ended(self) -> None:
+        self._lost(Failure(ResponseDone()))
+
+    def broken(self, why: str) -> None:
+        self._lost(Failure(Exception(why)))
+
+
+class FakeSource:
+    """The body of an answer; the test says its pieces."""
+
+    def __init__(self) -> None:
+        self.taker: Taker | None = None
+        self.said: list[str] = []
+        self.early: list[bytes | None] = []  # before deliverBody returns; None: its end
+
+    def deliver(self, protocol) -> None:
+        self.taker = Taker(protocol)
+        protocol.makeConnection(self)
+        for piece in self.early:
+            if piece is None:
+                self.taker.ended()
+            else:
+                self.taker.piece(piece)
+
+    def pauseProducing(self) -> None:
+        self.said.append("pause")
+
+    def resumeProducing(self) -> None:
+        self.said.append("resume")
+
+    def loseConnection(self) -> None:
+        self.said.append("drop")
+
+
+@attrs.frozen
+class FakeResponse:
+    """The part of ``IResponse`` that the proxy reads."""
+
+    code: int
+    headers: Headers
+    length: object
+    deliverBody: Callable
+    phrase: bytes = b"OK"
+
+
+@attrs.define
+class Asked:
+    """A question on its way to a member."""
+
+    url: str
+    question: UpstreamRequest
+    deferred: Deferred
+    source: FakeSource = attrs.Factory(FakeSource)
+    cancelled: bool = False
+
+    def answer(
+        self,
+        status: int = 200,
+        body: bytes | None = None,
+        fields: tuple = (),
+        length: int | None = None,
+        phrase: bytes = b"OK",
+    ) -> FakeSource:
+        """A head and, if one is given, a whole body."""
+        if body is not None:
+            self.source.early = [body, None]
+        headers = Headers()
+        for name, value in fields:
+            headers.addRawHeader(name, value)
+        known = UNKNOWN_LENGTH if length is None else length
+        self.deferred.callback(
+            FakeResponse(status, headers, known, self.source.deliver, phrase)
+        )
+        return self.source
+
+    def fail(self, error: Exception) -> None:
+        self.deferred.errback(error)
+
+
+class FakeUpstream:
+    """Provides ``Upstream``."""
+
+    def __init__(self) -> None:
+        self.asked: list[Asked] = []
+
+    def send(self, url: str, question: UpstreamRequest) -> Deferred[FakeResponse]:
+        asked = Asked(url, question, Deferred(lambda _: self._cancel(asked)))
+        self.asked.append(asked)
+        return asked.deferred
+
+    def _cancel(self, asked: Asked) -> None:
+        asked.cancelled = True
+
+    def close(self) -> Deferred[None]:
+        return succeed(None)
+
+    @property
+    def last(self) -> Asked:
+        return self.asked[-1]
+
+
+class ProxyHouse:
+    """The port, its endpoints, and the members as they are asked."""
+
+    def __init__(self, *urls: str, **options: object) -> None:
+        config = Config(**{"proxy": "on", "cors": ("*",), **options})
+        self.clock = Clock()
+        self.upstream = FakeUpstream()
+        self.counts = Counts()
+        self.endpoints = Endpoints(
+            clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5.0
+        )
+        self.endpoints.replace(urls)
+        self.site = ProxyPort(
+            config=config,
+            forwarder=Forwarder(
+                endpoints=self.endpoints,
+                upstream=self.upstream,
+                bodies=ClientShares(config.outbox_bytes_max),
+                counts=self.counts,
+                clock=self.clock,
+                read_seconds=0.0,
+            ),
+            metrics=lambda: b"# the page\n",
+            clock=self.clock,
+            wall_time_ns=lambda: NOW_NS,
+        )
+        self.site.start_answering()
+
+    def connect(self) -> Client:
+        return Client(self)
+
+    def send(self, head: str, body: bytes = b"") -> Client:
+        """A request of HTTP/1.1 on a connection of its own."""
+        lines = head if head.endswith("\r\n") else f"{head}\r\n"
+        if body:
+            lines += f"Content-Length: {len(body)}\r\n"
+        first, _, rest = lines.partition("\r\n")
+        data = f"{first} HTTP/1.1\r\nHost: kvd\r\n{rest}\r\n".encode()
+        return self.connect().send(data + body)
+
+    def ask(self, head: str, body: bytes = b"") -> Said:
+        """The answer to a request that the proxy answers at once."""
+        client = self.send(head, body)
+        (answer,) = read_answers(client.said, [head.split(maxsplit=1)[0]])
+        return answer
+
+
+@pytest.fixture
+def make_house():
+    return ProxyHouse
+
+
+@pytest.fixture
+def house() -> ProxyHouse:
+    return ProxyHouse(ONE, TWO, THREE)
+
+
+@pytest.fixture
+def read():
+    return read_answers

@@ -1,0 +1,415 @@
+"""Asking members over HTTP: connections, what is sent again, what breaks off."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from kvd.net.http_client import HEAD_BYTES_MAX, Lost, NotSent
+from kvd.server.proxy.client import IDLE_MAX, IDLE_SECONDS, UpstreamRequest
+from tests.server.proxy.members import Members, Taken
+
+URL = "http://10.0.0.1:2379"
+GET = UpstreamRequest(
+    method=b"GET", target=b"/v2/keys/a?x=1", fields=((b"Host", b"kvd"),)
+)
+PUT = UpstreamRequest(
+    method=b"PUT",
+    target=b"/v2/keys/a",
+    fields=((b"Host", b"kvd"), (b"X-Mine", b"1")),
+    body=b"value=1",
+)
+DELETE = UpstreamRequest(method=b"DELETE", target=b"/v2/keys/a")
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Etcd-Index: 7\r\n\r\nok"
+
+
+def results(deferred):
+    """The results of a Deferred, none while it has not fired."""
+    got = []
+    deferred.addBoth(got.append)
+    return got
+
+
+def problem(got):
+    (failure,) = got
+    return failure.value
+
+
+def body_of(answered):
+    taken = Taken()
+    answered.begin(taken)
+    return taken
+
+
+@pytest.fixture
+def members():
+    return Members()
+
+
+def test_a_request_is_written_as_it_was_given(members):
+    members.send(URL, GET)
+    assert members.last.said() == b"GET /v2/keys/a?x=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
+    members.send(URL, PUT)
+    head, _, body = members.last.said().partition(b"\r\n\r\n")
+    first, *fields = head.split(b"\r\n")
+    assert first == b"PUT /v2/keys/a HTTP/1.1"
+    assert sorted(fields) == [b"Content-Length: 7", b"Host: kvd", b"X-Mine: 1"]
+    assert body == b"value=1"
+
+
+def test_a_request_without_a_host_gets_the_members(members):
+    members.send("http://[::1]:2379", DELETE)
+    assert members.dialled == ["http://[::1]:2379"]
+    assert b"\r\nHost: [::1]:2379\r\n" in members.last.said()
+
+
+def test_the_answer_has_its_status_its_fields_and_its_body(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(OK)
+    (answered,) = got
+    assert (answered.status, answered.phrase) == (200, b"OK")
+    assert answered.headers == b"Content-Length: 2\r\nX-Etcd-Index: 7\r\n"
+    assert answered.length == 2
+    taken = body_of(answered)
+    assert (taken.pieces, taken.end_seen) == ([b"ok"], "ended")
+
+
+def test_chunks_come_as_they_are_sent(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    (answered,) = got
+    assert (answered.headers, answered.length) == (b"", None)
+    taken = body_of(answered)
+    members.last.answer(b"2\r\na\n\r\n")
+    assert taken.pieces == [b"a\n"]
+    members.last.answer(b"2\r\nb\n\r\n0\r\n\r\n")
+    assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
+
+
+def test_a_body_that_ends_with_its_connection_has_ended(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.0 200 OK\r\n\r\na")
+    taken = body_of(got[0])
+    members.last.break_off()
+    assert (taken.pieces, taken.end_seen) == ([b"a"], "ended")
+
+
+@pytest.mark.parametrize(
+    ("method", "head", "fields"),
+    [
+        (b"HEAD", b"200 OK\r\nContent-Length: 84", b"Content-Length: 84\r\n"),
+        (b"HEAD", b"200 OK", b""),
+        (b"DELETE", b"204 No Content", b""),
+        (b"GET", b"304 Not Modified", b""),
+    ],
+)
+def test_an_answer_without_a_body(members, method, head, fields):
+    got = results(members.send(URL, UpstreamRequest(method=method, target=b"/")))
+    members.last.answer(b"HTTP/1.1 %b\r\n\r\n" % head)
+    (answered,) = got
+    assert (answered.headers, answered.length) == (fields, 0)
+    taken = body_of(answered)
+    assert (taken.pieces, taken.end_seen) == ([], "ended")
+
+
+def test_a_length_of_zero_is_told(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+    assert got[0].headers == b"Content-Length: 0\r\n"
+    assert body_of(got[0]).end_seen == "ended"
+
+
+def test_an_interim_answer_is_not_the_answer(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 100 Continue\r\n\r\n")
+    assert got == []
+    members.last.answer(OK)
+    assert got[0].status == 200
+
+
+# -- connections -------------------------------------------------------------------------
+
+
+def test_without_a_connection_nothing_was_sent(members):
+    members.down.add(URL)
+    got = results(members.send(URL, PUT))
+    assert isinstance(problem(got), NotSent)
+    assert "refused" in str(problem(got))
+
+
+def test_a_handshake_that_fails_is_no_connection(members):
+    members.strange.add(URL)
+    assert isinstance(problem(results(members.send(URL, PUT))), NotSent)
+
+
+def test_a_connection_is_used_again(members):
+    for question in (GET, PUT, GET, DELETE):
+        got = results(members.send(URL, question))
+        members.last.answer(OK)
+        body_of(got[0])
+    assert len(members.wires) == 1
+    assert members.prepared == [members.last]
+
+
+def test_what_comes_after_an_answer_is_not_the_next_one(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(OK + OK[:9])
+    assert body_of(got[0]).end_seen == "ended"
+    results(members.send(URL, GET))
+    assert len(members.wires) == 2
+    assert members.wires[0].end == "closed"
+
+
+@pytest.mark.parametrize(
+    ("start", "unit"),
+    [
+        (b"HTTP/1.1 200 OK\r\n", b"X-Filler: %b\r\n" % (b"x" * 8000)),
+        (b"", b"HTTP/1.1 100 %b\r\n\r\n" % (b"x" * 8000)),
+    ],
+    ids=["headers", "interim responses"],
+)
+def test_endless_response_headers_close_the_connection(members, start, unit):
+    got = results(members.send(URL, GET))
+    members.last.answer(start)
+    for _ in range(HEAD_BYTES_MAX // len(unit)):
+        members.last.answer(unit)
+    assert got == []
+    members.last.answer(unit)
+    assert isinstance(problem(got), Lost)
+    assert "the response headers are larger than" in str(problem(got))
+    assert members.last.end == "closed"
+
+
+def test_a_large_body_does_not_count_as_headers(members):
+    got = results(members.send(URL, GET))
+    size = 2 * HEAD_BYTES_MAX
+    members.last.answer(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
+    taken = body_of(got[0])
+    for _ in range(4):
+        members.last.answer(bytes(size // 4))
+    assert taken.end_seen == "ended"
+
+
+def used_once(members, question):
+    got = results(members.send(URL, question))
+    members.last.answer(OK)
+    body_of(got[0])
+    wire = members.last
+    wire.said()
+    return wire
+
+
+def test_a_read_on_a_used_connection_that_was_closed_meanwhile_is_sent_again(members):
+    wire = used_once(members, GET)
+    got = results(members.send(URL, GET))
+    wire.break_off()
+    assert got == []
+    assert len(members.wires) == 2
+    assert members.last.said().startswith(b"GET ")
+    members.last.answer(OK)
+    assert got[0].status == 200
+
+
+@pytest.mark.parametrize("question", [PUT, DELETE])
+def test_a_write_on_a_used_connection_that_was_closed_meanwhile_is_not(
+    members, question
+):
+    wire = used_once(members, question)
+    got = results(members.send(URL, question))
+    assert wire.said()
+    wire.break_off()
+    assert isinstance(problem(got), Lost)
+    assert len(members.wires) == 1
+
+
+def test_a_connection_that_was_closed_before_is_not_used(members):
+    wire = used_once(members, PUT)
+    wire.break_off()
+    got = results(members.send(URL, PUT))
+    assert len(members.wires) == 2
+    members.last.answer(OK)
+    assert got[0].status == 200
+
+
+def test_unused_connections_are_bounded_in_number_and_time(members):
+    asked = [results(members.send(URL, GET)) for _ in range(IDLE_MAX + 5)]
+    wires = list(members.wires)
+    assert len(wires) == IDLE_MAX + 5
+    for wire, got in zip(wires, asked, strict=True):
+        wire.answer(OK)
+        body_of(got[0])
+    ends = [wire.end for wire in wires]
+    assert ends == ["closed"] * 5 + ["open"] * IDLE_MAX
+    members.clock.advance(IDLE_SECONDS)
+    assert {wire.end for wire in wires} == {"closed"}
+
+
+def test_close_closes_what_is_not_in_use(members):
+    got = results(members.send(URL, GET))
+    wire = members.last
+    members.send(URL, PUT)
+    wire.answer(OK)
+    body_of(got[0])
+    closed = results(members.client.close())
+    assert closed == []
+    members.clock.advance(0)
+    assert closed == [None]
+    assert wire.end == "closed"
+    assert members.last.end == "open"
+    assert not members.clock.getDelayedCalls()
+
+
+# -- what breaks off ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("began", [b"", b"HTTP/1.1 200 OK\r\n"])
+def test_an_answer_that_does_not_come_is_lost(members, began):
+    got = results(members.send(URL, GET))
+    if began:
+        members.last.answer(began)
+    members.last.break_off()
+    assert isinstance(problem(got), Lost)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"nonsense\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nA: " + b"a" * 20_000,
+    ],
+)
+def test_what_is_no_answer_is_lost(members, data):
+    got = results(members.send(URL, GET))
+    members.last.answer(data)
+    members.clock.advance(0)
+    assert isinstance(problem(got), Lost)
+    assert members.last.end != "open"
+
+
+@pytest.mark.parametrize("line", [b"A: b", b" b", b"\r\nHTTP/1.1 100 Continue"])
+def test_a_head_that_does_not_end_is_lost(members, line):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 100 Continue\r\nA: b\r\n")
+    while members.last.end == "open":
+        assert not got
+        members.last.answer((line + b"\r\n") * 10_000)
+    members.clock.advance(0)
+    assert isinstance(problem(got), Lost)
+
+
+@pytest.mark.parametrize(
+    "head", [b"Content-Length: 5\r\n\r\na", b"Transfer-Encoding: chunked\r\n\r\n5\r\na"]
+)
+def test_a_body_that_breaks_off_is_told(members, head, log_lines):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 200 OK\r\n" + head)
+    taken = body_of(got[0])
+    members.last.break_off()
+    assert taken.pieces == [b"a"]
+    assert taken.end_seen == "broken"
+    assert log_lines[-1].startswith(
+        "info a member's response was interrupted: Connection was closed"
+    )
+
+
+def test_cancelling_closes_the_connection_and_is_no_failure_of_the_member(members):
+    for question in (GET, PUT):
+        asked = members.send(URL, question)
+        got = results(asked)
+        asked.cancel()
+        assert isinstance(problem(got), CancelledError)
+        assert members.last.end == "aborted"
+
+
+def test_cancelling_an_attempt_to_connect_is_no_failure_of_the_member(members):
+    members.silent.add(URL)
+    asked = members.send(URL, GET)
+    got = results(asked)
+    asked.cancel()
+    assert isinstance(problem(got), CancelledError)
+
+
+def test_a_dropped_body_delivers_no_more(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    taken = Taken()
+    source = got[0].begin(taken)
+    source.stop()
+    source.stop()
+    assert members.last.end == "closed"
+    assert (taken.pieces, taken.end_seen) == ([], "open")
+
+
+def test_a_paused_body_is_not_read(members):
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    taken = Taken()
+    source = got[0].begin(taken)
+    assert members.last.reading
+    taken.blocked = True
+    members.last.answer(b"1\r\na\r\n")
+    assert not members.last.reading
+    source.resume()
+    assert members.last.reading
+
+
+# -- the time-out for reading ------------------------------------------------------------
+
+
+def test_without_a_time_out_an_answer_may_take_for_ever(members):
+    got = results(members.send(URL, GET))
+    assert not members.clock.getDelayedCalls()
+    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    body_of(got[0])
+    assert not members.clock.getDelayedCalls()
+
+
+def test_an_answer_that_does_not_begin_in_time_is_lost():
+    members = Members(read_seconds=2.0)
+    for question in (GET, PUT):
+        got = results(members.send(URL, question))
+        members.clock.advance(2.9)
+        assert got == []
+        members.clock.advance(0.1)
+        assert isinstance(problem(got), Lost)
+        assert "no response within 3 s" in str(problem(got))
+        assert members.last.end == "aborted"
+
+
+def test_a_silent_body_breaks_off_but_not_while_it_is_paused(log_lines):
+    members = Members(read_seconds=2.0)
+    got = results(members.send(URL, GET))
+    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    taken = Taken()
+    source = got[0].begin(taken)
+    for _ in range(3):
+        members.clock.advance(1.9)
+        members.last.answer(b"1\r\na\r\n")
+    taken.blocked = True
+    members.last.answer(b"1\r\na\r\n")
+    members.clock.advance(100)
+    assert taken.end_seen == "open"
+    source.resume()
+    members.clock.advance(1.9)
+    assert taken.end_seen == "open"
+    members.clock.advance(0.1)
+    assert taken.end_seen == "broken"
+    assert log_lines[-1] == (
+        "info a member's response was interrupted: no data received for 2 s "
+        "(proxy-read-timeout)"
+    )
+    assert members.last.end == "closed"
+    members.clock.advance(0)
+    assert not members.clock.getDelayedCalls()
+
+
+def test_a_body_that_has_ended_is_not_waited_for():
+    members = Members(read_seconds=2.0)
+    got = results(members.send(URL, GET))
+    members.last.answer(OK)
+    body_of(got[0])
+    assert [call.func.__name__ for call in members.clock.getDelayedCalls()] == [
+        "_removeConnection"
+    ]

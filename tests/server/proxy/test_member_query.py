@@ -1,0 +1,175 @@
+"""Asking peers, kvd's or etcd's, where all members are."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.errors import PeerError
+from kvd.net.http_client import Lost, NotSent
+from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
+from kvd.server.proxy.member_query import ASK_SECONDS, MemberQuery
+from kvd.store.membership.members import MemberRecord
+from tests.replica.transport.network import World
+from tests.server.proxy.conftest import FakeUpstream
+
+RECORDS = (
+    MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",)),
+    MemberRecord(2, "", ("http://m2:2380",), ()),
+    MemberRecord(3, "three", ("http://m3:2380",), ("http://m3:2379", "http://x:2379")),
+)
+URLS = ("http://m1:2380", "http://m2:2380")
+ETCDS = (
+    b'[{"id":1,"peerURLs":["http://e1:2380"],"name":"e","clientURLs":'
+    b'["http://e1:2379"]}]'
+)
+LISTED = MemberUrls(("http://e1:2380",), ("http://e1:2379",))
+
+
+class House:
+    """Peers that speak AMP, behind them ones that speak HTTP, and one who asks."""
+
+    def __init__(self, records=RECORDS):
+        self.world = World().start()
+        for member in self.world.members:
+            member.records = records
+        self.upstream = FakeUpstream()
+        self.asking = MemberQuery(
+            connect=self.world.network.endpoint,
+            clock=self.world.clock,
+            upstream=self.upstream,
+        )
+
+    def ask(self, urls=URLS):
+        self.result = None
+        self.question = Deferred.fromCoroutine(self.asking.ask(urls))
+
+        def ended(result):
+            self.result = getattr(result, "value", result)
+
+        self.question.addBoth(ended)
+        self.world.run(0.01)
+        return self
+
+    @property
+    def problem(self):
+        assert type(self.result) is PeerError
+        return str(self.result)
+
+
+def test_a_kvd_is_asked_by_amp():
+    house = House().ask()
+    assert house.result == MemberUrls(
+        ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
+        ("http://m1:2379", "http://m3:2379", "http://x:2379"),
+    )
+    assert not house.upstream.asked
+
+
+def test_a_member_that_stays_a_learner_is_sent_no_requests():
+    one, _, three = RECORDS
+    learner = attrs.evolve(three, learner=True, stays_learner=True)
+    house = House((one, learner)).ask()
+    assert house.result == MemberUrls(one.peer_urls + three.peer_urls, one.client_urls)
+
+
+def test_an_etcd_is_asked_by_http():
+    house = House(()).ask()
+    asked = house.upstream.last
+    assert asked.url == "http://m1:2380"
+    assert (asked.question.method, asked.question.target) == (b"GET", b"/members")
+    asked.answer(200, ETCDS)
+    assert house.result == LISTED
+
+
+def test_what_worked_is_tried_first_the_next_time():
+    house = House(()).ask()
+    house.upstream.last.answer(200, ETCDS)
+    connections = len(house.world.network.connections)
+    house.ask()
+    house.upstream.last.answer(200, ETCDS)
+    assert house.result == LISTED
+    assert len(house.world.network.connections) == connections
+
+
+def test_an_etcd_that_became_a_kvd_is_found_again():
+    house = House(()).ask()
+    house.upstream.last.answer(200, ETCDS)
+    for member in house.world.members:
+        member.records = RECORDS
+    house.ask()
+    for _ in URLS:
+        house.upstream.last.fail(Lost("garbage"))
+    house.world.run(0.01)
+    assert house.result.client_urls[0] == "http://m1:2379"
+
+
+def test_without_an_answer_each_members_error_is_given():
+    house = House(()).ask()
+    house.upstream.last.fail(NotSent("refused"))
+    house.upstream.last.answer(404, b"404 page not found\n")
+    assert (
+        "http://m1:2380: the peer returned an empty member list; it may still be "
+        "starting"
+    ) in house.problem
+    assert "http://m1:2380/members: refused" in house.problem
+    assert "http://m2:2380/members: unexpected HTTP status 404" in house.problem
+    house.ask(())
+    assert "no peer URL is known" in house.problem
+
+
+@pytest.mark.parametrize(
+    ("body", "said"),
+    [
+        (b"nonsense", "cannot parse"),
+        (b"{}", "cannot parse"),
+        (b"[]", "empty member list"),
+        (b" " * (BYTES_MAX + 1), "too large"),
+    ],
+)
+def test_what_is_no_list_of_members_is_none(body, said):
+    house = House(()).ask(URLS[:1])
+    house.upstream.last.answer(200, body)
+    assert said in house.problem
+
+
+def test_an_endless_list_is_cut():
+    house = House(()).ask(URLS[:1])
+    source = house.upstream.last.answer()
+    for _ in range(BYTES_MAX // 65536):
+        source.taker.piece(b" " * 65536)
+        assert source.said == []
+    source.taker.piece(b" ")
+    assert source.said == ["drop"]
+    assert "too large" in house.problem
+    source.taker.ended()
+
+
+def test_a_list_that_breaks_off_is_none():
+    house = House(()).ask(URLS[:1])
+    source = house.upstream.last.answer()
+    source.taker.piece(b"[")
+    source.taker.broken("reset")
+    assert "/members: reset" in house.problem
+
+
+def test_each_has_its_time():
+    house = House(()).ask()
+    house.upstream.last.answer().taker.piece(b"[")
+    house.world.run(ASK_SECONDS - 0.1)
+    assert len(house.upstream.asked) == 1
+    house.world.run(0.2)
+    assert house.upstream.asked[0].source.said == ["drop"]
+    assert house.upstream.last.url == URLS[1]
+    house.world.run(ASK_SECONDS)
+    assert house.upstream.last.cancelled
+    assert "no response within 3 seconds" in house.problem
+
+
+def test_cancelling_gives_up_at_once():
+    house = House(()).ask()
+    house.question.cancel()
+    assert isinstance(house.result, CancelledError)
+    assert house.upstream.last.cancelled
+    assert len(house.upstream.asked) == 1

@@ -1,0 +1,140 @@
+"""
+The cluster's feature level: it rises with the last member, and stops older releases.
+"""
+
+import pytest
+
+from kvd.errors import UpgradeRequired
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.codec import (
+    encode_level,
+    encode_publish,
+    encode_record,
+    level_from_json,
+)
+from kvd.store.membership.facts import ClusterFacts, decode_facts, encode_facts
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.membership.members import MemberRecord
+from kvd.store.state_machine import at_once
+
+
+def add(cluster, member_id, kind=ChangeKind.ADD_VOTER):
+    record = MemberRecord(member_id, "", (f"http://h{member_id}:2380",), ())
+    cluster.change(ConfigChange(kind, member_id, encode_record(record)))
+
+
+def publish(cluster, member_id, level):
+    body = encode_publish(member_id, "", ("http://c",), feature_level=level)
+    return cluster.apply(index=1, time_ns=0, body=body)
+
+
+def raised(cluster, level):
+    return cluster.apply(index=1, time_ns=0, body=encode_level(level))
+
+
+def cluster_of(*levels, known=9):
+    cluster = ClusterMachine(feature_level_max=known)
+    for member_id, level in enumerate(levels, 1):
+        add(cluster, member_id)
+        if level:
+            publish(cluster, member_id, level)
+    cluster.take_writes()
+    return cluster
+
+
+def content(cluster):
+    return b"".join(cluster.snapshot().chunks)
+
+
+def restored(data, known=9):
+    cluster = ClusterMachine(feature_level_max=known)
+    at_once(cluster.restoring(version=1, chunks=[data]))()
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("levels", "due"),
+    [((), 1), ((0,), 1), ((3, 2, 4), 2), ((3, 0, 4), 1), ((1, 1), 1), ((5,), 5)],
+)
+def test_the_lowest_of_all_members_is_due(levels, due):
+    assert cluster_of(*levels).feature_level_due == due
+
+
+def test_it_rises_as_far_as_all_can_and_never_falls():
+    cluster = cluster_of(3, 2, 3)
+    assert raised(cluster, 3) == 1
+    assert raised(cluster, 2) == cluster.feature_level == 2
+    assert raised(cluster, 1) == raised(cluster, 3) == 2
+    assert publish(cluster, 1, 1).feature_level == 1
+    assert (cluster.feature_level, cluster.feature_level_due) == (2, 2)
+    publish(cluster, 1, 3)
+    publish(cluster, 2, 4)
+    assert raised(cluster, 3) == 3
+
+
+def test_a_learner_counts_and_so_does_one_that_has_not_started():
+    cluster = cluster_of(2, 2)
+    add(cluster, 3, ChangeKind.ADD_LEARNER)
+    assert raised(cluster, 2) == 1
+    publish(cluster, 3, 2)
+    assert raised(cluster, 2) == 2
+
+
+def test_a_removed_member_holds_nothing_up():
+    cluster = cluster_of(2, 1)
+    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
+    assert raised(cluster, 2) == 2
+
+
+def test_a_raise_costs_no_index():
+    cluster = cluster_of(2)
+    raised(cluster, 2)
+    assert cluster.take_writes() == []
+
+
+def test_a_member_that_cannot_apply_a_level_stops_before_it():
+    old = cluster_of(2, 2, known=1)
+    before = content(old)
+    with pytest.raises(UpgradeRequired, match=r"at feature level 2, .* install"):
+        raised(old, 2)
+    assert content(old) == before
+
+
+def test_an_old_member_refuses_a_raise_as_all_others_do():
+    assert raised(cluster_of(2, 1, known=1), 2) == 1
+
+
+def test_a_snapshot_has_the_levels_and_is_refused_by_older_releases():
+    cluster = cluster_of(3, 2)
+    raised(cluster, 2)
+    again = restored(content(cluster), known=2)
+    assert again.feature_level == 2
+    assert again.members() == cluster.members()
+    assert content(again) == content(cluster)
+    with pytest.raises(UpgradeRequired):
+        restored(content(cluster), known=1)
+
+
+def test_its_level_is_found_in_a_snapshot_that_cannot_be_read_otherwise():
+    data = b'{"members":["?"],"removed":[],"version":"","level":7}'
+    with pytest.raises(UpgradeRequired, match="level 7"):
+        restored(data, known=6)
+
+
+def test_below_level_2_nothing_shows_that_there_are_levels():
+    """Logs, snapshots and checksums are those of before."""
+    cluster = cluster_of(1, 0)
+    assert b"level" not in content(cluster)
+    assert b"level" not in encode_publish(1, "", ())
+    assert restored(content(cluster)).feature_level == 1
+
+
+@pytest.mark.parametrize("shown", [None, True, "2", 0, -1, 2.0, [2]])
+def test_what_is_no_level_is_the_first(shown):
+    assert level_from_json(shown) == 1
+
+
+def test_a_clusters_facts_include_its_level():
+    for level in (1, 4):
+        facts = ClusterFacts(1, "3.4.0", (), 7, level)
+        assert decode_facts(encode_facts(facts)) == facts

@@ -1,0 +1,88 @@
+"""Known data folders of the other members, and the founders that may begin by them."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.codec import encode_publish
+from kvd.store.membership.facts import ClusterFacts, decode_facts, encode_facts
+from kvd.store.membership.folders import UNKNOWN, FolderIds, Founders
+from kvd.store.membership.members import MemberRecord
+from kvd.store.state_machine import at_once
+from tests.store.membership.test_cluster import cluster, record, tell
+
+__all__ = ["cluster"]  # a fixture
+
+FOUNDERS = {1: 0xF1, 2: 0xF2}
+
+
+def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
+    return FolderIds(
+        founders=Founders(founders),
+        begun=begun,
+        own_id=own_id,
+        cluster=machine,
+    )
+
+
+def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(cluster):
+    known = folders(cluster)
+    assert [known.of(each) for each in (1, 2, 3, 9)] == [0xF1, 0xF2, UNKNOWN, UNKNOWN]
+    assert known.published(1) == UNKNOWN
+    tell(cluster, encode_publish(3, "three", ("http://c3:2379",), 0xF3))
+    assert known.of(3) == known.published(3) == 0xF3
+
+
+def test_what_is_older_than_this_member_says_nothing_of_folders(cluster):
+    """By force-new-cluster a member gets another folder, and its log has the old one."""
+    tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    assert folders(cluster, founders={}, own_id=9).of(2) == UNKNOWN
+    assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
+
+
+def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster):
+    """If it leads, it must not count the answers of one that came back without its data."""
+    tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
+    assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
+
+
+@pytest.mark.parametrize(
+    ("founders", "begun", "member_id", "folder_id", "may"),
+    [
+        (FOUNDERS, True, 1, 0xF1, True),
+        (FOUNDERS, True, 1, 0xF9, False),  # it lost its disk
+        (FOUNDERS, True, 1, 0, False),
+        (FOUNDERS, True, 3, 0, False),  # it joined
+        ({}, True, 1, 0xF1, False),  # founded by an older release: who knows
+        ({}, False, 1, 0xF1, True),  # we have not begun either
+    ],
+)
+def test_founders_that_may_begin(cluster, founders, begun, member_id, folder_id, may):
+    known = folders(cluster, founders=founders, begun=begun)
+    assert known.may_begin(member_id, folder_id) is may
+
+
+def test_a_member_that_has_published_itself_has_begun(cluster):
+    known = folders(cluster)
+    tell(cluster, encode_publish(1, "one", ("http://c1:2379",), 0xF1))
+    assert not known.may_begin(1, 0xF1)
+
+
+def test_a_snapshot_has_the_folders_and_strangers_are_not_told(cluster):
+    tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    section = cluster.snapshot()
+    other = type(cluster)()
+    at_once(other.restoring(version=section.version, chunks=section.chunks))()
+    assert other.member(2).folder_id == 0xF2
+    told = encode_facts(ClusterFacts(1, "3.4.0", cluster.members()))
+    assert b"folder" not in told
+    assert decode_facts(told).members[1] == attrs.evolve(cluster.member(2), folder_id=0)
+
+
+def test_a_record_of_an_older_release_has_no_folder(cluster):
+    assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
+    tell(cluster, encode_publish(1, "one", ("http://c1:2379",)))
+    assert cluster.member(1).folder_id == UNKNOWN

@@ -1,0 +1,164 @@
+"""A v3 machine to talk to in a line, and a slow and obvious store to compare it with."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import pytest
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.watchers import MATCHES_MAX
+from kvd.store.state_machine import Applying, at_once
+
+
+def finished(steps):
+    """Take all steps of a generator; returns its result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            return done.value
+
+
+class Subject:
+    """
+    A V3 machine whose requests are methods; ``bodies`` is what was applied.
+
+    ``matches_max`` is that of each new machine.
+    """
+
+    matches_max = MATCHES_MAX
+
+    def __init__(self, matches_max=None):
+        self.v3 = V3(matches_max=matches_max or self.matches_max)
+        self.bodies = []
+
+    def apply(self, body):
+        self.bodies.append(body)
+        index = len(self.bodies)
+        value = self.v3.apply(index=index, time_ns=0, body=body)
+        if isinstance(value, Applying):
+            value = finished(value.steps)
+        assert isinstance(value, Done | Refusal)
+        return value
+
+    def ask(self, **request):
+        return self.apply(pb.Request(**request).SerializeToString())
+
+    def put(self, key, value=b"", **more):
+        return self.ask(put=pb.PutRequest(key=key, value=value, **more))
+
+    def delete(self, key, range_end=b"", **more):
+        deletion = pb.DeleteRangeRequest(key=key, range_end=range_end, **more)
+        return self.ask(delete_range=deletion)
+
+    def txn(self, compare=(), success=(), failure=()):
+        txn = pb.TxnRequest(compare=compare, success=success, failure=failure)
+        return self.ask(txn=txn)
+
+    def compact(self, revision):
+        return self.ask(compaction=pb.CompactionRequest(revision=revision))
+
+    def grant(self, lease, ttl=60):
+        return self.ask(lease_grant=pb.LeaseGrantRequest(ID=lease, TTL=ttl))
+
+    def revoke(self, lease):
+        return self.ask(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
+
+    def range(self, key, range_end=b"", **more):
+        """Records, count and more, by the long way; the short one must agree."""
+        request = pb.RangeRequest(key=key, range_end=range_end, **more)
+        found = finished(self.v3.find(request))
+        at_once = self.v3.find_now(request)
+        assert at_once is None or at_once == found
+        return [pb.KeyValue.FromString(each) for each in found.records], found
+
+    def tidy(self):
+        """Free all garbage; clients of watchers have had the time that they get."""
+        for _ in range(2):
+            self.v3.release_untaken()
+        while self.v3.has_garbage:
+            self.v3.forget(7)
+
+    def restored(self):
+        """Another machine with the snapshot of this one."""
+        other = Subject()
+        section = self.v3.snapshot()
+        chunks = list(section.chunks)
+        assert all(len(each) <= 64 << 10 for each in chunks)
+        at_once(other.v3.restoring(version=section.version, chunks=chunks))()
+        other.bodies = list(self.bodies)
+        return other
+
+
+@pytest.fixture
+def subject():
+    return Subject()
+
+
+@dataclass(frozen=True)
+class Key:
+    """A key at one revision."""
+
+    value: bytes
+    created: int
+    modified: int
+    version: int
+    lease: int = 0
+
+    def message(self, key):
+        return pb.KeyValue(
+            key=key,
+            value=self.value,
+            create_revision=self.created,
+            mod_revision=self.modified,
+            version=self.version,
+            lease=self.lease,
+        )
+
+
+class Model:
+    """A store that keeps a copy of all keys for each revision."""
+
+    def __init__(self):
+        self.states = {1: {}}
+        self.events = {}
+        self.revision = 1
+        self.compacted = 0
+
+    def change(self, changes):
+        """Apply puts (value and lease) and deletions (None) of one revision."""
+        now = dict(self.states[self.revision])
+        events = []
+        revision = self.revision + 1
+        for key, change in changes:
+            before = now.get(key)
+            if change is None:
+                if before is not None:
+                    del now[key]
+                    events.append((key, None))
+                continue
+            value, lease = change
+            if before is None:
+                now[key] = Key(value, revision, revision, 1, lease)
+            else:
+                version = before.version + 1
+                now[key] = replace(
+                    before, value=value, modified=revision, version=version, lease=lease
+                )
+            events.append((key, now[key]))
+        if events:
+            self.revision = revision
+            self.states[revision] = now
+            self.events[revision] = events
+
+    def select(self, revision, least, end):
+        state = self.states[revision]
+        return {
+            key: state[key]
+            for key in sorted(state)
+            if least <= key and (end is None or key < end)
+        }

@@ -1,0 +1,565 @@
+"""Users and roles of the v3 API, and what they allow."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.base.sorted_map import SortedMap
+from kvd.errors import StorageError
+from kvd.store.membership.feature_level import IMPORTS, V3_USERS
+from kvd.store.mvcc import accounts, permissions, refusals
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import Principal, member_request
+from kvd.store.mvcc.intervals import contains
+from kvd.store.mvcc.permissions import Ranges
+from kvd.store.mvcc.refusals import Refused
+from kvd.store.state_machine import Applying, at_once
+
+from .conftest import Subject, finished
+
+READ, WRITE, READWRITE = 0, 1, 2
+HASH = "$2a$10$hash"
+
+
+class Guarded(Subject):
+    """A machine whose requests come from a user, once there is one."""
+
+    def __init__(self):
+        super().__init__()
+        self.by = None
+
+    def apply(self, body):
+        return super().apply(body + (self.by.entry_field() if self.by else b""))
+
+    def become(self, user):
+        self.by = Principal(user, self.v3.accounts.revision) if user else None
+
+    def add_user(self, name, *roles, password_hash=HASH):
+        user = pb.AuthUserAddRequest(name=name, hashedPassword=password_hash)
+        assert self.ask(user_add=user).revision
+        for role in roles:
+            self.grant_role(name, role)
+
+    def grant_role(self, user, role):
+        request = pb.AuthUserGrantRoleRequest(user=user, role=role)
+        return self.ask(user_grant_role=request)
+
+    def add_role(self, name, *granted):
+        assert self.ask(role_add=pb.AuthRoleAddRequest(name=name)).revision
+        for key, end, kind in granted:
+            assert self.grant_permission(name, key, end, kind).revision
+
+    def grant_permission(self, role, key, end=b"", kind=READWRITE):
+        permission = pb.Permission(key=key, range_end=end, permType=kind)
+        request = pb.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+        return self.ask(role_grant_permission=request)
+
+    def enable(self):
+        """Turn authentication on; requests are root's from then on."""
+        self.add_user("root", "root")
+        assert self.ask(auth_enable=pb.AuthEnableRequest()).revision
+        self.become("root")
+
+
+@pytest.fixture
+def subject():
+    return Guarded()
+
+
+@pytest.fixture
+def guarded(subject):
+    """Ann writes below /w/, reads below /r/, and bob may do nothing."""
+    subject.add_role("web", (b"/w/", b"/w0", READWRITE), (b"/r/", b"/r0", READ))
+    subject.add_user("ann", "web")
+    subject.add_user("bob")
+    subject.enable()
+    return subject
+
+
+# -- keys together ----------------------------------------------------------------------------
+
+keys = st.text("abc", max_size=3).map(str.encode)
+ends = st.one_of(st.none(), keys)
+
+
+def reach(given_, key):
+    """The end of the keys from one on that are in some interval; None: there is none."""
+    for _ in given_:
+        stops = [stop for start, stop in given_ if contains((start, stop), key)]
+        if None in stops:
+            return None
+        key = max([key, *stops])
+    return key
+
+
+@given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
+def test_several_intervals_count_as_one_set_of_keys(given_, least, end):
+    end_of_all = reach(given_, least)
+    assert Ranges(given_).contain((least, end)) == (
+        end_of_all is None
+        or (end is not None and least < end_of_all and end <= end_of_all)
+    )
+
+
+def key_set(members):
+    result = SortedMap()
+    for key in members:
+        result.put(key, None)
+    return result
+
+
+@given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
+def test_they_contain_a_set_of_keys_or_not(given_, asked):
+    found = Ranges(given_).contain_all(key_set(asked))
+    assert found == all(any(contains(each, key) for each in given_) for key in asked)
+
+
+@given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
+def test_they_cut_an_interval_into_the_parts_that_they_have(given_, least, end, asked):
+    parts = list(Ranges(given_).parts_of((least, end)))
+    assert parts == sorted(parts, key=lambda part: part[0])
+    assert all(stop is None or start < stop for start, stop in parts)
+    for key in asked:
+        is_in = contains((least, end), key) and any(
+            contains(each, key) for each in given_
+        )
+        assert sum(contains(part, key) for part in parts) == is_in
+
+
+def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
+    """Each put that attaches a key looks at all that are attached."""
+    attached = key_set(b"%06d" % number for number in range(50_000))
+    looks = []
+    bisect = permissions.bisect_right
+
+    def count(*arguments):
+        looks.append(1)
+        return bisect(*arguments)
+
+    monkeypatch.setattr(permissions, "bisect_right", count)
+    assert Ranges([(b"0", b"025"), (b"025", b"1")]).contain_all(attached)
+    assert not Ranges([(b"0", b"025"), (b"026", b"1")]).contain_all(attached)
+    assert len(looks) < 10
+
+
+# -- users and roles: a row of 9.2 each -------------------------------------------------------
+
+
+def test_authentication_needs_root_with_the_role_root(subject):
+    enable = {"auth_enable": pb.AuthEnableRequest()}
+    assert subject.ask(**enable) is refusals.ROOT_USER_NOT_EXIST
+    subject.add_user("root")
+    assert subject.ask(**enable) is refusals.ROOT_ROLE_NOT_EXIST
+    subject.grant_role("root", "root")
+    revision = subject.v3.accounts.revision
+    assert subject.ask(**enable).revision
+    subject.become("root")
+    assert subject.ask(**enable).revision, "it is on already"
+    assert subject.v3.accounts.revision == revision
+
+
+def test_turning_it_off_ends_all_proofs(guarded):
+    before = guarded.by
+    disable = {"auth_disable": pb.AuthDisableRequest()}
+    assert guarded.ask(**disable).revision
+    revision = guarded.v3.accounts.revision
+    assert guarded.ask(**disable).revision, "it is off already"
+    assert guarded.v3.accounts.revision == revision == before.revision + 1
+    assert guarded.ask(auth_enable=pb.AuthEnableRequest()).revision
+    assert guarded.put(b"a") is refusals.AUTH_OLD_REVISION
+    guarded.become("root")
+    assert guarded.put(b"a").revision
+
+
+def test_users_are_added_changed_and_deleted(guarded):
+    users = guarded.v3.accounts.users
+    add, delete = pb.AuthUserAddRequest, pb.AuthUserDeleteRequest
+    change = pb.AuthUserChangePasswordRequest
+    assert guarded.ask(user_add=add()) is refusals.USER_EMPTY
+    assert guarded.ask(user_add=add(name="ann")) is refusals.USER_ALREADY_EXIST
+    assert guarded.ask(user_delete=delete(name="x")) is refusals.USER_NOT_FOUND
+    assert guarded.ask(user_delete=delete(name="root")) is refusals.INVALID_AUTH_MGMT
+    assert guarded.ask(user_change_password=change(name="x")) is refusals.USER_NOT_FOUND
+    request = change(name="ann", hashedPassword="new")
+    assert guarded.ask(user_change_password=request).revision
+    assert users["ann"].password_hash == "new"
+    assert users["ann"].roles == ("web",)
+    assert "new" not in repr(users["ann"])
+    assert guarded.ask(user_delete=delete(name="ann")).revision
+    assert "ann" not in users
+
+
+def test_a_user_without_a_password_never_gets_one(guarded):
+    guarded.add_user("nop", password_hash="")
+    request = pb.AuthUserChangePasswordRequest(name="nop", hashedPassword="new")
+    assert guarded.ask(user_change_password=request).revision
+    assert not guarded.v3.accounts.users["nop"].password_hash
+
+
+def test_roles_are_granted_and_revoked(guarded):
+    accounts_ = guarded.v3.accounts
+    revoke = pb.AuthUserRevokeRoleRequest
+    assert guarded.grant_role("x", "web") is refusals.USER_NOT_FOUND
+    assert guarded.grant_role("ann", "x") is refusals.ROLE_NOT_FOUND
+    revision = accounts_.revision
+    assert guarded.grant_role("ann", "web").revision
+    assert accounts_.revision == revision, "she has it already"
+    assert guarded.grant_role("ann", "root").revision
+    assert accounts_.users["ann"].roles == ("root", "web")
+    for name, role, refusal in (
+        ("root", "root", refusals.INVALID_AUTH_MGMT),
+        ("x", "web", refusals.USER_NOT_FOUND),
+        ("bob", "web", refusals.ROLE_NOT_GRANTED),
+    ):
+        assert guarded.ask(user_revoke_role=revoke(name=name, role=role)) is refusal
+    assert guarded.ask(user_revoke_role=revoke(name="ann", role="root")).revision
+    assert accounts_.users["ann"].roles == ("web",)
+
+
+def test_a_role_goes_from_its_users(guarded, monkeypatch):
+    monkeypatch.setattr(accounts, "_STEP_ITEMS", 1)
+    delete = pb.AuthRoleDeleteRequest
+    assert guarded.ask(role_delete=delete(role="x")) is refusals.ROLE_NOT_FOUND
+    assert guarded.ask(role_delete=delete(role="root")) is refusals.INVALID_AUTH_MGMT
+    steps = guarded.v3.accounts.delete_role(delete(role="web"))
+    next(steps)
+    assert guarded.v3.accounts.users["ann"].roles == ("web",), "all at once"
+    finished(steps)
+    assert guarded.v3.accounts.users["ann"].roles == ()
+    assert "web" not in guarded.v3.accounts.roles
+
+
+def test_a_role_of_many_users_is_deleted_in_steps(guarded):
+    for number in range(300):
+        guarded.add_user(f"u{number}")
+    body = pb.Request(role_delete=pb.AuthRoleDeleteRequest(role="web"))
+    data = body.SerializeToString() + guarded.by.entry_field()
+    value = guarded.v3.apply(index=9, time_ns=0, body=data)
+    assert isinstance(value, Applying)
+    assert finished(value.steps).revision
+
+
+def test_permissions_are_granted_and_revoked(guarded):
+    grant, roles = guarded.grant_permission, guarded.v3.accounts.roles
+    without = pb.AuthRoleGrantPermissionRequest(name="web")
+    assert guarded.ask(role_grant_permission=without) is refusals.PERMISSION_NOT_GIVEN
+    assert grant("x", b"a") is refusals.ROLE_NOT_FOUND
+    for useless in ((b"",), (b"b", b"a"), (b"b", b"b"), (b"b", b"", 3)):
+        assert grant("web", *useless) is refusals.INVALID_AUTH_MGMT
+    assert grant("web", b"a", b"\0", READ).revision
+    assert grant("web", b"a", b"\0", WRITE).revision, "in the place of the other"
+    assert roles["web"][b"a", b"\0"] == WRITE
+    revoke = pb.AuthRoleRevokePermissionRequest
+    for role, end, refusal in (
+        ("x", b"\0", refusals.ROLE_NOT_FOUND),
+        ("web", b"", refusals.PERMISSION_NOT_GRANTED),
+    ):
+        request = revoke(role=role, key=b"a", range_end=end)
+        assert guarded.ask(role_revoke_permission=request) is refusal
+    request = revoke(role="web", key=b"a", range_end=b"\0")
+    assert guarded.ask(role_revoke_permission=request).revision
+    assert (b"a", b"\0") not in roles["web"]
+
+
+def test_a_role_has_a_name_of_its_own(subject):
+    subject.add_role("web")
+    add = pb.AuthRoleAddRequest
+    assert subject.ask(role_add=add(name="web")) is refusals.ROLE_ALREADY_EXIST
+    assert subject.ask(role_add=add()) is refusals.ROLE_EMPTY
+
+
+def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
+    guarded.add_role("other")
+    monkeypatch.setattr(accounts, "BYTES_MAX", guarded.v3.accounts.size + 1)
+    guarded.add_role("last")
+    full = refusals.ACCOUNTS_FULL
+    assert guarded.ask(role_add=pb.AuthRoleAddRequest(name="x")) is full
+    assert guarded.ask(user_add=pb.AuthUserAddRequest(name="x")) is full
+    assert guarded.grant_permission("last", b"a") is full
+    assert guarded.grant_role("bob", "web") is full
+    for role in ("last", "other"):
+        request = pb.AuthRoleDeleteRequest(role=role)
+        assert guarded.ask(role_delete=request).revision
+    assert guarded.grant_role("bob", "web").revision
+
+
+# -- who may do what: 9.3 ---------------------------------------------------------------------
+
+
+def test_who_is_nobody_may_do_nothing(guarded):
+    guarded.become(None)
+    assert guarded.put(b"/w/1") is refusals.USER_EMPTY
+    assert guarded.compact(1) is refusals.USER_EMPTY
+
+
+def test_while_it_is_off_everybody_may_do_everything(guarded):
+    guarded.ask(auth_disable=pb.AuthDisableRequest())
+    assert guarded.v3.refusal_of(None, pb.DefragmentRequest()) is None
+    guarded.become(None)
+    assert guarded.put(b"/x").revision
+
+
+def test_what_members_do_by_themselves_needs_no_user(guarded):
+    guarded.put(b"a")
+    request = pb.Request(compaction=pb.CompactionRequest(revision=1))
+    value = guarded.v3.apply(index=99, time_ns=0, body=member_request(request))
+    assert value.revision == 2
+
+
+def operation(request):
+    kinds = {
+        pb.PutRequest: "request_put",
+        pb.RangeRequest: "request_range",
+        pb.DeleteRangeRequest: "request_delete_range",
+        pb.TxnRequest: "request_txn",
+    }
+    return pb.RequestOp(**{kinds[type(request)]: request})
+
+
+put, get, delete = pb.PutRequest, pb.RangeRequest, pb.DeleteRangeRequest
+INNER = pb.TxnRequest(failure=[operation(put(key=b"/x"))])
+
+
+@pytest.mark.parametrize(
+    ("request_", "allowed"),
+    [
+        (put(key=b"/w/1"), True),
+        (put(key=b"/w/1", prev_kv=True), True),
+        (put(key=b"/r/1"), False),
+        (put(key=b"/v/1", prev_kv=True), False),
+        (put(key=b"/v/1"), True),
+        (put(key=b"/w/1", lease=7), True),
+        (put(key=b"/w/1", lease=8), False),
+        (put(key=b"/w/1", lease=9), True),
+        (get(key=b"/r/", range_end=b"/r0"), True),
+        (get(key=b"/r/", range_end=b"\0"), False),
+        (get(key=b"/v/1"), False),
+        (delete(key=b"/w/", range_end=b"/w0", prev_kv=True), True),
+        (delete(key=b"/v/1", prev_kv=True), False),
+        (delete(key=b"/r/1"), False),
+        (pb.TxnRequest(compare=[pb.Compare(key=b"/x")]), False),
+        (pb.TxnRequest(compare=[pb.Compare(key=b"/r/1")]), True),
+        (pb.TxnRequest(failure=[operation(put(key=b"/x"))]), False),
+        (pb.TxnRequest(success=[operation(put(key=b"/v/", prev_kv=True))]), False),
+        (pb.TxnRequest(success=[operation(put(key=b"/w/", lease=8))]), False),
+        (pb.TxnRequest(success=[operation(INNER)]), False),
+        (pb.TxnRequest(success=[operation(get(key=b"/r/1")), pb.RequestOp()]), True),
+        (pb.WatchCreateRequest(key=b"/r/1"), True),
+        (pb.WatchCreateRequest(key=b"/r/1", range_end=b"\0"), False),
+        (pb.WatchCreateRequest(range_end=b"\0"), False),
+        (pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"/x")), False),
+        (pb.WatchRequest(cancel_request=pb.WatchCancelRequest()), True),
+        (pb.LeaseGrantRequest(), True),
+        (pb.LeaseLeasesRequest(), True),
+        (pb.LeaseRevokeRequest(ID=7), True),
+        (pb.LeaseRevokeRequest(ID=8), False),
+        (pb.LeaseRevokeRequest(ID=9), True),
+        (pb.LeaseKeepAliveRequest(ID=8), False),
+        (pb.LeaseTimeToLiveRequest(ID=8), True),
+        (pb.LeaseTimeToLiveRequest(ID=8, keys=True), False),
+        (pb.LeaseTimeToLiveRequest(ID=7, keys=True), True),
+        (pb.AlarmRequest(action="ACTIVATE"), False),
+        (pb.IssueTokenRequest(user="ann"), True),
+        (pb.IssueTokenRequest(user="bob"), False),
+        (pb.AuthUserGetRequest(name="ann"), True),
+        (pb.AuthUserGetRequest(name="bob"), False),
+        (pb.AuthRoleGetRequest(role="web"), True),
+        (pb.AuthRoleGetRequest(role="root"), False),
+        (pb.AuthUserListRequest(), False),
+        (pb.CompactionRequest(), False),
+        (pb.MemberAddRequest(), False),
+        (pb.DefragmentRequest(), False),
+    ],
+    ids=lambda value: " ".join(f"{type(value).__name__} {value}".split()),
+)
+def test_rights_of_a_user_and_of_root(guarded, request_, allowed):
+    """T29 and T30 are among the rows."""
+    guarded.grant_permission("web", b"/v/", b"/v0", WRITE)
+    for lease, key in ((7, b"/w/1"), (8, b"/w/1"), (8, b"/x")):
+        if lease not in guarded.v3.leases:
+            guarded.grant(lease)
+        guarded.put(key + b"%d" % lease, lease=lease)
+    guarded.become("ann")
+    refusal = guarded.v3.refusal_of(guarded.by, request_)
+    assert refusal is (None if allowed else refusals.PERMISSION_DENIED)
+    guarded.become("root")
+    assert guarded.v3.refusal_of(guarded.by, request_) is None
+
+
+def test_a_lease_is_looked_at_once_for_each_request(guarded, monkeypatch):
+    """A transaction may attach thousands of keys to it."""
+    guarded.grant(7)
+    for number in range(50):
+        guarded.grant_permission("web", b"/s/%d" % number, b"", WRITE)
+        guarded.put(b"/s/%d" % number, lease=7)
+    looks = []
+    contain_all = permissions.Ranges.contain_all
+
+    def count(*arguments):
+        looks.append(1)
+        return contain_all(*arguments)
+
+    monkeypatch.setattr(permissions.Ranges, "contain_all", count)
+    guarded.become("ann")
+    puts = [operation(put(key=b"/w/%d" % number, lease=7)) for number in range(99)]
+    assert guarded.txn(success=puts).revision
+    assert len(looks) == 1
+
+
+def test_leases_with_keys_all_over_the_store_have_a_limit(guarded, monkeypatch):
+    monkeypatch.setattr(permissions, "WALKS_MAX", 5)
+    for lease in (7, 8):
+        guarded.grant(lease)
+        for key in (b"/w/1", b"/w/2", b"/w/3"):
+            guarded.put(key + b"%d" % lease, lease=lease)
+    guarded.grant_permission("web", b"/s/", b"", WRITE)
+    guarded.become("ann")
+    puts = [operation(put(key=b"/w/%d" % lease, lease=lease)) for lease in (7, 8)]
+    assert guarded.txn(success=puts[:1]).revision
+    guarded.become("root")
+    assert guarded.txn(success=puts).revision
+    guarded.grant_permission("web", b"/t/", b"", WRITE)
+    guarded.become("ann")
+    assert guarded.txn(success=puts) is refusals.TOO_MANY_OPS
+
+
+def test_rights_count_where_a_request_is_applied(guarded):
+    """The moment at which it came does not matter (T31)."""
+    guarded.become("ann")
+    assert guarded.put(b"/w/1").revision
+    ann = guarded.by
+    guarded.become("root")
+    revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
+    guarded.ask(user_revoke_role=revoke)
+    guarded.by = ann
+    assert guarded.put(b"/w/1") is refusals.PERMISSION_DENIED
+
+
+def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
+    guarded.become("ann")
+    ann = guarded.by
+    guarded.become("root")
+    change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
+    guarded.ask(user_change_password=change)
+    root, guarded.by = guarded.by, ann
+    assert guarded.put(b"/w/1") is refusals.AUTH_OLD_REVISION
+    guarded.by = root
+    guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    guarded.by = ann
+    assert guarded.put(b"/w/1") is refusals.PERMISSION_DENIED
+    assert guarded.compact(1) is refusals.USER_NOT_FOUND
+    guarded.by = root
+    guarded.add_user("ann", "web")
+    guarded.by = ann
+    assert guarded.put(b"/w/1") is refusals.AUTH_OLD_REVISION
+
+
+def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
+    monkeypatch.setattr(accounts, "_RIGHTS_MAX", 1)
+    for name in ("ann", "bob", "ann"):
+        guarded.become(name)
+        found = guarded.v3.refusal_of(guarded.by, put(key=b"/w/1"))
+        assert (found is None) == (name == "ann")
+
+
+def test_the_keys_of_all_leases_are_looked_at_in_steps(guarded):
+    guarded.grant_permission("web", b"/x")
+    for lease in range(1, 600):
+        guarded.grant(lease)
+    guarded.put(b"/x", lease=599)
+    guarded.become("ann")
+    steps = guarded.v3.check_leases(guarded.by)
+    next(steps)
+    finished(steps)
+    guarded.become("bob")
+    with pytest.raises(Refused):
+        finished(guarded.v3.check_leases(guarded.by))
+
+
+def test_tokens_are_told_to_who_keeps_them(guarded):
+    kept = []
+    issue = {"issue_token": pb.IssueTokenRequest(user="ann", secret="abc")}
+    guarded.become("ann")
+    token = guarded.ask(**issue).value
+    assert token == f"abc.{len(guarded.bodies)}"
+    guarded.v3.token_issued = lambda *told: kept.append(told)
+    token = guarded.ask(**issue).value
+    assert kept == [(token, guarded.by, 0)]
+    guarded.become("root")
+    guarded.ask(auth_disable=pb.AuthDisableRequest())
+    assert guarded.ask(**issue) is refusals.AUTH_NOT_ENABLED
+
+
+# -- snapshots, other releases ----------------------------------------------------------------
+
+
+def test_a_snapshot_has_all_of_it(guarded):
+    """A member that gets it enforces the same rights (T04)."""
+    guarded.add_role("empty")
+    other, own = guarded.restored().v3, guarded.v3
+    assert finished(other.checking()) == finished(own.checking())
+    for name in ("enabled", "revision", "since", "users", "roles", "size", "checksum"):
+        assert getattr(other.accounts, name) == getattr(own.accounts, name), name
+
+
+def test_states_with_other_accounts_differ(guarded):
+    before = finished(guarded.v3.checking())
+    guarded.grant_permission("web", b"a")
+    assert finished(guarded.v3.checking()) != before
+
+
+def test_without_users_a_snapshot_is_that_of_an_older_release(subject):
+    subject.put(b"a")
+    kinds = []
+    data = b"".join(subject.v3.snapshot().chunks)
+    while data:
+        kinds.append(data[0])
+        data = data[5 + int.from_bytes(data[1:5], "big") :]
+    assert max(kinds) <= 7
+
+
+@pytest.mark.parametrize("kind", [8, 9, 10])
+def test_damaged_accounts_are_refused(subject, kind):
+    head = subject.v3.snapshot()
+    data = b"".join(head.chunks)
+    end = data[-5:]
+    damaged = data[:-5] + bytes([kind]) + (3).to_bytes(4, "big") + b"\xff\xff\xff" + end
+    with pytest.raises(StorageError):
+        at_once(subject.v3.restoring(version=1, chunks=[damaged]))()
+
+
+def test_only_requests_for_users_need_the_newer_feature_level(subject):
+    for kind in pb.Request.DESCRIPTOR.fields:
+        if kind.name == "requester":
+            continue
+        request = pb.Request()
+        getattr(request, kind.name).SetInParent()
+        level = subject.v3.needs_feature_level(member_request(request))
+        expected = V3_USERS if kind.number > 8 else 2
+        assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
+
+
+def test_a_raise_of_the_feature_level_changes_nothing(subject):
+    before = b"".join(subject.v3.snapshot().chunks)
+    subject.v3.raised(4)
+    assert b"".join(subject.v3.snapshot().chunks) == before
+
+
+def test_a_name_may_be_that_of_another_user_by_now(guarded):
+    ann = Principal("ann", guarded.v3.accounts.revision)
+    assert guarded.v3.accounts.is_current(ann)
+    guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    assert not guarded.v3.accounts.is_replaced(ann)
+    guarded.add_user("ann")
+    assert guarded.v3.accounts.is_replaced(ann)
+    assert not guarded.v3.accounts.is_current(ann)
+
+
+def test_permissions_are_listed_by_their_keys(guarded):
+    guarded.add_role("list", (b"b", b"c", WRITE), (b"a", b"", READ))
+    assert accounts.permissions_of(guarded.v3.accounts.roles["list"]) == [
+        pb.Permission(key=b"a", permType=READ),
+        pb.Permission(key=b"b", range_end=b"c", permType=WRITE),
+    ]

@@ -1,0 +1,42 @@
+"""The changes of one revision, and the parts that many of them are kept in."""
+
+import pytest
+
+from kvd.store.mvcc import change_log
+from kvd.store.mvcc.change_log import ChangeMap
+
+
+@pytest.fixture
+def changes(monkeypatch):
+    """Seven changes in parts of three."""
+    monkeypatch.setattr(change_log, "_PART_MAX", 3)
+    changes = ChangeMap()
+    for number in range(7):
+        changes[b"%d" % number] = b"change %d" % number
+    return changes
+
+
+def test_many_changes_are_found_by_key_and_keep_their_order(changes):
+    assert len(changes) == 7
+    assert repr(changes) == "ChangeMap(7 changes)"
+    assert [len(part) for part in changes._parts] == [3, 3, 1]
+    assert list(changes.items()) == [(b"%d" % n, b"change %d" % n) for n in range(7)]
+    assert list(changes.values()) == [changes[b"%d" % n] for n in range(7)]
+    assert changes.first(4) == list(changes.items())[:4]
+    assert changes.first(8) == list(changes.items())
+    assert b"6" in changes
+    assert b"7" not in changes
+    assert changes.get(b"7") is None
+    with pytest.raises(KeyError):
+        changes[b"7"]
+
+
+def test_they_are_freed_from_the_last_on(changes):
+    changes.free(2)  # of one part at most
+    assert len(changes) == 6
+    for _ in range(6):
+        assert changes
+        changes.free(1)
+    assert not changes
+    changes.free(1)
+    assert len(changes) == 0

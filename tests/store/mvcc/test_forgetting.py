@@ -1,0 +1,315 @@
+"""Compacted changes are forgotten one by one; nobody may see how far that has got."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import machine, store, transaction
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.records import mod_revision_of
+from kvd.store.state_machine import Applying
+
+from .conftest import Model, Subject, finished
+
+KEYS = [b"a", b"b", b"c", b"d"]
+keys = st.sampled_from(KEYS)
+histories = st.lists(
+    st.one_of(
+        st.lists(st.tuples(keys, st.binary(max_size=2)), min_size=1, max_size=4),
+        st.tuples(keys, keys),
+    ),
+    min_size=3,
+    max_size=9,
+)
+
+
+@pytest.fixture(autouse=True)
+def _no_haste(monkeypatch):
+    """Nothing is forgotten but by the test."""
+    monkeypatch.setattr(machine, "FORGOTTEN_MAX", 0)
+
+
+@pytest.fixture
+def _small_steps(monkeypatch):
+    """Each deletion of an interval takes several turns."""
+    monkeypatch.setattr(machine, "STEP_KEYS", 0)
+    monkeypatch.setattr(transaction, "STEP_KEYS", 1)
+
+
+def write(subject, model, change):
+    """A list puts several keys, a tuple deletes what is between two."""
+    if isinstance(change, tuple):
+        least, last = change
+        subject.delete(least, last + b"\0")
+        found = model.select(model.revision, least, last + b"\0")
+        model.change([(key, None) for key in found])
+        return
+    puts = dict(change)
+    subject.txn(
+        success=[
+            pb.RequestOp(request_put=pb.PutRequest(key=key, value=value))
+            for key, value in puts.items()
+        ]
+    )
+    model.change([(key, (value, 0)) for key, value in puts.items()])
+
+
+def seen(subject):
+    """Everything that clients and other members see of a store."""
+    v3 = subject.v3
+    revisions = range(max(1, v3.compacted_revision), v3.revision + 1)
+    reads = [subject.range(b"\0", b"\0", revision=each)[0] for each in revisions]
+    hashes = [finished(v3.hash_kv(each)) for each in revisions]
+    return v3.revision, reads, hashes, finished(v3.checking())
+
+
+def publish(subject):
+    while subject.v3.publish():
+        pass
+
+
+@settings(max_examples=60)
+@given(histories, histories, st.integers(1, 20))
+@pytest.mark.slow
+def test_no_step_of_forgetting_shows(before, after, point):
+    subject, model = Subject(), Model()
+    for change in before:
+        write(subject, model, change)
+    subject.compact(min(point, subject.v3.revision))
+    publish(subject)
+    later = iter(after)
+    for _ in itertools.count():
+        expected = seen(subject)
+        assert seen(subject.restored()) == expected
+        if not subject.v3.has_garbage:
+            break
+        subject.v3.forget(1)
+        assert seen(subject) == expected
+        # What is half forgotten is overwritten, too.
+        change = next(later, None)
+        if change is not None:
+            write(subject, model, change)
+            publish(subject)
+    now = model.states[model.revision]
+    found, _ = subject.range(b"\0", b"\0")
+    assert found == [now[key].message(key) for key in sorted(now)]
+
+
+def test_a_snapshot_amid_a_forgotten_deletion_can_be_restored(subject):
+    for key in KEYS:
+        subject.put(key)
+    subject.delete(b"a", b"d")
+    subject.put(b"e")
+    subject.compact(subject.v3.revision)
+    publish(subject)
+    subject.v3.forget(len(KEYS) + 2)  # the first of three deletions
+    assert subject.v3.has_garbage
+    assert seen(subject.restored()) == seen(subject)
+
+
+@pytest.mark.usefixtures("_small_steps")
+@settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(histories, st.integers(2, 20), st.integers(0, 20))
+@example([[(key, b"")] for key in KEYS], 5, 0)
+def test_changes_are_forgotten_while_others_are_made(before, point, at_first):
+    subject, model = Subject(), Model()
+    for change in before:
+        write(subject, model, change)
+    subject.compact(min(point, subject.v3.revision))
+    publish(subject)
+    subject.v3.forget(at_first)
+    deletion = pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
+    body = pb.Request(delete_range=deletion).SerializeToString()
+    applying = subject.v3.apply(index=1, time_ns=0, body=body)
+    for _ in applying.steps if isinstance(applying, Applying) else ():
+        subject.v3.forget(1)
+    publish(subject)
+    subject.tidy()
+    for revision in range(subject.v3.compacted_revision, model.revision + 1):
+        found, _ = subject.range(b"\0", b"\0", revision=revision)
+        state = model.states[revision]
+        assert found == [state[key].message(key) for key in sorted(state)]
+
+
+def test_a_key_is_overwritten_while_the_changes_of_its_revision_are_half_forgotten(
+    subject,
+):
+    subject.put(b"a", b"1")
+    subject.txn(
+        success=[
+            pb.RequestOp(request_put=pb.PutRequest(key=key, value=b"2"))
+            for key in (b"b", b"a")
+        ]
+    )
+    subject.put(b"c")
+    subject.compact(4)
+    publish(subject)
+    subject.v3.forget(3)  # revision 2, and a part of revision 3
+    subject.put(b"a", b"3")
+    subject.put(b"b", b"3")
+    publish(subject)
+    subject.tidy()
+    found = subject.range(b"\0", b"\0", revision=4)[0]
+    assert [kv.value for kv in found] == [b"2", b"2", b""]
+    assert seen(subject.restored()) == seen(subject)
+    subject.delete(b"\0", b"\0")
+    subject.put(b"x")
+    subject.compact(subject.v3.revision)
+    publish(subject)
+    subject.tidy()
+    assert subject.v3.size == subject.v3.live_size, "nothing else is left"
+
+
+def test_no_change_is_taken_for_the_record_before_itself(subject):
+    """A watcher may be told of a revision while that is being forgotten."""
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in KEYS]
+    for _ in range(3):
+        subject.txn(success=puts)
+    heard = []
+    subject.v3.watch(
+        (b"a", b"b"), position=3, callback=lambda *told: heard.append(told) or True
+    )
+    while subject.v3.tell_late():
+        pass
+    subject.compact(subject.v3.revision)
+    publish(subject)
+    change = heard[0][0][0]
+    while subject.v3.has_garbage:
+        before = subject.v3.record_before(change)
+        assert before is None or mod_revision_of(before) == 2
+        subject.v3.forget(1)
+
+
+def test_t07_no_step_of_forgetting_deletions_takes_the_revision_back(subject):
+    for key in KEYS:
+        subject.put(key)
+    subject.delete(b"a", b"c")
+    subject.delete(b"c", b"\0")
+    revision = subject.v3.revision
+    subject.compact(revision)
+    publish(subject)
+    while True:
+        assert subject.restored().v3.revision == revision
+        if not subject.v3.has_garbage:
+            break
+        subject.v3.forget(1)
+    assert subject.restored().put(b"a").revision == revision + 1
+
+
+def test_who_deletes_everything_and_compacts_has_made_room(subject):
+    """Also with nothing left to delete, and after a restart from a snapshot."""
+    for number in range(9):
+        subject.put(b"%d" % number, b"v" * 100)
+    subject.delete(b"0", b"\0")
+    revision = subject.v3.revision
+    subject.compact(revision)
+    heard = []
+    subject.v3.watch(
+        (b"", None),
+        position=revision,
+        callback=lambda changes, _: heard.extend(changes) or True,
+    )
+    while subject.v3.tell_late() or subject.v3.publish():
+        pass
+    assert len(heard) == 9, "a watcher may still begin with the deletions"
+    subject.tidy()
+    assert subject.v3.size == 0
+    again = subject.restored()
+    again.v3.publish()
+    again.tidy()
+    assert again.v3.size == 0
+    for each in (subject, again):
+        each.put(b"a")
+        each.compact(revision + 1)
+        each.v3.publish()
+        each.tidy()
+        assert each.v3.size == each.v3.live_size > 0
+
+
+class Reader:
+    """The client of a watcher that has taken revision 2 of six; a compaction covers others."""
+
+    def __init__(self, compacted=6, **limits):
+        self.subject = Subject()
+        self.subject.v3 = self.v3 = V3(**limits)
+        self.heard = []
+        self.before = []
+        self.takes = True
+        self.watcher = self.v3.watch((b"a", b"b"), position=2, callback=self.hear)
+        for _ in range(5):
+            self.subject.put(b"a", b"v" * 100)
+            publish(self.subject)
+            self.takes = False
+        self.subject.compact(compacted)
+
+    def hear(self, changes, _revision):
+        if self.takes:
+            self.heard += [mod_revision_of(each) for each in changes] or ["compacted"]
+            self.before += map(self.v3.record_before, changes)
+        return self.takes
+
+    def take_the_rest(self):
+        while self.v3.has_garbage:
+            self.v3.forget(1)
+        self.takes = True
+        self.v3.resume(self.watcher)
+        while self.v3.tell_late():
+            pass
+        return self.heard
+
+
+def test_a_compaction_leaves_watchers_what_their_clients_are_about_to_take():
+    reader = Reader()
+    reader.v3.release_untaken()
+    assert reader.take_the_rest() == [2, 3, 4, 5, 6]
+    reader.subject.tidy()
+    assert reader.v3.size == reader.v3.live_size
+
+
+@pytest.mark.parametrize("compacted", [3, 4, 6])
+def test_it_leaves_them_the_records_before_these_changes_too(compacted):
+    """A Kubernetes API server ends its watch when a deletion comes without one."""
+    reader = Reader(compacted)
+    assert reader.take_the_rest() == [2, 3, 4, 5, 6]
+    first, *others = reader.before
+    assert first is None
+    assert [mod_revision_of(each) for each in others] == [2, 3, 4, 5]
+
+
+def test_it_does_not_wait_long_for_them():
+    reader = Reader()
+    for _ in range(2):
+        reader.v3.release_untaken()
+    assert reader.take_the_rest() == [2, "compacted"]
+
+
+@pytest.mark.parametrize(
+    ("limit", "heard"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
+)
+def test_it_leaves_them_a_limited_number_of_bytes(limit, heard):
+    assert Reader(untaken_bytes_max=limit).take_the_rest() == [2, *heard]
+
+
+def test_it_leaves_them_a_limited_number_of_revisions(monkeypatch):
+    monkeypatch.setattr(store, "UNTAKEN_REVISIONS_MAX", 3)
+    assert Reader().take_the_rest() == [2, "compacted"]
+
+
+def test_who_still_reads_records_before_changes_keeps_them_from_a_compaction():
+    subject = Subject()
+    for value in (b"1", b"2", b"3"):
+        subject.put(b"a", value)
+    change = subject.v3._store.log.at(3)
+    hold = subject.v3.hold_before(change)
+    subject.compact(4)
+    subject.v3.publish()
+    subject.tidy()
+    assert mod_revision_of(subject.v3.record_before(change)) == 2
+    del hold
+    subject.tidy()
+    assert subject.v3.record_before(change) is None

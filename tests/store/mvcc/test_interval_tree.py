@@ -1,0 +1,66 @@
+"""The tree of intervals, beside a set that is looked through for each question."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import interval_tree
+from kvd.store.mvcc.interval_tree import IntervalTree
+from kvd.store.mvcc.intervals import contains
+
+keys = st.text("abc", max_size=3).map(str.encode)
+intervals = st.tuples(keys, st.one_of(st.none(), keys))
+
+
+@settings(max_examples=300)
+@given(st.lists(intervals, max_size=60), st.lists(keys, max_size=9))
+def test_it_finds_the_intervals_with_a_key(given_, asked):
+    subject, model = IntervalTree(), set()
+    for within in given_:
+        if within in model:
+            subject.remove(within)
+            model.remove(within)
+        else:
+            subject.add(within)
+            model.add(within)
+        for key in asked:
+            found = subject.with_key(key)
+            assert len(found) == len(set(found))
+            assert set(found) == {each for each in model if contains(each, key)}
+
+
+def test_many_intervals_are_removed_one_by_one():
+    subject = IntervalTree()
+    left = [(b"%03d" % number, b"%03d" % (number + 3)) for number in range(300)]
+    for within in left[::2] + left[1::2]:
+        subject.add(within)
+    while left:
+        subject.remove(left.pop(len(left) // 2))
+        for key in (b"100", b"150", b"200"):
+            found = [each for each in left if contains(each, key)]
+            assert sorted(subject.with_key(key)) == found
+
+
+def test_it_does_not_look_at_the_others(monkeypatch):
+    subject = IntervalTree()
+    for number in range(5000):
+        subject.add((b"a%05d" % number, b"b%05d" % number))
+    looks = []
+    find = interval_tree._find
+
+    def count(*arguments):
+        looks.append(1)
+        find(*arguments)
+
+    monkeypatch.setattr(interval_tree, "_find", count)
+    assert subject.with_key(b"0") == subject.with_key(b"c") == []
+    assert len(subject.with_key(b"a00003")) == 4
+    assert len(looks) < 200
+
+
+def test_an_interval_that_is_not_there_can_be_removed():
+    subject = IntervalTree()
+    subject.add((b"a", b"b"))
+    subject.remove((b"a", b"c"))
+    assert subject.with_key(b"a") == [(b"a", b"b")]

@@ -1,0 +1,64 @@
+"""The past of a key, as far as the store has it."""
+
+from __future__ import annotations
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.records import value_of
+
+
+def past(subject, key=b"a", most=9):
+    return [
+        (revision, None if record is None else value_of(record))
+        for revision, record in subject.v3.history(key, most)
+    ]
+
+
+def test_it_has_all_values_and_deletions_newest_first(subject):
+    assert past(subject) == []
+    for value in (b"1", b"2"):
+        subject.put(b"a", value)
+    subject.put(b"b", b"other")
+    subject.delete(b"a")
+    assert past(subject) == [(5, None), (3, b"2"), (2, b"1")]
+    subject.put(b"a", b"3")
+    assert past(subject) == [(6, b"3"), (5, None), (3, b"2"), (2, b"1")]
+    assert past(subject, most=2) == [(6, b"3"), (5, None)]
+
+
+def test_it_begins_with_what_the_compaction_left_whether_that_is_tidied_up_or_not(
+    subject,
+):
+    for key in (b"a", b"gone"):
+        for value in (b"1", b"2", b"3"):
+            subject.put(key, value)
+    subject.delete(b"gone")
+    subject.put(b"a", b"4")
+    for compacted, expected in (
+        (3, [(9, b"4"), (4, b"3"), (3, b"2")]),
+        (8, [(9, b"4"), (4, b"3")]),
+        (9, [(9, b"4")]),
+    ):
+        subject.compact(compacted)
+        assert past(subject) == expected
+        subject.tidy()
+        assert past(subject) == expected
+    assert past(subject, b"gone") == []
+
+
+def test_a_deletion_that_is_on_its_way_is_not_in_it():
+    """It takes several turns if there are many keys."""
+    v3 = V3()
+
+    def apply(**request):
+        body = pb.Request(**request).SerializeToString()
+        return v3.apply(index=1, time_ns=0, body=body)
+
+    for number in range(5000):
+        apply(put=pb.PutRequest(key=b"%04d" % number))
+    steps = apply(delete_range=pb.DeleteRangeRequest(key=b"0", range_end=b"\0")).steps
+    next(steps)
+    assert [revision for revision, _ in v3.history(b"0000", 9)] == [2]
+    for _ in steps:
+        pass
+    assert [revision for revision, _ in v3.history(b"0000", 9)] == [5002, 2]

@@ -1,0 +1,15 @@
+"""The machine's notes of leases that come and go, for the clock that counts their time."""
+
+from kvd.store.mvcc.refusals import LEASE_EXIST, LEASE_NOT_FOUND
+
+
+def test_changes_of_leases_are_noted_while_they_are_wanted(subject):
+    subject.grant(7)
+    assert subject.v3.lease_changes is None
+    subject.v3.lease_changes = []
+    subject.grant(8)
+    assert subject.grant(8) is LEASE_EXIST
+    subject.put(b"key", lease=7)
+    subject.revoke(7)
+    assert subject.revoke(7) is LEASE_NOT_FOUND
+    assert subject.v3.lease_changes == [8, 7]

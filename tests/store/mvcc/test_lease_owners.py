@@ -1,0 +1,148 @@
+"""The user who was granted a lease can always use it."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.errors import StorageError
+from kvd.store.membership.feature_level import LEASE_OWNERS
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import refusals
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.results import Done
+from kvd.store.state_machine import at_once
+
+from .conftest import finished
+from .test_accounts import READ, READWRITE, Guarded
+
+LEASE = 7
+ANNS_PUT = pb.PutRequest(key=b"/ann/session", lease=LEASE)
+USES = [
+    ANNS_PUT,
+    pb.TxnRequest(success=[pb.RequestOp(request_put=ANNS_PUT)]),
+    pb.LeaseKeepAliveRequest(ID=LEASE),
+    pb.LeaseRevokeRequest(ID=LEASE),
+]
+
+
+def cluster(feature_level=LEASE_OWNERS, owner="ann"):
+    """Ann and Bob write under their own prefixes, and one user was granted a lease."""
+    subject = Guarded()
+    subject.v3.raised(feature_level)
+    subject.add_role("ann", (b"/ann/", b"/ann0", READWRITE))
+    subject.add_role("bob", (b"/bob/", b"/bob0", READWRITE), (b"\0", b"\0", READ))
+    for name in ("ann", "bob"):
+        subject.add_user(name, name)
+    subject.add_user("colleague", "ann")
+    subject.enable()
+    subject.become(owner)
+    assert isinstance(subject.grant(LEASE), Done)
+    return subject
+
+
+def hijacked(feature_level=LEASE_OWNERS):
+    subject = cluster(feature_level)
+    subject.become("bob")
+    assert isinstance(subject.put(b"/bob/x", lease=LEASE), Done)
+    subject.become("ann")
+    return subject
+
+
+def snapshot_of(subject):
+    return b"".join(subject.v3.snapshot().chunks)
+
+
+@pytest.mark.parametrize("request_", USES)
+def test_the_owner_uses_a_lease_with_another_users_key(request_):
+    subject = hijacked()
+    assert subject.v3.refusal_of(subject.by, request_) is None
+    assert subject.restored().v3.refusal_of(subject.by, request_) is None
+
+
+def test_the_owners_put_and_revocation_are_applied():
+    subject = hijacked()
+    assert isinstance(subject.ask(put=ANNS_PUT), Done)
+    assert isinstance(subject.revoke(LEASE), Done)
+    assert subject.range(b"\0", b"\0")[0] == []
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True),
+        pb.RangeRequest(key=b"/bob/x"),
+        pb.PutRequest(key=b"/bob/x", lease=LEASE),
+    ],
+)
+def test_the_owner_gains_no_access_to_another_users_key(request_):
+    subject = hijacked()
+    assert subject.v3.refusal_of(subject.by, request_) == refusals.PERMISSION_DENIED
+
+
+def test_a_user_with_other_permissions_cannot_revoke_the_lease():
+    for subject in (cluster(), hijacked()):
+        subject.become("bob")
+        assert subject.revoke(LEASE) == refusals.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize(
+    ("owner", "user"), [("ann", "colleague"), ("ann", "root"), ("root", "bob")]
+)
+def test_others_still_revoke_a_lease_where_no_owner_needs_protection(owner, user):
+    subject = cluster(owner=owner)
+    subject.become(user)
+    assert isinstance(subject.revoke(LEASE), Done)
+    assert subject.revoke(LEASE) == refusals.LEASE_NOT_FOUND
+
+
+@pytest.mark.parametrize("is_added_again", [False, True])
+def test_ownership_ends_with_the_user(is_added_again):
+    subject = hijacked()
+    subject.become("root")
+    subject.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    if is_added_again:
+        subject.add_user("ann", "ann")
+        subject.become("ann")
+        assert subject.revoke(LEASE) == refusals.PERMISSION_DENIED
+    subject.become("bob")
+    assert isinstance(subject.revoke(LEASE), Done)
+
+
+def test_a_lease_granted_without_authentication_has_no_owner():
+    subject = cluster()
+    subject.become("root")
+    subject.ask(auth_disable=pb.AuthDisableRequest())
+    subject.grant(8)
+    assert subject.v3.leases[8].owner is None
+
+
+@pytest.mark.parametrize("request_", USES)
+def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
+    subject = hijacked(LEASE_OWNERS - 1)
+    subject.v3.raised(LEASE_OWNERS)
+    assert subject.v3.refusal_of(subject.by, request_) == refusals.PERMISSION_DENIED
+
+
+def test_a_mixed_cluster_has_the_snapshots_and_checksums_of_release_1_0():
+    by_ann, by_bob = (cluster(LEASE_OWNERS - 1, owner) for owner in ("ann", "bob"))
+    assert snapshot_of(by_ann) == snapshot_of(by_bob)
+    assert finished(by_ann.v3.checking()) == finished(by_bob.v3.checking())
+
+
+def test_the_owner_is_part_of_the_checksum_until_the_lease_is_revoked():
+    by_ann, by_bob = cluster(owner="ann"), cluster(owner="bob")
+    checksum = finished(by_ann.v3.checking())
+    assert checksum != finished(by_bob.v3.checking())
+    assert checksum == finished(by_ann.restored().v3.checking())
+    for subject in (by_ann, by_bob):
+        subject.revoke(LEASE)
+    assert finished(by_ann.v3.checking()) == finished(by_bob.v3.checking())
+
+
+def test_a_corrupt_owner_in_a_snapshot_is_rejected():
+    data = snapshot_of(cluster())
+    assert data.count(b"ann\x09") == 1  # the name, followed by the first user item
+    with pytest.raises(StorageError):
+        at_once(
+            V3().restoring(version=1, chunks=[data.replace(b"ann\x09", b"an\xff\x09")])
+        )

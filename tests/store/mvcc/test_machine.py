@@ -1,0 +1,374 @@
+"""The machine: requests, alarms, snapshots and the memory of what was replaced."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.errors import StorageError
+from kvd.store.mvcc import machine, refusals, snapshot
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.records import deletion, encode_record
+from kvd.store.mvcc.refusals import Refused
+from kvd.store.state_machine import at_once
+
+from .conftest import Subject, finished
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+NOSPACE, CORRUPT = 1, 2
+
+
+def raised(subject, kind, action="ACTIVATE", member=5):
+    alarm = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
+    return subject.ask(alarm=alarm).value
+
+
+@pytest.mark.parametrize("body", [b"\xff", b"", pb.Request().SerializeToString()])
+def test_what_cannot_be_read_is_refused_and_stops_nobody(subject, body):
+    assert subject.apply(body).status == refusals.Status.INTERNAL
+
+
+def test_compactions_go_forward_only(subject):
+    for _ in range(5):
+        subject.put(b"a")
+    assert subject.compact(0).revision == 6
+    assert subject.compact(-1) is refusals.COMPACTED
+    assert subject.compact(7) is refusals.FUTURE_REV
+    assert subject.compact(4).revision == 6
+    for revision in (0, 3, 4):
+        assert subject.compact(revision) is refusals.COMPACTED
+    assert subject.compact(6).revision == 6
+
+
+def test_no_space_forbids_what_puts_and_nothing_else(subject):
+    subject.grant(7)
+    subject.put(b"a")
+    assert raised(subject, NOSPACE) == [(5, NOSPACE)]
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
+    deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
+    inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put]))
+    for refused in (
+        subject.put(b"a"),
+        subject.grant(8),
+        subject.txn(failure=[deletion, put]),
+        subject.txn(success=[deletion, inner]),
+    ):
+        assert refused is refusals.NO_SPACE
+    assert subject.txn(success=[deletion]).revision == 2
+    assert subject.delete(b"a").revision == 3
+    assert subject.revoke(7).revision == 3
+    assert subject.compact(2).revision == 3
+    assert raised(subject, NOSPACE, "DEACTIVATE") == [(5, NOSPACE)]
+    assert subject.put(b"a").revision == 4
+
+
+def test_a_corrupt_cluster_takes_no_changes(subject):
+    subject.grant(7)
+    raised(subject, CORRUPT)
+    for refused in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
+        assert refused is refusals.CORRUPT
+    checkpoints = [pb.LeaseCheckpoint(ID=each, remaining_TTL=5) for each in (6, 7)]
+    request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
+    assert subject.ask(lease_checkpoint=request).revision == 1
+    assert subject.v3.leases[7].remaining == 5
+
+
+def test_t36_an_alarm_is_listed_once_for_each_member(subject):
+    for member in (5, 3, 5):
+        raised(subject, NOSPACE, member=member)
+    assert subject.v3.alarms == [(3, NOSPACE), (5, NOSPACE)]
+    assert raised(subject, 0) == []
+    raised(subject, NOSPACE, "DEACTIVATE", 3)
+    assert raised(subject, NOSPACE, "DEACTIVATE", 3) == []
+    assert subject.v3.alarms == [(5, NOSPACE)]
+
+
+def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
+    subject.grant(-7, 100)
+    subject.grant(8)
+    subject.put(b"a", lease=-7)
+    subject.put(b"b", lease=-7)
+    subject.put(b"b")
+    raised(subject, NOSPACE)
+    other = subject.restored()
+    assert other.v3.leases[-7].ttl == 100
+    assert list(other.v3.leases[-7].keys.from_(b"")) == [b"a"]
+    assert other.v3.alarms == [(5, NOSPACE)]
+    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    raised(other, NOSPACE, "DEACTIVATE")
+    assert other.revoke(-7).revision == 5
+    assert [kv.key for kv in other.range(**EVERYTHING)[0]] == [b"b"]
+
+
+def test_a_snapshot_without_v3_leaves_an_empty_store(subject):
+    subject.put(b"a")
+    at_once(subject.v3.restoring(version=0, chunks=[]))()
+    assert (subject.v3.revision, subject.range(**EVERYTHING)[0]) == (1, [])
+
+
+def test_a_snapshot_of_another_version_is_refused(subject):
+    with pytest.raises(StorageError, match="unknown version 99"):
+        at_once(subject.v3.restoring(version=99, chunks=[]))()
+
+
+def _item(kind, content=b""):
+    return snapshot._item(kind, content)
+
+
+def _head(revision, compacted, first):
+    return _item(1, snapshot._HEAD.pack(revision, compacted, first))
+
+
+def _record(key, revision, version=1):
+    return snapshot._item(
+        4,
+        bytes(4)
+        + pb.KeyValue(
+            key=key, create_revision=revision, mod_revision=revision, version=version
+        ).SerializeToString(),
+    )
+
+
+def _change(key, revision):
+    kv = pb.KeyValue(
+        key=key, create_revision=revision, mod_revision=revision, version=1
+    )
+    return _item(6, kv.SerializeToString())
+
+
+def _deletion(key, revision):
+    kv = pb.KeyValue(key=key, mod_revision=revision)
+    return _item(6, pb.Event(type="DELETE", kv=kv).SerializeToString())
+
+
+END = _item(7)
+
+
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b"", "is truncated"),
+        (END, "the header is missing"),
+        (_item(1, b"short"), "corrupt v3 snapshot"),
+        (_head(3, 0, 1), "revisions in the header are inconsistent"),
+        (_head(3, 4, 2), "revisions in the header are inconsistent"),
+        (_head(3, 0, 5), "revisions in the header are inconsistent"),
+        (_head(3, 0, 4) + _record(b"a", 4), "revision outside the expected range"),
+        (_head(3, 0, 3) + _change(b"a", 4), "change has the wrong revision"),
+        (_head(3, 0, 3) + _deletion(b"a", 3), "deletes a key that does not exist"),
+        (_head(3, 0, 4) + _item(99), "unknown type"),
+        (_head(3, 0, 3) + END, "incomplete or has trailing bytes"),
+        (_head(3, 0, 4) + END + b"more", "incomplete or has trailing bytes"),
+        (_head(3, 0, 3) + _item(5, b"\0\0\0\2") + _change(b"a", 3) + END, "incomplete"),
+    ],
+)
+def test_a_damaged_snapshot_is_refused(subject, data, reason):
+    with pytest.raises(StorageError, match=reason):
+        at_once(subject.v3.restoring(version=1, chunks=[data]))()
+
+
+def test_a_replaced_store_is_freed_bit_by_bit(subject):
+    for number in range(1000):
+        subject.put(b"%d" % number)
+    puts = [pb.PutRequest(key=b"%d" % number) for number in range(3000)]
+    subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
+    chunks = list(subject.v3.snapshot().chunks)
+    at_once(subject.v3.restoring(version=1, chunks=chunks))()
+    steps = 0
+    while subject.v3.has_garbage:
+        subject.v3.forget(100)
+        steps += 1
+    assert steps > 3
+    assert subject.range(**EVERYTHING)[1].count == 3000
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
+    """:param late: the watcher comes behind the deletion."""
+    subject = Subject(matches_max=50)
+    keys = 3000
+    for number in range(keys):
+        subject.put(b"%d" % number)
+    while subject.v3.publish():
+        pass
+    heard = []
+
+    def watch():
+        subject.v3.watch(
+            (b"0", b"a"),
+            position=keys + 2,
+            callback=lambda changes, _: heard.append(len(changes)) or True,
+        )
+
+    tell = subject.v3.tell_late if late else subject.v3.publish
+    if not late:
+        watch()
+    subject.delete(b"0", b"a")
+    if late:
+        subject.v3.publish()
+        watch()
+    for _ in range(10):
+        tell()
+    chunks = list(subject.v3.snapshot().chunks)
+    at_once(subject.v3.restoring(version=1, chunks=chunks))()
+    while tell():
+        subject.v3.forget(1)
+    assert heard == [keys]
+
+
+def test_checksums_of_revisions_that_are_not_there_are_refused(subject):
+    for _ in range(4):
+        subject.put(b"a")
+    subject.compact(3)
+    for revision, refusal in ((2, refusals.COMPACTED), (6, refusals.FUTURE_REV)):
+        with pytest.raises(Refused) as refused:
+            subject.v3.hash_kv(revision)
+        assert refused.value.refusal is refusal
+
+
+def test_long_checksums_take_several_steps():
+    subject = Subject()
+    for number in range(40):
+        subject.put(b"%d" % (number % 30), b"x" * 100_000)
+    for _ in range(2):
+        for make in (lambda: subject.v3.hash_kv(0), subject.v3.checking):
+            assert sum(1 for _ in make()) >= 2
+        subject.compact(subject.v3.revision)
+        while subject.v3.publish():
+            pass
+        subject.tidy()
+
+
+def test_a_long_history_is_forgotten_without_a_trace():
+    subject = Subject()
+    for number in range(21_000):
+        subject.put(b"%d" % (number % 7))
+        subject.v3.publish()
+    subject.compact(20_500)
+    subject.tidy()
+    for revision in (20_500, 20_750, 21_001):
+        found = subject.range(**EVERYTHING, revision=revision)[0]
+        newest = {kv.mod_revision for kv in found}
+        assert newest == set(range(revision - 6, revision + 1))
+
+
+def test_the_log_of_v3_has_no_clock_and_no_books(subject):
+    assert subject.v3.due(time_ns=1) == ()
+    subject.v3.internal_writes([])
+    assert subject.v3.revision == 1
+
+
+def test_a_transaction_that_only_reads_needs_no_log_unless_it_is_long(
+    subject, monkeypatch
+):
+    subject.put(b"a")
+    subject.put(b"b")
+    read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
+    compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
+    txn = pb.TxnRequest(compare=[compare], failure=[read])
+    done = subject.v3.read_txn(txn)
+    assert (done.revision, done.value.succeeded) == (3, True)
+    assert subject.v3.read_txn(pb.TxnRequest(success=[read])) is refusals.FUTURE_REV
+    monkeypatch.setattr(machine, "STEP_KEYS", 3)
+    assert subject.v3.read_txn(txn) is None
+
+
+def test_a_store_is_made_of_a_history(subject):
+    """With its leases, its users and what was changed behind the compaction."""
+    subject.ask(user_add=pb.AuthUserAddRequest(name="ann"))
+    subject.ask(role_add=pb.AuthRoleAddRequest(name="web"))
+    record = encode_record(
+        b"a", create_revision=2, mod_revision=2, version=1, value=b"1", lease=7
+    )
+    history = snapshot.encode_history(
+        revision=4,
+        compacted=3,
+        records=[(0, record)],
+        changes=[[deletion(b"a", 4)]],
+        leases={7: 60},
+        accounts=subject.v3.accounts,
+    )
+    other = Subject()
+    at_once(other.v3.restoring(version=1, chunks=history))()
+    assert other.v3.revision == 4
+    assert other.v3.leases.keys() == {7}
+    assert other.v3.accounts.users.keys() == {"ann"}
+    assert other.v3.accounts.roles.keys() == {"web"}
+    assert other.range(b"a")[0] == []
+    assert other.range(b"a", revision=3)[0][0].value == b"1"
+
+
+def test_watchers_are_told_where_they_can_begin(subject):
+    assert subject.v3.first_watched_revision == 0
+    for _ in range(3):
+        subject.put(b"a")
+    subject.compact(3)
+    subject.tidy()
+    assert subject.v3.first_watched_revision == 3
+
+
+def test_keys_are_counted_and_listed_as_they_are_now(subject):
+    for key in (b"a", b"b", b"c"):
+        subject.put(key)
+    assert subject.v3.count((b"b", None)) == 2
+    keys, records = subject.v3.some((b"a", b"c"), 1)
+    assert keys == [b"a"]
+    assert pb.KeyValue.FromString(records[0]).key == b"a"
+
+
+def test_changes_are_listed_by_the_names_that_etcd_stores_them_by(subject):
+    subject.put(b"a")
+    subject.delete(b"a")
+    items = [item for step in subject.v3.stored()() for item in step]
+    names = [
+        (2).to_bytes(8) + b"_" + bytes(8),
+        (3).to_bytes(8) + b"_" + bytes(8) + b"t",
+    ]
+    assert [name for name, _ in items] == names
+
+
+def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
+    monkeypatch.setattr(machine, "ALARMS_MAX", 1)
+    raised(subject, NOSPACE)
+    alarm = pb.AlarmRequest(action="ACTIVATE", memberID=6, alarm=NOSPACE)
+    assert subject.ask(alarm=alarm) is refusals.TOO_MANY_REQUESTS
+
+
+def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monkeypatch):
+    """With the bug planted, etcd's names for the changes differ."""
+
+    def names(v3):
+        return [item for items in v3.stored()() for item in items]
+
+    puts = [pb.PutRequest(key=key) for key in (b"b", b"a", b"c")]
+    subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
+    subject.put(b"d")
+    subject.compact(3)
+    subject.v3.publish()
+    subject.tidy()
+    right = names(subject.v3)
+    assert names(subject.restored().v3) == right
+    monkeypatch.setattr(snapshot, "_place", lambda store, record: 0)
+    assert names(subject.restored().v3) != right
+
+
+@pytest.mark.parametrize("singles", [253, 254, 255])
+@pytest.mark.parametrize("is_last", [False, True])
+def test_a_transaction_or_the_end_may_follow_the_most_changes_of_a_chunk(
+    subject, singles, is_last
+):
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]
+    subject.txn(success=puts)
+    for number in range(singles):
+        subject.put(b"%d" % number, b"")
+    if not is_last:
+        subject.txn(success=puts)
+    assert subject.restored().range(b"0", b"c")[0] == subject.range(b"0", b"c")[0]
+
+
+def test_a_snapshot_has_changes_of_any_size_in_chunks_that_are_nearly_full(subject):
+    for size in range(900, 1100):  # the heads of short ones come from a table
+        subject.put(b"%d" % size, b"x" * size)
+    sizes = [len(chunk) for chunk in subject.v3.snapshot().chunks]
+    assert all(58 << 10 < size <= 60 << 10 for size in sizes[1:-1])
+    assert len(sizes) > 3
+    assert subject.restored().range(b"0", b"a")[0] == subject.range(b"0", b"a")[0]

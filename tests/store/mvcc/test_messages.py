@@ -1,0 +1,122 @@
+"""The v3 message classes, and the generated files that they are loaded from."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto
+from google.protobuf.message import DecodeError
+
+from kvd.store.mvcc import messages as pb
+from tools import schema
+
+RELEASED = Path(__file__).with_name("released_schema.txt")
+
+
+def test_generated_files_are_current(tmp_path):
+    schema.generate(tmp_path)
+    stale = [
+        name
+        for name in (schema.DESCRIPTOR_SET, schema.STUBS)
+        if (tmp_path / name).read_bytes() != (schema.OUTPUT / name).read_bytes()
+    ]
+    assert not stale, "run make proto"
+
+
+def test_every_proto_file_is_compiled():
+    found = schema.SOURCES.rglob("*.proto")
+    assert set(found) == {schema.SOURCES / name for name in schema.FILES}
+
+
+def describe(classes, methods):
+    """Yield a line for each field, enum value and method."""
+    for message in classes.values():
+        yield message.DESCRIPTOR.full_name
+        for field in message.DESCRIPTOR.fields:
+            named = field.message_type or field.enum_type
+            scalar = FieldDescriptorProto.Type.Name(field.type)
+            yield " ".join(
+                [field.full_name, field.json_name, str(field.number)]
+                + ["repeated"] * (field.default_value == [])
+                + [named.full_name if named else scalar]
+                + ([field.containing_oneof.name] if field.containing_oneof else [])
+            )
+            for value in field.enum_type.values if field.enum_type else ():
+                yield f"{named.full_name}.{value.name} {value.number}"
+    for method in methods.values():
+        yield " ".join(
+            [method.path]
+            + ["stream"] * method.client_streams
+            + [method.request.DESCRIPTOR.full_name]
+            + ["stream"] * method.server_streams
+            + [method.response.DESCRIPTOR.full_name]
+        )
+
+
+def test_schema_only_adds_to_the_released_schema():
+    """The file is the output of ``describe`` for kvd 1.0.0."""
+    released = RELEASED.read_text().splitlines()
+    assert len(released) > 400
+    assert set(released) - set(describe(pb.CLASSES, pb.METHODS)) == set()
+
+
+@pytest.mark.parametrize(
+    ("path", "traits"),
+    [
+        ("/etcdserverpb.KV/Compact", set()),
+        ("/etcdserverpb.KV/Range", {"reads", "own-check"}),
+        ("/etcdserverpb.Maintenance/Status", {"reads", "no-user", "learner"}),
+    ],
+)
+def test_traits_come_from_the_method_option(path, traits):
+    assert pb.METHODS[path].traits == traits
+
+
+def test_every_declared_trait_is_used():
+    declared = {field.name.replace("_", "-") for field in pb.Traits.DESCRIPTOR.fields}
+    assert declared == set().union(*(method.traits for method in pb.METHODS.values()))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "imports",
+    ["aetcd.rpc, kvd.store.mvcc.messages", "kvd.store.mvcc.messages, aetcd.rpc"],
+)
+def test_another_etcd_client_can_share_the_process(imports):
+    program = (
+        f"import {imports}\n"
+        "ours, theirs = kvd.store.mvcc.messages.PutRequest, aetcd.rpc.PutRequest\n"
+        "assert ours.DESCRIPTOR.full_name == theirs.DESCRIPTOR.full_name\n"
+        "assert theirs.FromString(ours(key=b'a').SerializeToString()).key == b'a'\n"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_message_is_encoded_as_etcd_does():
+    put = pb.PutRequest(key=b"a", value=b"1")
+    assert put.SerializeToString() == bytes.fromhex("0a0161 120131")
+
+
+def test_zero_values_are_not_sent():
+    assert pb.RangeRequest(key=b"", limit=0).SerializeToString() == b""
+
+
+def test_the_last_member_of_a_oneof_wins():
+    data = pb.RequestOp(request_put=pb.PutRequest(key=b"a")).SerializeToString()
+    data += pb.RequestOp(request_range=pb.RangeRequest(key=b"b")).SerializeToString()
+    assert pb.RequestOp.FromString(data).WhichOneof("request") == "request_range"
+
+
+def test_text_that_is_not_utf_8_is_refused():
+    with pytest.raises(DecodeError):
+        pb.AuthenticateRequest.FromString(b"\x0a\x01\xff")
+
+
+def test_methods_know_their_messages_and_what_streams():
+    watch = pb.METHODS["/etcdserverpb.Watch/Watch"]
+    assert (watch.request, watch.response) == (pb.WatchRequest, pb.WatchResponse)
+    assert watch.client_streams
+    assert watch.server_streams
+    observe = pb.METHODS["/v3electionpb.Election/Observe"]
+    assert (observe.client_streams, observe.server_streams) == (False, True)

@@ -1,0 +1,240 @@
+"""Random histories of the v3 store, beside a model that keeps a copy for each revision."""
+
+from __future__ import annotations
+
+import itertools
+
+import google_crc32c
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.base import sorted_map
+from kvd.store.mvcc import (
+    change_log,
+    machine,
+    ranges,
+    snapshot,
+    transaction,
+    watchers,
+)
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.intervals import interval
+from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.state_machine import at_once
+
+from .conftest import Model, Subject, finished
+
+KEYS = [b"a", b"a\0", b"ab", b"b", b"b\xff", b"b\xff\xff", b"c", b"\xff"]
+ENDS = [b"", b"\0", b"a", b"b", b"c", b"c\0", b"\xff"]
+keys = st.sampled_from(KEYS)
+ends = st.sampled_from(ENDS)
+values = st.sampled_from([b"", b"1", b"2", b"x" * 200])
+puts = st.tuples(st.just("put"), keys, values)
+deletions = st.tuples(st.just("delete"), keys, ends)
+steps = st.lists(
+    st.one_of(
+        puts,
+        puts,
+        deletions,
+        st.tuples(st.just("txn"), st.lists(st.tuples(keys, values), max_size=4)),
+        st.tuples(st.just("compact"), st.integers(0, 30)),
+        st.tuples(st.just("forget"), st.integers(1, 5)),
+        st.tuples(st.just("restore")),
+        st.tuples(st.just("watch"), keys, ends, st.integers(0, 30)),
+        st.tuples(st.just("publish")),
+        st.tuples(st.just("late")),
+    ),
+    max_size=40,
+)
+
+
+@pytest.fixture(autouse=True, scope="module", params=["small steps", "usual steps"])
+def _steps(request):
+    """So small that a few keys take several steps; or as they are."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.param == "small steps":
+            patch.setattr(ranges, "STEP_KEYS", 2)
+            patch.setattr(transaction, "STEP_KEYS", 2)
+            patch.setattr(machine, "STEP_KEYS", 2)
+            patch.setattr(machine, "FORGOTTEN_MAX", 1)
+            patch.setattr(sorted_map, "_RUN_MAX", 3)
+            patch.setattr(Subject, "matches_max", 2)
+            patch.setattr(watchers, "CALLBACKS_MAX", 1)
+            patch.setattr(snapshot, "_STEP_ITEMS", 2)
+            patch.setattr(change_log, "_PART_MAX", 2)
+        yield
+
+
+class Heard:
+    """One watcher, with the changes that it has heard and those that it should have."""
+
+    def __init__(self, subject, key, range_end, position):
+        self.within = interval(key, range_end)
+        self.position = position
+        self.changes = []
+        self.compacted = False
+        self.watcher = subject.v3.watch(
+            self.within, position=position, callback=self.hear
+        )
+
+    def hear(self, changes, revision):
+        if not changes:
+            self.compacted = True
+        assert all(mod_revision_of(each) <= revision for each in changes) or not changes
+        self.changes += changes
+        return True
+
+    def check(self, model, *, complete):
+        least, end = self.within
+        expected = [
+            (revision, key, state is None)
+            for revision in sorted(model.events)
+            if revision >= self.position
+            for key, state in model.events[revision]
+            if least <= key and (end is None or key < end)
+        ]
+        heard = [(mod_revision_of(c), key_of(c), is_deletion(c)) for c in self.changes]
+        assert heard == expected[: len(heard)]
+        if complete and not self.compacted:
+            assert heard == expected
+
+
+def run(subject, model, step, heard):
+    match step:
+        case "put", key, value:
+            subject.put(key, value)
+            model.change([(key, (value, 0))])
+        case "delete", key, range_end:
+            subject.delete(key, range_end)
+            found = model.select(model.revision, *interval(key, range_end))
+            model.change([(each, None) for each in found])
+        case "txn", changes:
+            changes = dict(changes)
+            subject.txn(
+                success=[
+                    pb.RequestOp(request_put=pb.PutRequest(key=key, value=value))
+                    for key, value in changes.items()
+                ]
+            )
+            model.change([(key, (value, 0)) for key, value in changes.items()])
+        case "compact", revision:
+            if model.compacted < revision <= model.revision:
+                subject.compact(revision)
+                model.compacted = revision
+        case "forget", most:
+            subject.v3.forget(most)
+        case "watch", key, range_end, position:
+            position = max(position, model.compacted, 2)
+            heard.append(Heard(subject, key, range_end, position))
+        case ("publish",):
+            subject.v3.publish()
+        case ("late",):
+            subject.v3.tell_late()
+        case ("restore",):
+            section = subject.v3.snapshot()
+            chunks = list(section.chunks)
+            for _ in range(2):  # whole, and into a machine with watchers
+                restoring = subject.v3.restoring(version=1, chunks=chunks)
+                finished(restoring)()
+
+
+def check(subject, model):
+    assert subject.v3.revision == model.revision
+    for revision in range(max(1, model.compacted), model.revision + 1):
+        for key, range_end in itertools.product(KEYS[:5], ENDS):
+            expected = model.select(revision, *interval(key, range_end))
+            found, result = subject.range(key, range_end, revision=revision)
+            assert found == [state.message(key) for key, state in expected.items()]
+            assert result.count == len(expected)
+    found, _ = subject.range(b"\0", b"\0")
+    assert found == [
+        state.message(key)
+        for key, state in sorted(model.states[model.revision].items())
+    ]
+
+
+@settings(max_examples=100, deadline=None)
+@given(steps)
+@pytest.mark.slow
+def test_every_revision_reads_as_in_the_model(taken):
+    subject, model, heard = Subject(), Model(), []
+    for step in taken:
+        run(subject, model, step, heard)
+        for each in heard:
+            each.check(model, complete=False)
+    check(subject, model)
+    while subject.v3.publish() or subject.v3.tell_late():
+        pass
+    for each in heard:
+        each.check(model, complete=True)
+    subject.tidy()
+    check(subject, model)
+
+
+def etcd_hash(model, revision):
+    """HashKV by its definition, out of the model's events."""
+    crc = google_crc32c.value(b"key")
+    live = {(state.modified, key) for key, state in model.states[revision].items()}
+    for at in range(2, revision + 1):
+        for place, (key, state) in enumerate(model.events.get(at, ())):
+            if at <= model.compacted and live and (at, key) not in live:
+                continue
+            name = at.to_bytes(8, "big") + b"_" + place.to_bytes(8, "big")
+            if state is None:
+                data = name + b"t" + pb.KeyValue(key=key).SerializeToString()
+            else:
+                data = name + state.message(key).SerializeToString()
+            crc = google_crc32c.extend(crc, data)
+    return crc
+
+
+@settings(max_examples=80, deadline=None)
+@given(steps)
+@pytest.mark.slow
+def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken):
+    subject, model = Subject(), Model()
+    for step in taken:
+        run(subject, model, step, [])
+    for revision in range(max(1, model.compacted), model.revision + 1):
+        if model.states[revision]:
+            found = finished(subject.v3.hash_kv(revision))
+            assert found == (etcd_hash(model, revision), model.compacted)
+    other = subject.restored()
+    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    other.tidy()
+    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    assert finished(other.v3.hash_kv(0)) == finished(subject.v3.hash_kv(0))
+    check(other, model)
+
+
+@settings(max_examples=80, deadline=None)
+@given(steps)
+def test_the_size_is_that_of_the_records_that_are_kept(taken):
+    subject, model = Subject(), Model()
+    for step in taken:
+        run(subject, model, step, [])
+    other = subject.restored()
+    for each in (subject, other):
+        while each.v3.publish() or each.v3.tell_late():
+            pass
+        each.tidy()
+    again = other.v3
+    assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
+
+
+def test_a_reader_goes_on_while_a_snapshot_replaces_the_store():
+    subject = Subject()
+    for number in range(1100):
+        subject.put(b"%d" % number)
+    everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
+    expected = finished(subject.v3.find(everything))
+    reading = subject.v3.find(everything)
+    next(reading)
+    at_once(subject.v3.restoring(version=0, chunks=()))()
+    for _ in range(1000):
+        subject.v3.forget(100)
+    assert finished(reading) == expected
+    del reading
+    subject.tidy()
+    assert not subject.v3.has_garbage

@@ -1,0 +1,129 @@
+"""Revisions that are handed on to those who remember more than the store does."""
+
+from __future__ import annotations
+
+from kvd.store.mvcc import change_log, machine
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.records import is_deletion, value_of
+from kvd.store.state_machine import Missed, at_once
+
+
+def restore(into, subject):
+    section = subject.v3.snapshot()
+    at_once(into.restoring(version=section.version, chunks=section.chunks))()
+
+
+def told(past):
+    """Revision, number of changes, and of each the key with its values."""
+    changes = [
+        (
+            key,
+            None if before is None else value_of(before),
+            None if is_deletion(change) else value_of(change),
+        )
+        for key, change, before in past.changes
+    ]
+    return past.revision, past.count, changes
+
+
+def test_each_revision_is_noted_with_what_was_there_before(subject):
+    noted = []
+    subject.put(b"a", b"1")
+    subject.v3.note_changes(noted.append)
+    subject.put(b"a", b"2")
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"b", value=b"3"))
+    deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
+    subject.txn(success=[put, deletion])
+    subject.delete(b"nothing")
+    assert [told(past) for past in noted] == [
+        (3, 1, [(b"a", b"1", b"2")]),
+        (4, 2, [(b"b", None, b"3"), (b"a", b"2", None)]),
+    ]
+
+
+def test_the_keys_of_a_revision_can_be_asked_for_until_it_is_compacted(subject):
+    for key in (b"a", b"b"):
+        subject.put(key)
+    subject.delete(b"a", range_end=b"c")
+    deleted = [
+        (key, is_deletion(change)) for key, change in subject.v3.changes_at(4).items()
+    ]
+    assert deleted == [(b"a", True), (b"b", True)]
+    assert [key for key, _ in subject.v3.changes_at(3).items()] == [b"b"]
+    for revision in (0, 5):
+        assert not subject.v3.changes_at(revision)
+
+
+def test_leases_that_a_leader_ends_are_noted_by_themselves(subject):
+    def expire(lease):
+        request = pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
+        subject.apply(member_request(request))
+
+    noted = []
+    for lease in range(1, 5):
+        subject.grant(lease)
+    subject.put(b"a", lease=3)
+    expire(1)
+    subject.v3.lease_expired = lambda *lease: noted.append(lease)
+    subject.revoke(2)
+    expire(3)
+    expire(4)
+    assert [(lease, revision) for lease, _, revision in noted] == [(3, 3), (4, 0)]
+
+
+def test_a_revision_has_the_time_of_its_request():
+    v3, noted = V3(), []
+    v3.note_changes(noted.append)
+    request = pb.Request(put=pb.PutRequest(key=b"a"))
+    v3.apply(index=1, time_ns=123, body=request.SerializeToString())
+    assert [past.time_ns for past in noted] == [123]
+
+
+def test_of_many_changes_the_first_are_noted(subject, monkeypatch):
+    noted = []
+    for key in (b"a", b"b", b"c"):
+        subject.put(key)
+    subject.v3.note_changes(noted.append)
+    monkeypatch.setattr("kvd.store.mvcc.transaction.NOTED_MAX", 2)
+    subject.delete(b"\0", range_end=b"\0")
+    assert [told(past)[:2] for past in noted] == [(5, 3)]
+    assert [key for key, _, _ in told(noted[0])[2]] == [b"a", b"b"]
+
+
+def test_a_snapshot_brings_its_last_changes_without_their_times(subject, monkeypatch):
+    monkeypatch.setattr(machine, "NOTED_MAX", 3)
+    behind, noted = V3(), []
+    behind.note_changes(noted.append)
+    for value in (b"1", b"2"):
+        subject.put(b"a", value)
+    restore(behind, subject)
+    assert [told(past) for past in noted] == [
+        (2, 1, [(b"a", None, b"1")]),
+        (3, 1, [(b"a", b"1", b"2")]),
+    ]
+    assert {past.time_ns for past in noted} == {0}
+    noted.clear()
+    subject.put(b"b")
+    subject.put(b"c")
+    subject.delete(b"\0", range_end=b"\0")
+    restore(behind, subject)
+    missed, past = noted
+    assert missed == Missed("v3", 4, 5)
+    assert told(past)[:2] == (6, 3)
+    assert change_log.NOTED_MAX > 3
+
+
+def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):
+    for key in (b"a", b"bc"):
+        subject.put(key)
+    subject.delete(b"a", range_end=b"c")
+    changes = subject.v3.changes_at(4)
+    subject.compact(subject.put(b"z").revision)
+    while subject.v3.publish():
+        pass
+    subject.tidy()
+    assert not subject.v3.changes_at(4)
+    assert [key for key, _ in changes.items()] == [b"a", b"bc"]
+    assert changes.key_bytes() == 3

@@ -1,0 +1,224 @@
+"""
+Requests that only put, perhaps behind a comparison, are read and carried out in a short way, whose result
+must be that of the long one: members of another release may take that.
+"""
+
+from itertools import product
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.plain_puts import (
+    PUTS_MAX,
+    Comparison,
+    PlainPuts,
+    plain_puts,
+    puts_of_entry,
+)
+from kvd.store.mvcc.records import varint
+
+from .conftest import Subject, finished
+
+# A field that no release knows: what has it is read by protobuf, which passes it over.
+UNKNOWN = b"\xf8\x7f\x01"
+
+puts = st.builds(
+    pb.PutRequest,
+    key=st.sampled_from([b"a", b"b", b"c" * 200, b"\xff"]),
+    value=st.sampled_from([b"", b"1", b"v" * 300]),
+    lease=st.sampled_from([0, 0, 5, 1 << 40, -7, 9]),  # there is no lease 9
+    prev_kv=st.sampled_from([False] * 5 + [True]),
+)
+FIELDS = ("version", "create_revision", "mod_revision")
+
+
+@st.composite
+def compares(draw):
+    """Most are of the short way; the others have another target's number, a range, or a value."""
+    target = draw(st.sampled_from([0, 1, 2] * 3 + [3, 4]))
+    field = draw(st.sampled_from([FIELDS[target % 3]] * 6 + [*FIELDS, "lease"]))
+    return pb.Compare(
+        key=draw(st.sampled_from([b"a", b"a", b"b", b"c" * 200])),
+        range_end=draw(st.sampled_from([b""] * 9 + [b"c"])),
+        result=draw(st.integers(0, 3)),
+        target=target,
+        **{field: draw(st.sampled_from([None, 0, 1, 2, 3, 300, -1]))},
+    )
+
+
+GET = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
+txns = st.builds(
+    pb.TxnRequest,
+    compare=st.lists(compares(), max_size=1),
+    success=st.lists(puts, max_size=3, unique_by=lambda put: put.key).map(
+        lambda some: [pb.RequestOp(request_put=put) for put in some]
+    ),
+    failure=st.sampled_from([[], [GET]]),
+)
+
+
+def body_of(request):
+    kind = "put" if isinstance(request, pb.PutRequest) else "txn"
+    return pb.Request(**{kind: request}).SerializeToString()
+
+
+@settings(max_examples=150)
+@given(
+    st.lists(
+        st.one_of(txns, txns, puts, st.sampled_from(["delete", "revoke"])), max_size=9
+    )
+)
+def test_both_ways_leave_and_answer_the_same(requests):
+    short, long = subjects = Subject(), Subject()
+    for subject in subjects:
+        for lease in (5, 1 << 40, -7):
+            subject.grant(lease)
+    for request in requests:
+        if request == "delete":
+            assert short.delete(b"a", b"c") == long.delete(b"a", b"c")
+        elif request == "revoke":
+            assert short.revoke(5) == long.revoke(5)
+        else:
+            done = short.apply(body_of(request))
+            assert done == long.apply(body_of(request) + UNKNOWN)
+    one, other = (b"".join(subject.v3.snapshot().chunks) for subject in subjects)
+    assert one == other
+    assert finished(short.v3.checking()) == finished(long.v3.checking())
+    for lease, held in long.v3.leases.items():
+        assert list(short.v3.leases[lease].keys.from_(b"")) == list(
+            held.keys.from_(b"")
+        )
+
+
+@settings(max_examples=200)
+@given(txns, st.data())
+def test_what_is_read_is_what_protobuf_reads(txn, data):
+    """Also after a byte has changed, or the end is missing."""
+    encoded = bytearray(txn.SerializeToString())
+    if encoded and data.draw(st.booleans()):
+        at = data.draw(st.integers(0, len(encoded) - 1))
+        encoded[at] = data.draw(st.integers(0, 255))
+        del encoded[data.draw(st.integers(at, len(encoded))) :]
+    found = plain_puts(bytes(encoded))
+    if found is None:
+        return
+    read = pb.TxnRequest.FromString(bytes(encoded))
+    assert list(read.success) == [
+        pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
+        for key, value, lease in found.puts
+    ]
+    assert not any(each.range_end for each in read.compare)
+    assert ([found.comparison] if found.comparison else []) == [
+        Comparison(
+            each.key, each.result, each.target, getattr(each, FIELDS[each.target])
+        )
+        for each in read.compare
+    ]
+    for each in read.failure:
+        key = each.request_range.key
+        assert key
+        assert each == pb.RequestOp(request_range=pb.RangeRequest(key=key))
+    size = read.ByteSize()
+    read.DiscardUnknownFields()
+    assert read.ByteSize() == size
+
+
+@pytest.mark.parametrize("result", range(4))
+@pytest.mark.parametrize("target", range(3))
+def test_a_comparison_holds_where_its_comparison_does(target, result):
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"other"))
+    short, long = subjects = Subject(), Subject()
+    for subject in subjects:
+        for key in (b"b", b"a", b"b", b"a"):
+            subject.put(key)  # version 2, created at revision 3, modified at 5
+    outcomes = set()
+    for key, number in product((b"a", b"none"), range(7)):
+        compare = pb.Compare(
+            key=key, target=target, result=result, **{FIELDS[target]: number}
+        )
+        body = body_of(pb.TxnRequest(compare=[compare], success=[put], failure=[GET]))
+        assert puts_of_entry(body).comparison == Comparison(key, result, target, number)
+        done = short.apply(body)
+        assert done == long.apply(body + UNKNOWN)
+        outcomes.add(done.value.succeeded)
+    assert outcomes == {True, False}
+
+
+ONE_PUT = [pb.RequestOp(request_put=pb.PutRequest(key=b"a"))]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"compare": [pb.Compare(key=b"a")] * 2},
+        {"compare": [pb.Compare()]},
+        {"compare": [pb.Compare(key=b"a", range_end=b"b")]},
+        {"compare": [pb.Compare(key=b"a", result=4)]},
+        {"compare": [pb.Compare(key=b"a", target=pb.Compare.VALUE)]},
+        {"compare": [pb.Compare(key=b"a", mod_revision=1)]},
+        {"compare": [pb.Compare(key=b"a", version=-1)]},
+        {"failure": ONE_PUT},
+        {"failure": [GET, GET]},
+        {"failure": [pb.RequestOp()]},
+        {"failure": [pb.RequestOp(request_range=pb.RangeRequest())]},
+        {
+            "failure": [
+                pb.RequestOp(request_range=pb.RangeRequest(key=b"a", sort_order=9))
+            ]
+        },
+    ],
+)
+def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
+    txn = pb.TxnRequest(success=ONE_PUT, **more)
+    assert plain_puts(txn.SerializeToString()) is None
+
+
+@pytest.mark.parametrize(
+    "compare",
+    [
+        b"\x0a" + varint(1 << 62) + b"\x1a" + varint((1 << 62) - 20),
+        b"\x0a" + varint(1 << 64) + b"\x1a" + varint(1 << 63),
+        b"\x0a\x0f\x1a\x01a\x20" + b"\x80" * 10 + b"\0",
+        b"\x0a\x08\x1a\x81\x80\x80\x80\x80\0a",
+    ],
+)
+def test_numbers_that_protobuf_may_refuse_are_left_to_it(compare):
+    """No client's request is so, but an entry of another member might be."""
+
+    class Compiled(bytes):
+        def __getitem__(self, at):
+            assert isinstance(at, slice) or at < 1 << 32, (
+                "native code raises a ValueError"
+            )
+            return super().__getitem__(at)
+
+    txn = compare + pb.TxnRequest(success=ONE_PUT).SerializeToString()
+    assert plain_puts(Compiled(txn)) is None
+
+
+def test_puts_are_plain_up_to_a_number():
+    operation = pb.RequestOp(request_put=pb.PutRequest(key=b"a", value=b"b", lease=3))
+    for count in (0, 1, PUTS_MAX, PUTS_MAX + 1):
+        txn = pb.TxnRequest(success=[operation] * count)
+        is_plain = 0 < count <= PUTS_MAX
+        found = PlainPuts([(b"a", b"b", 3)] * count, None) if is_plain else None
+        assert plain_puts(txn.SerializeToString()) == found
+        assert puts_of_entry(body_of(txn)) == found
+        assert puts_of_entry(body_of(txn) + UNKNOWN) is None
+
+
+def test_what_no_short_way_is_for_is_left_to_protobuf():
+    put = pb.PutRequest(key=b"a", value=b"b")
+    assert puts_of_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
+    deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))
+    for body in (
+        b"",
+        body_of(put)[:-1],
+        body_of(put) + UNKNOWN,
+        body_of(pb.PutRequest(value=b"b")),
+        body_of(pb.PutRequest(key=b"a", prev_kv=True)),
+        deletion.SerializeToString(),
+    ):
+        assert puts_of_entry(body) is None

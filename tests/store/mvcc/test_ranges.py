@@ -1,0 +1,239 @@
+"""Ranges, beside a list of all keys that is filtered, sorted and cut."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc import ranges, transaction
+from kvd.store.mvcc.refusals import COMPACTED, FUTURE_REV, Refused
+from kvd.store.mvcc.results import View
+
+from .conftest import Subject, finished
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+ORDERS = {
+    pb.RangeRequest.KEY: lambda kv: kv.key,
+    pb.RangeRequest.VERSION: lambda kv: kv.version,
+    pb.RangeRequest.CREATE: lambda kv: kv.create_revision,
+    pb.RangeRequest.MOD: lambda kv: kv.mod_revision,
+    pb.RangeRequest.VALUE: lambda kv: kv.value,
+}
+
+
+@pytest.fixture(autouse=True, scope="module", params=[2, ranges.STEP_KEYS])
+def _steps(request):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ranges, "STEP_KEYS", request.param)
+        yield
+
+
+def test_a_sorted_range_that_finds_little_takes_its_time(subject, monkeypatch):
+    monkeypatch.setattr(ranges, "STEP_KEYS", 2)
+    for number in range(40):
+        subject.put(b"%02d" % number)
+    request = pb.RangeRequest(**EVERYTHING, sort_target="MOD", min_mod_revision=1000)
+    assert sum(1 for _ in subject.v3.find(request)) >= 20
+
+
+def test_a_range_sorted_by_value_counts_the_copies_of_its_values(subject):
+    """Otherwise as many as clients ask for would be made at one time."""
+    for number in range(3):
+        subject.put(b"%d" % number, bytes(1 << 20))
+    by_key = subject.v3.size_of(pb.RangeRequest(**EVERYTHING))
+    by_value = pb.RangeRequest(**EVERYTHING, sort_target="VALUE", limit=1)
+    assert by_key == 3
+    assert subject.v3.size_of(by_value) * 16 >= 3 << 20
+
+
+@pytest.fixture(scope="module")
+def many():
+    """Some keys with versions, values and revisions in all orders."""
+    subject = Subject()
+    for number in range(40):
+        subject.put(b"%d" % (number * 7 % 17), b"%d" % (number * 5 % 11))
+        if not number % 6:
+            subject.delete(b"%d" % (number % 9))
+    return subject
+
+
+def expected(kvs, *, limit, order, target, descending, least_mod, most_created):
+    """The slow and obvious way: filter, sort, cut."""
+    found = [
+        kv
+        for kv in kvs
+        if kv.mod_revision >= least_mod
+        and kv.create_revision <= (most_created or 1 << 62)
+    ]
+    if order or target:
+        found.sort(key=ORDERS[target], reverse=descending)
+    return found[: limit or None], 0 < limit < len(found)
+
+
+@pytest.mark.parametrize("target", range(5))
+@settings(max_examples=30)
+@given(
+    limit=st.integers(0, 20),
+    order=st.integers(0, 2),
+    least_mod=st.integers(0, 45),
+    most_created=st.integers(0, 45),
+    revision=st.integers(0, 40),
+)
+def test_a_range_is_filtered_then_sorted_then_cut(
+    many, limit, order, target, least_mod, most_created, revision
+):
+    before, whole = many.range(**EVERYTHING, revision=revision)
+    wanted, more = expected(
+        before,
+        limit=limit,
+        order=order,
+        target=target,
+        descending=order == pb.RangeRequest.DESCEND,
+        least_mod=least_mod,
+        most_created=most_created,
+    )
+    found, result = many.range(
+        **EVERYTHING,
+        revision=revision,
+        limit=limit,
+        sort_order=order,
+        sort_target=target,
+        min_mod_revision=least_mod,
+        max_create_revision=most_created,
+    )
+    assert [ORDERS[target](kv) for kv in found] == [ORDERS[target](kv) for kv in wanted]
+    if target in {pb.RangeRequest.KEY, pb.RangeRequest.MOD}:  # no two are equal
+        assert found == wanted
+    assert (result.count, result.more) == (whole.count, more)
+
+
+def test_equal_sort_values_are_in_the_order_of_their_keys(subject):
+    for key in (b"c", b"a", b"b", b"d"):
+        subject.put(key, b"1")
+    found, _ = subject.range(**EVERYTHING, sort_target="VALUE", limit=3)
+    assert [kv.key for kv in found] == [b"a", b"b", b"c"]
+
+
+def test_a_count_needs_no_records(many):
+    found, result = many.range(**EVERYTHING, count_only=True, limit=1)
+    assert (found, result.more) == ([], False)
+    assert result.count == many.range(**EVERYTHING)[1].count > 0
+
+
+def test_a_long_range_of_now_is_not_evaluated_at_once(subject, monkeypatch):
+    monkeypatch.setattr(ranges, "SHORT_KEYS", 3)
+    for key in (b"a", b"b", b"c", b"d"):
+        subject.put(key)
+    request = pb.RangeRequest(**EVERYTHING)
+    assert subject.v3.find_now(request) is None
+    request.limit = 3
+    assert subject.v3.find_now(request).more
+    request.count_only = True
+    assert subject.v3.find_now(request).count == 4
+
+
+def test_a_revision_must_be_there(subject):
+    for _ in range(4):
+        subject.put(b"a")
+    subject.compact(3)
+    for revision, refusal in ((2, COMPACTED), (6, FUTURE_REV)):
+        with pytest.raises(Refused) as refused:
+            subject.range(b"a", revision=revision)
+        assert refused.value.refusal is refusal
+    assert subject.range(b"a", revision=3)[0][0].version == 2
+    assert subject.range(b"a", revision=-1)[0][0].version == 4
+
+
+def test_a_range_that_takes_its_time_sees_one_moment(subject):
+    for number in range(9):
+        subject.put(b"%d" % number, b"old")
+    for request in (
+        pb.RangeRequest(**EVERYTHING),
+        pb.RangeRequest(**EVERYTHING, sort_order="DESCEND"),
+    ):
+        finding = subject.v3.find(request)
+        expected = subject.range(**EVERYTHING)[0]
+        for number in itertools.count():
+            subject.put(b"%d" % (number % 9), b"new")
+            subject.delete(b"%d" % (number * 2 % 9))
+            subject.put(b"x%d" % number)
+            subject.compact(subject.v3.revision)
+            while subject.v3.publish():
+                pass
+            subject.tidy()
+            try:
+                next(finding)
+            except StopIteration as done:
+                found = [pb.KeyValue.FromString(each) for each in done.value.records]
+                break
+        assert sorted(found, key=ORDERS[0]) == expected
+
+
+def test_a_range_amid_a_transaction_sees_what_was_done_before_it(subject, monkeypatch):
+    monkeypatch.setattr(transaction, "STEP_KEYS", 2)
+    for key in (b"a", b"b", b"c"):
+        subject.put(key, b"1")
+    whole = pb.RequestOp(request_range=pb.RangeRequest(**EVERYTHING))
+    put = pb.RequestOp(request_put=pb.PutRequest(key=b"bb", value=b"2"))
+    again = pb.RequestOp(request_put=pb.PutRequest(key=b"c", value=b"2"))
+    deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
+    done = subject.txn(success=[whole, put, whole, deletion, whole, again, whole])
+    ranges_ = [done.value.results[place] for place in (0, 2, 4, 6)]
+    subject.delete(**EVERYTHING)  # answers are made later
+    seen = []
+    for each in ranges_:
+        found = finished(subject.v3.find(each.request, each.view))
+        kvs = [pb.KeyValue.FromString(record) for record in found.records]
+        assert found.count == len(kvs)
+        seen.append(b" ".join(kv.key + kv.value for kv in kvs))
+    assert seen == [b"a1 b1 c1", b"a1 b1 bb2 c1", b"b1 bb2 c1", b"b1 bb2 c2"]
+
+
+def test_a_view_holds_its_revision(subject):
+    subject.put(b"a", b"1")
+    finding = subject.v3.find(pb.RangeRequest(key=b"a"), View(2))
+    subject.put(b"a", b"2")
+    subject.put(b"a", b"3")
+    subject.compact(4)
+    while subject.v3.publish():
+        pass
+    assert not subject.v3.has_garbage
+    assert pb.KeyValue.FromString(finished(finding).records[0]).value == b"1"
+    del finding
+    assert subject.v3.has_garbage
+
+
+def test_the_size_of_a_range_is_known_before_it_is_evaluated(subject):
+    for number in range(6):
+        subject.put(b"%d" % number)
+    subject.put(b"0")
+
+    def size(**request):
+        return subject.v3.size_of(pb.RangeRequest(**request))
+
+    everything = {"key": b"\0", "range_end": b"\0"}
+    assert size(key=b"0") == 1
+    assert size(**everything, count_only=True) == 0
+    assert size(**everything) == 6
+    assert size(**everything, revision=3) == 7, "with what was there before"
+    assert size(**everything, limit=2) == 2
+    assert size(**everything, limit=9) == 6
+
+
+def test_a_transaction_is_weighed_by_the_keys_that_it_looks_at(subject):
+    subject.put(b"a")
+    subject.put(b"b")
+    compare = pb.Compare(key=b"\0", range_end=b"\0", target="VERSION", version=1)
+    few, many = (pb.TxnRequest(compare=[compare] * number) for number in (1, 2))
+    assert subject.v3.weigh(few) < subject.v3.weigh(many)
+
+
+def test_filters_apply_to_a_single_key_but_not_to_its_count(subject):
+    subject.put(b"a")
+    for least, kept in ((2, 1), (3, 0)):
+        records, found = subject.range(b"a", min_mod_revision=least)
+        assert (len(records), found.count) == (kept, 1)

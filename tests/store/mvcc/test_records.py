@@ -1,0 +1,77 @@
+"""The records of keys, beside protobuf's own encoding."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.records import (
+    deletion,
+    encode_record,
+    is_deletion,
+    key_of,
+    lease_of,
+    mod_revision_of,
+    stamps,
+    value_of,
+    value_view,
+    varint,
+    varint_size,
+    without_value,
+)
+
+keys = st.one_of(st.binary(min_size=1, max_size=4), st.just(b"k" * 300))
+values = st.one_of(st.binary(max_size=4), st.just(b"v" * 20_000))
+numbers = st.one_of(st.integers(1, 300), st.integers(1, (1 << 63) - 1))
+leases = st.one_of(st.just(0), st.integers(-(1 << 63), (1 << 63) - 1))
+
+
+@given(keys, values, numbers, numbers, numbers, leases)
+def test_a_record_is_a_canonical_key_value_message(
+    key, value, created, modified, version, lease
+):
+    record = encode_record(
+        key,
+        create_revision=created,
+        mod_revision=modified,
+        version=version,
+        value=value,
+        lease=lease,
+    )
+    message = pb.KeyValue(
+        key=key,
+        create_revision=created,
+        mod_revision=modified,
+        version=version,
+        value=value,
+        lease=lease,
+    )
+    assert record == message.SerializeToString()
+    assert not is_deletion(record)
+    assert key_of(record) == key
+    assert stamps(record) == (created, modified, version)
+    assert mod_revision_of(record) == modified
+    assert value_of(record) == value_view(record) == value
+    assert lease_of(record) == lease
+    message.value = b""
+    assert without_value(record) == message.SerializeToString()
+
+
+@given(keys, numbers)
+def test_a_deletion_is_an_event_message(key, revision):
+    change = deletion(key, revision)
+    kv = pb.KeyValue(key=key, mod_revision=revision)
+    assert pb.Event.FromString(change) == pb.Event(type="DELETE", kv=kv)
+    assert is_deletion(change)
+    assert (key_of(change), mod_revision_of(change)) == (key, revision)
+
+
+def test_a_negative_number_takes_ten_bytes():
+    assert varint(-1) == b"\xff" * 9 + b"\x01"
+
+
+@given(numbers)
+def test_the_size_of_a_number_is_known_without_encoding_it(number):
+    assert varint_size(number) == len(varint(number))
+    assert varint_size(-number - 1) == 10

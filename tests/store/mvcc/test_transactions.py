@@ -1,0 +1,286 @@
+"""Transactions: comparisons, checks, order, and what they leave behind."""
+
+from __future__ import annotations
+
+import operator
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from kvd.store.mvcc import machine, refusals, transaction
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.results import Deleted, Put
+from kvd.store.state_machine import Applying
+
+from .conftest import Subject, finished
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+RESULTS = {
+    pb.Compare.EQUAL: operator.eq,
+    pb.Compare.GREATER: operator.gt,
+    pb.Compare.LESS: operator.lt,
+    pb.Compare.NOT_EQUAL: operator.ne,
+}
+FIELDS = {
+    pb.Compare.VERSION: "version",
+    pb.Compare.CREATE: "create_revision",
+    pb.Compare.MOD: "mod_revision",
+    pb.Compare.VALUE: "value",
+    pb.Compare.LEASE: "lease",
+}
+
+
+@pytest.fixture
+def _small_steps(monkeypatch):
+    monkeypatch.setattr(machine, "STEP_KEYS", 1)
+    monkeypatch.setattr(transaction, "STEP_KEYS", 1)
+
+
+def put(key, value=b"", **more):
+    return pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, **more))
+
+
+def delete(key, end=b"", **more):
+    deletion = pb.DeleteRangeRequest(key=key, range_end=end, **more)
+    return pb.RequestOp(request_delete_range=deletion)
+
+
+def get(key, end=b"", **more):
+    return pb.RequestOp(request_range=pb.RangeRequest(key=key, range_end=end, **more))
+
+
+def inner(**lists):
+    return pb.RequestOp(request_txn=pb.TxnRequest(**lists))
+
+
+@pytest.fixture(scope="module")
+def compared():
+    subject = Subject()
+    subject.grant(-5)
+    subject.put(b"a", b"1")
+    subject.put(b"a", b"2", lease=-5)
+    subject.put(b"b", b"2")
+    subject.put(b"c", b"3")
+    return subject
+
+
+@pytest.mark.parametrize("step_keys", [1, transaction.STEP_KEYS])
+@pytest.mark.parametrize("result", RESULTS)
+@pytest.mark.parametrize("target", FIELDS)
+@settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(
+    interval=st.sampled_from(
+        [(b"a", b""), (b"a", b"c"), (b"a", b"\0"), (b"x", b""), (b"x", b"\0")]
+    ),
+    number=st.integers(-6, 6),
+    value=st.sampled_from([b"", b"1", b"2", b"3"]),
+)
+def test_each_key_of_an_interval_must_pass_a_comparison(
+    compared, monkeypatch, step_keys, interval, result, target, number, value
+):
+    monkeypatch.setattr(transaction, "STEP_KEYS", step_keys)
+    field = FIELDS[target]
+    given_ = value if field == "value" else number
+    key, end = interval
+    compare = pb.Compare(
+        key=key, range_end=end, result=result, target=target, **{field: given_}
+    )
+    kvs = compared.range(key, end)[0]
+    if kvs or field != "value":
+        found = kvs or [pb.KeyValue()]
+        expected = all(RESULTS[result](getattr(kv, field), given_) for kv in found)
+    else:
+        expected = False  # a missing key has no value to compare
+    assert compared.txn([compare]).value.succeeded is expected
+
+
+def test_a_comparison_of_many_keys_ends_with_the_first_that_fails(subject, monkeypatch):
+    monkeypatch.setattr(transaction, "STEP_KEYS", 1)
+    for key in (b"a", b"b", b"c"):
+        subject.put(key, b"1")
+    compare = pb.Compare(key=b"a", range_end=b"\0", target="VALUE", value=b"1")
+    assert subject.txn([compare]).value.succeeded
+    subject.put(b"b", b"2")
+    assert not subject.txn([compare]).value.succeeded
+
+
+def test_a_transaction_is_one_revision_with_its_changes_in_order(subject):
+    subject.put(b"c")
+    done = subject.txn(
+        success=[
+            put(b"b", b"1", prev_kv=True),
+            delete(b"c", prev_kv=True),
+            get(b"b"),
+            inner(success=[put(b"a", prev_kv=True)]),
+        ]
+    )
+    assert done.revision == 3
+    first, second, _, nested = done.value.results
+    assert first == Put(None)
+    assert isinstance(second, Deleted)
+    assert (second.count, len(second.records)) == (1, 1)
+    assert nested.results == [Put(None)]
+    assert (done.value.unchanged, nested.unchanged) == (0, 0)
+    heard = []
+    subject.v3.watch(
+        (b"\0", None),
+        position=3,
+        callback=lambda *told: bool(heard.append(told)) or True,
+    )
+    while subject.v3.tell_late():
+        pass
+    ((changes, revision),) = heard
+    assert revision == 3
+    assert [is_deletion(each) for each in changes] == [False, True, False]
+
+
+def test_inner_comparisons_see_the_state_before_the_outer_transaction(subject):
+    missing = pb.Compare(key=b"a", target="VERSION", version=0)
+    done = subject.txn(
+        success=[
+            put(b"a"),
+            inner(compare=[missing], success=[put(b"yes")], failure=[put(b"no")]),
+        ]
+    )
+    assert done.value.results[1].succeeded
+    assert [kv.key for kv in subject.range(**EVERYTHING)[0]] == [b"a", b"yes"]
+
+
+def test_a_key_keeps_its_value_or_its_lease_where_asked(subject):
+    subject.grant(7)
+    subject.put(b"a", b"1", lease=7)
+    subject.txn(success=[put(b"a", lease=0, ignore_value=True)])
+    subject.put(b"b", b"1", lease=7)
+    subject.put(b"b", b"2", ignore_lease=True)
+    first, second = subject.range(**EVERYTHING)[0]
+    assert (first.value, first.lease) == (b"1", 0)
+    assert (second.value, second.lease) == (b"2", 7)
+    assert list(subject.v3.leases[7].keys.from_(b"")) == [b"b"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "refusal"),
+    [
+        (put(b"b", lease=4711), refusals.LEASE_NOT_FOUND),
+        (put(b"b", ignore_value=True), refusals.KEY_NOT_FOUND),
+        (put(b"b", ignore_lease=True), refusals.KEY_NOT_FOUND),
+        (get(b"a", revision=2), refusals.COMPACTED),
+        (get(b"a", revision=5), refusals.FUTURE_REV),
+    ],
+)
+def test_t08_t09_a_transaction_is_refused_whole_or_not_at_all(
+    subject, operation, refusal
+):
+    for _ in range(3):
+        subject.put(b"a")
+    subject.compact(3)
+    before = finished(subject.v3.checking())
+    for operations in (
+        [put(b"x"), operation],
+        [put(b"x"), delete(b"a"), inner(success=[operation])],
+    ):
+        assert subject.txn(success=operations) is refusal
+        assert finished(subject.v3.checking()) == before
+    # The list that does not run may say what it likes.
+    assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
+
+
+def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
+    """Members forget at their own pace; what can be read must be the same."""
+    members = [Subject(), Subject(), Subject()]
+    for member in members:
+        for _ in range(9):
+            member.put(b"a")
+        while member.v3.publish():
+            pass
+        member.compact(7)
+    members[1].v3.forget(3)
+    members[2].tidy()
+    for revision in range(5, 11):
+        answers = [
+            each.txn(success=[put(b"x"), get(b"a", revision=revision)])
+            for each in members
+        ]
+        expected = refusals.COMPACTED if revision < 7 else None
+        for answer, member in zip(answers, members, strict=True):
+            if expected:
+                assert answer is expected
+                continue
+            selected = answer.value.results[1]
+            found = finished(member.v3.find(selected.request, selected.view))
+            (record,) = found.records
+            assert pb.KeyValue.FromString(record).mod_revision == revision
+    assert len({finished(each.v3.checking()) for each in members}) == 1
+
+
+@pytest.mark.usefixtures("_small_steps")
+def test_nobody_sees_a_part_of_a_request_that_takes_several_turns(subject):
+    for number in range(6):
+        subject.put(b"%d" % number)
+    subject.grant(7)
+    subject.put(b"5", lease=7)
+    subject.put(b"4", lease=7)
+    requests = [
+        pb.Request(txn=pb.TxnRequest(success=[delete(b"0", b"3"), put(b"x")])),
+        pb.Request(delete_range=pb.DeleteRangeRequest(key=b"3", range_end=b"5")),
+        pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=7)),
+    ]
+    for request in requests:
+        before = subject.range(**EVERYTHING)
+        revision = subject.v3.revision
+        applying = subject.v3.apply(
+            index=1, time_ns=0, body=request.SerializeToString()
+        )
+        if not isinstance(applying, Applying):
+            continue
+        for _ in applying.steps:
+            if subject.v3.revision == revision:
+                assert subject.range(**EVERYTHING) == before
+        assert subject.v3.revision == revision + 1
+    assert [kv.key for kv in subject.range(**EVERYTHING)[0]] == [b"x"]
+    assert subject.v3.leases == {}
+
+
+def test_keys_leave_their_lease_when_they_are_deleted_or_go_to_another(subject):
+    subject.grant(7)
+    subject.grant(8)
+    for key in (b"a", b"b", b"c"):
+        subject.put(key, lease=7)
+    subject.delete(b"a")
+    subject.put(b"b", lease=8)
+    subject.put(b"c", lease=7)
+    assert list(subject.v3.leases[7].keys.from_(b"")) == [b"c"]
+    subject.revoke(7)
+    subject.revoke(8)
+    assert subject.range(**EVERYTHING)[0] == []
+    assert subject.v3.revision == 9
+    subject.grant(9)
+    assert subject.revoke(9).revision == 9, "without keys there is no new revision"
+
+
+def test_deletions_may_overlap(subject):
+    for key in (b"a", b"b", b"c", b"d"):
+        subject.put(key)
+    done = subject.txn(
+        success=[delete(b"b", b"\0"), delete(b"c"), delete(b"a", b"d"), delete(b"b")]
+    )
+    assert [each.count for each in done.value.results] == [3, 0, 1, 0]
+    assert subject.range(**EVERYTHING)[1].count == 0
+
+
+def test_a_put_for_a_lease_that_does_not_exist_is_refused(subject):
+    assert subject.put(b"a", lease=7) is refusals.LEASE_NOT_FOUND
+    assert subject.v3.revision == 1
+
+
+def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
+    subject.put(b"a")
+    assert subject.txn(success=[delete]).value.has_changes
+    assert not subject.txn(success=[delete]).value.has_changes
+    assert refusals.after_write(0, refusals.COMPACTED) is refusals.COMPACTED
+    error = refusals.after_write(3, refusals.COMPACTED)
+    assert error.status == refusals.Status.UNKNOWN
+    assert "applied at revision 3" in error.text

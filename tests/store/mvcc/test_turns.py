@@ -1,0 +1,162 @@
+"""
+No step of long work takes long, however many keys it is about.
+
+With a million keys no turn may be longer than the bar. What goes through all keys in one
+step takes a tenth of that time with the keys that are here, and is found out.
+"""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+
+from kvd.frontend.v3.key_responses import delete_response
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.machine import V3
+from kvd.store.state_machine import at_once
+from tests.turns import TURN_MAX_MS, longest_turn_ms
+
+from .conftest import Subject, finished
+
+KEYS = 50_000
+MAX_MS = TURN_MAX_MS / 5
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+@pytest.fixture(autouse=True)
+def _no_collections():
+    """Switch the garbage collector off: its pauses are not measured here."""
+    gc.collect()
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def operation(number):
+    put = pb.PutRequest(key=b"%06d" % (number * 7919 % KEYS), value=b"value")
+    return pb.RequestOp(request_put=put)
+
+
+@pytest.fixture(scope="module")
+def many():
+    """A store with many keys, half of them in one revision."""
+    subject = Subject()
+    subject.txn(success=[operation(number) for number in range(KEYS // 2)])
+    for first in range(KEYS // 2, KEYS, 100):
+        subject.txn(success=[operation(first + number) for number in range(100)])
+    return subject.v3
+
+
+@pytest.fixture(scope="module")
+def chunks(many):
+    return list(many.snapshot().chunks)
+
+
+def copied(chunks):
+    v3 = V3()
+    at_once(v3.restoring(version=1, chunks=chunks))()
+    return v3
+
+
+def stepping(make):
+    """Take each step of a generator as a turn."""
+
+    def run(turn):
+        steps = make()
+        results = []
+
+        def step():
+            try:
+                next(steps)
+            except StopIteration as done:
+                results.append(done.value)
+
+        while not results:
+            turn(step)
+
+    return run
+
+
+READS = {
+    "a range": lambda v3: v3.find(pb.RangeRequest(**EVERYTHING)),
+    "a sorted range": lambda v3: v3.find(
+        pb.RangeRequest(**EVERYTHING, sort_target="VALUE", sort_order="DESCEND")
+    ),
+    "the last created key": lambda v3: v3.find(
+        pb.RangeRequest(
+            **EVERYTHING, sort_target="CREATE", sort_order="DESCEND", limit=1
+        )
+    ),
+    "an old revision": lambda v3: v3.find(pb.RangeRequest(**EVERYTHING, revision=2)),
+    "a checksum": lambda v3: v3.checking(),
+    "a checksum of etcd's": lambda v3: v3.hash_kv(0),
+    "a snapshot": lambda v3: iter(v3.snapshot().chunks),
+}
+
+
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
+@pytest.mark.slow
+def test_reading_everything_takes_short_steps(many, read):
+    assert longest_turn_ms(stepping(lambda: read(many)), limit=MAX_MS) < MAX_MS
+
+
+@pytest.mark.slow
+def test_a_restore_takes_short_steps(chunks):
+    def restoring():
+        return V3().restoring(version=1, chunks=chunks)
+
+    assert longest_turn_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
+
+
+def test_many_comparisons_of_everything_take_short_steps(many):
+    compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
+    txn = pb.TxnRequest(compare=[compare] * 4)
+    body = pb.Request(txn=txn).SerializeToString()
+
+    def applying():
+        return many.apply(index=1, time_ns=0, body=body).steps
+
+    assert longest_turn_ms(stepping(applying), limit=MAX_MS) < MAX_MS
+
+
+@pytest.mark.slow
+def test_the_life_of_a_deletion_of_everything_takes_short_steps(chunks):
+    """It is made, heard, answered, put into a snapshot, compacted and forgotten."""
+    deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
+    body = pb.Request(delete_range=deletion).SerializeToString()
+
+    def run(turn):
+        v3 = copied(chunks)
+        v3.watch((b"", None), position=v3.revision + 1, callback=lambda *_: True)
+        done = []
+
+        def deleting():
+            result = yield from v3.apply(index=1, time_ns=0, body=body).steps
+            done.append(result.value)
+
+        def publishing():
+            while v3.publish():
+                yield
+
+        def forgetting():
+            while v3.has_garbage:
+                v3.forget(256)
+                yield
+
+        stepping(deleting)(turn)
+        stepping(publishing)(turn)
+        stepping(lambda: delete_response(b"", done.pop()))(turn)
+        stepping(lambda: iter(v3.snapshot().chunks))(turn)
+        again = V3()
+        new = list(v3.snapshot().chunks)
+        stepping(lambda: again.restoring(version=1, chunks=new))(turn)
+        put = pb.Request(put=pb.PutRequest(key=b"a"))
+        v3.apply(index=1, time_ns=0, body=put.SerializeToString())
+        compaction = pb.Request(compaction=pb.CompactionRequest(revision=v3.revision))
+        v3.apply(index=1, time_ns=0, body=compaction.SerializeToString())
+        stepping(publishing)(turn)
+        stepping(forgetting)(turn)
+        assert finished(v3.find(pb.RangeRequest(**EVERYTHING))).count == 1
+
+    assert longest_turn_ms(run, limit=MAX_MS) < MAX_MS

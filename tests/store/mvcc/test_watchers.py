@@ -1,0 +1,403 @@
+"""Watchers of the machine: who hears what, and when."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvd.errors import WatchersFailed
+from kvd.store.mvcc import machine, watchers
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.intervals import interval
+from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.mvcc.watchers import after_prefix
+from kvd.store.state_machine import at_once
+
+from .conftest import Subject
+
+
+class Heard:
+    """A watcher with what it has heard."""
+
+    def __init__(self, subject, key, end=b"", *, position=None, takes=True):
+        self.takes = takes
+        self.told = []
+        self.then = lambda: None
+        self.watcher = subject.v3.watch(
+            interval(key, end),
+            position=position or subject.v3.revision + 1,
+            callback=self.hear,
+        )
+
+    def hear(self, changes, _revision):
+        if self.takes:
+            self.told += [
+                f"{'-' if is_deletion(each) else '+'}{key_of(each).decode()}"
+                f"{mod_revision_of(each)}"
+                for each in changes
+            ] or ["compacted"]
+            self.then()
+        return self.takes
+
+
+def put(subject, *keys):
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in keys]
+    subject.txn(success=puts)
+
+
+def tell(subject):
+    while subject.v3.publish() or subject.v3.tell_late():
+        pass
+
+
+@pytest.mark.parametrize(
+    ("prefix", "end"),
+    [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None), (b"a\0", b"a\x01")],
+)
+def test_a_prefix_ends_behind_all_that_begin_with_it(prefix, end):
+    assert after_prefix(prefix) == end
+
+
+def test_watchers_of_keys_prefixes_and_other_intervals_hear_their_own(subject):
+    heard = [
+        Heard(subject, b"ab"),
+        Heard(subject, b"a", b"b"),
+        Heard(subject, b"aa", b"ab"),
+        Heard(subject, b"aa", b"az"),
+        Heard(subject, b"b", b"\0"),
+        Heard(subject, b"a", b"b"),
+        Heard(subject, b"b", b"c"),
+    ]
+    put(subject, b"a", b"ab", b"aab", b"b")
+    tell(subject)
+    assert [each.told for each in heard] == [
+        ["+ab2"],
+        ["+a2", "+ab2", "+aab2"],
+        ["+aab2"],
+        ["+ab2", "+aab2"],
+        ["+b2"],
+        ["+a2", "+ab2", "+aab2"],
+        ["+b2"],
+    ]
+    for each in heard:
+        subject.v3.cancel(each.watcher)
+        subject.v3.cancel(each.watcher)
+        put(subject, b"a", b"ab", b"aab", b"b")
+        tell(subject)
+    assert [len(each.told) for each in heard] == [1, 6, 3, 8, 5, 18, 7]
+
+
+def test_a_watcher_that_joins_amid_a_long_revision_hears_nothing_of_it():
+    subject = Subject(matches_max=2)
+    first = Heard(subject, b"a", b"\0")
+    put(subject, b"a", b"b", b"c", b"d", b"e")
+    assert subject.v3.publish()
+    late = Heard(subject, b"a", b"\0")
+    old = Heard(subject, b"a", b"\0", position=2)
+    put(subject, b"a", b"b")
+    tell(subject)
+    everything = ["+a2", "+b2", "+c2", "+d2", "+e2", "+a3", "+b3"]
+    assert first.told == everything
+    assert late.told == everything[5:]
+    assert old.told == everything
+
+
+def test_a_callback_may_cancel_other_watchers(subject):
+    heard = [Heard(subject, b"a") for _ in range(3)]
+
+    def cancel_all():
+        for each in heard:
+            subject.v3.cancel(each.watcher)
+
+    for each in heard:
+        each.then = cancel_all
+    put(subject, b"a")
+    tell(subject)
+    assert sorted(each.told for each in heard) == [[], [], ["+a2"]]
+
+
+def test_a_watcher_that_does_not_take_its_changes_gets_them_again(subject):
+    slow, other = Heard(subject, b"a", takes=False), Heard(subject, b"a")
+    put(subject, b"a")
+    put(subject, b"a")
+    tell(subject)
+    put(subject, b"a")
+    tell(subject)
+    assert not subject.v3.has_told(slow.watcher)
+    slow.takes = True
+    subject.v3.resume(slow.watcher)
+    tell(subject)
+    assert subject.v3.has_told(slow.watcher)
+    assert slow.told == other.told == ["+a2", "+a3", "+a4"]
+
+
+def test_records_before_a_change_are_known_as_long_as_its_revision_is(subject):
+    for value in (b"1", b"2", b"3"):
+        subject.put(b"a", value)
+    changes = [subject.range(b"a", revision=each)[1].records[0] for each in (2, 3, 4)]
+    before = [subject.v3.record_before(each) for each in changes]
+    assert before == [None, *changes[:2]]
+    subject.compact(3)
+    tell(subject)
+    subject.tidy()
+    before = [subject.v3.record_before(each) for each in changes]
+    assert before == [None, None, changes[1]], "as in etcd"
+    subject.compact(4)
+    subject.tidy()
+    assert subject.v3.record_before(changes[1]) is None
+
+
+def test_a_restored_history_ends_watchers_that_missed_a_part_of_it(subject):
+    """Those of the future live on; each is told once, whatever the others do then."""
+    behind, future = Heard(subject, b"a"), Heard(subject, b"a", position=9)
+    ended = Heard(subject, b"a")
+    behind.then = lambda: subject.v3.cancel(ended.watcher)
+    other = type(subject)()
+    for _ in range(6):
+        other.put(b"a")
+    other.compact(7)
+    tell(other)
+    other.tidy()
+    section = other.v3.snapshot()
+    at_once(subject.v3.restoring(version=section.version, chunks=section.chunks))()
+    put(subject, b"a")
+    put(subject, b"a")
+    tell(subject)
+    assert behind.told == ["compacted"]
+    assert future.told == ["+a9"]
+    assert ended.told == []
+
+
+def test_a_watcher_can_be_cancelled_amid_its_history():
+    subject = Subject(matches_max=1)
+    for _ in range(5):
+        subject.put(b"a")
+    tell(subject)
+    heard = Heard(subject, b"a", position=2)
+    assert subject.v3.tell_late()
+    subject.v3.cancel(heard.watcher)
+    tell(subject)
+    assert heard.told == ["+a2"]
+
+
+def test_a_thousand_watchers_of_a_long_deletion_keep_nobody_waiting(subject):
+    """Watchers that join amid it hear nothing of it."""
+    keys = 5000
+    for number in range(keys):
+        subject.put(b"%d" % number)
+    tell(subject)
+    heard = []
+
+    def watch():
+        subject.v3.watch(
+            (b"0", b"a"),
+            position=subject.v3.revision + 1,
+            callback=lambda changes, _: heard.append(len(changes)) or True,
+        )
+
+    for _ in range(1000):
+        watch()
+    subject.put(b"0")
+    subject.delete(b"0", b"a")
+    steps = 1
+    while subject.v3.publish():
+        steps += 1
+        watch()
+    assert steps < 20
+    assert heard == [1] * 1000 + [keys] * 1000
+
+
+def test_many_watchers_are_told_in_several_turns_and_nobody_twice(subject, monkeypatch):
+    monkeypatch.setattr(watchers, "CALLBACKS_MAX", 2)
+    heard = [Heard(subject, b"a") for _ in range(5)]
+    put(subject, b"a")
+    put(subject, b"a")
+    turns = 1
+    while subject.v3.publish():
+        turns += 1
+    assert turns == 3
+    assert [each.told for each in heard] == [["+a2", "+a3"]] * 5
+
+
+@pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
+def test_a_turn_tells_many_watchers_only_so_many_changes_and_bytes(
+    subject, monkeypatch, count, size
+):
+    monkeypatch.setattr(watchers, "TOLD_MAX", 190)
+    heard = [Heard(subject, b"a", b"b") for _ in range(5)]
+    puts = [pb.PutRequest(key=b"a%d" % at, value=b"x" * size) for at in range(count)]
+    subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
+    told = []
+    while subject.v3.publish():
+        told.append(sum(bool(each.told) for each in heard))
+    assert told == [2, 4]
+    assert {len(each.told) for each in heard} == {count}
+
+
+def test_those_who_were_told_are_not_passed_again_for_each_other_watcher(subject):
+    """A dict is slow to find its first item after many others were removed before it."""
+    searches = []
+
+    class Gathered(dict):
+        def __iter__(self):
+            searches.append(len(self))
+            return super().__iter__()
+
+    subject.v3._live._gathered = Gathered()
+    heard = [Heard(subject, b"a") for _ in range(watchers.CALLBACKS_MAX + 1)]
+    put(subject, b"a")
+    tell(subject)
+    assert [each.told for each in heard] == [["+a2"]] * len(heard)
+    assert searches == [len(heard), 1]
+
+
+def test_prefixes_of_very_many_lengths_are_not_looked_up_one_by_one(
+    subject, monkeypatch
+):
+    monkeypatch.setattr(watchers, "PREFIX_LENGTHS_MAX", 2)
+    heard = [
+        Heard(subject, b"a" * each, b"a" * (each - 1) + b"b") for each in (1, 2, 3)
+    ]
+    put(subject, b"aa", b"aaa")
+    tell(subject)
+    assert [len(each.told) for each in heard] == [2, 2, 1]
+    for each in heard:
+        subject.v3.cancel(each.watcher)
+    put(subject, b"aaa")
+    tell(subject)
+    assert [len(each.told) for each in heard] == [2, 2, 1]
+
+
+def test_who_missed_little_does_not_wait_for_who_reads_a_long_history(monkeypatch):
+    subject = Subject(matches_max=10)
+    monkeypatch.setattr(machine, "NEAR_REVISIONS", 5)
+    for _ in range(300):
+        subject.put(b"a")
+    while subject.v3.publish():
+        pass
+    far = [Heard(subject, b"a", position=2) for _ in range(10)]
+    subject.v3.tell_late()
+    near = Heard(subject, b"a", position=299)
+    for _ in range(4):
+        assert subject.v3.tell_late()
+    assert near.told == ["+a299", "+a300", "+a301"]
+    assert len(far[0].told) < 10
+    subject.v3.cancel(far.pop().watcher)
+    tell(subject)
+    assert {len(each.told) for each in far} == {300}
+    subject.put(b"a")
+    tell(subject)
+    assert {each.told[-1] for each in (near, *far)} == {"+a302"}
+
+
+def test_a_compaction_behind_many_changes_waits_for_the_watchers_amid_them(subject):
+    """Twenty watchers are told of four revisions in a turn, and the others later."""
+    keys = [b"a%02d" % number for number in range(30)]
+    heard = [Heard(subject, b"a", b"b") for _ in range(20)]
+    due = []
+    for _ in range(8):
+        put(subject, *keys)
+        due += [f"+{key.decode()}{subject.v3.revision}" for key in keys]
+    subject.compact(subject.v3.revision)
+    tell(subject)
+    assert {tuple(each.told) for each in heard} == {tuple(due)}
+    subject.tidy()
+    assert subject.v3.size == subject.v3.live_size
+
+
+def test_a_watcher_hears_the_records_before_changes_that_are_compacted(subject):
+    """Also if there are so many others that it is told last."""
+    before = []
+
+    def hear(changes, _revision):
+        before.extend(subject.v3.record_before(each) for each in changes)
+        return True
+
+    def watch():
+        subject.v3.watch((b"a", b"b"), position=4, callback=hear)
+
+    put(subject, b"a")
+    put(subject, b"a")
+    tell(subject)
+    for _ in range(2 * watchers.CALLBACKS_MAX):
+        watch()
+    put(subject, b"a")
+    put(subject, b"a")
+    subject.compact(subject.v3.revision)
+    tell(subject)
+    assert [mod_revision_of(each) for each in before] == [3, 4] * (len(before) // 2)
+    assert len(before) == 4 * watchers.CALLBACKS_MAX
+
+
+@pytest.mark.parametrize("position", [3, 2])
+def test_a_bug_while_watchers_are_told_ends_them_and_nothing_else(subject, position):
+    """
+    :param position: 3: they are up to date, 2: behind.
+    """
+
+    subject.put(b"a")
+    tell(subject)
+    ended = []
+
+    def hear(changes, revision):
+        if changes:
+            raise ZeroDivisionError
+        ended.append(revision)
+        subject.v3.cancel(others.pop())
+        return True
+
+    others = [
+        subject.v3.watch((b"a", b"b"), position=position, callback=hear)
+        for _ in range(4)
+    ]
+    unaffected = Heard(subject, b"a", position=5 - position)
+    subject.put(b"a")
+    with pytest.raises(WatchersFailed) as raised:
+        tell(subject)
+    assert isinstance(raised.value.__cause__, ZeroDivisionError)
+    assert ended == [watchers.FAILED] * 2, "the others were cancelled meanwhile"
+    tell(subject)
+    later = Heard(subject, b"a")
+    subject.put(b"a")
+    subject.compact(4)
+    tell(subject)
+    subject.tidy()
+    assert unaffected.told == ["+a2", "+a3", "+a4"][3 - position :]
+    assert later.told == ["+a4"]
+    assert subject.v3.size == subject.v3.live_size
+
+
+def test_very_many_watchers_behind_a_compaction_end_in_several_turns(subject):
+    count = 2 * watchers.CALLBACKS_MAX
+    heard = [Heard(subject, b"a", takes=False) for _ in range(count)]
+    subject.put(b"a")
+    subject.put(b"a")
+    tell(subject)
+    subject.compact(3)
+    subject.tidy()
+    for each in heard:
+        each.takes = True
+        subject.v3.resume(each.watcher)
+    turns = 0
+    while subject.v3.tell_late():
+        turns += 1
+        told = sum(len(each.told) for each in heard)
+        assert told <= turns * watchers.CALLBACKS_MAX
+    assert [each.told for each in heard] == [["compacted"]] * count
+
+
+def test_who_begins_to_watch_after_a_bug_amid_a_revision_is_not_ended_by_it(subject):
+    def hear(changes, revision):
+        subject.v3.cancel(first)
+        return True
+
+    first = subject.v3.watch((b"a", b"b"), position=2, callback=hear)
+    subject.put(b"a")
+    changes = {b"a": b""}
+    subject.v3._live._left = iter(changes)  # which fails again each time it is asked
+    changes[b"b"] = b""
+    with pytest.raises(WatchersFailed):
+        subject.v3.publish()
+    later = Heard(subject, b"a")
+    subject.put(b"a")
+    tell(subject)
+    assert later.told == ["+a3"]

@@ -1,0 +1,32 @@
+"""A hash over everything that must be equal on all members with the same log."""
+
+import hashlib
+
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.text import text_bytes
+from kvd.store.v2.tree import Directory, opened
+
+
+def state_of(machine):
+    """
+    The hash of the keys or of the users of v2.
+
+    Neither the order of children in memory nor the hash seed has a part in it.
+    """
+    if isinstance(machine, Auth):
+        return hashlib.sha256(b"".join(machine.snapshot().chunks)).digest()
+    store = machine._store
+    total = hashlib.sha256()
+    head = (store.index, store.stats.replicated(), store.history.all())
+    total.update(ascii(head).encode())
+    waiting = [("", store.root)]
+    while waiting:
+        path, kept = waiting.pop()
+        node = shown = opened(kept)
+        if isinstance(node, Directory):
+            shown = (node.created, node.modified, node.expiration_ns, len(node))
+            children = [item for part in node.parts() for item in part.items()]
+            children.sort(key=lambda item: text_bytes(item[0]))
+            waiting += [(f"{path}/{name}", child) for name, child in children]
+        total.update(ascii((path, shown)).encode())
+    return total.digest()

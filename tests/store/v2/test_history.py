@@ -1,0 +1,192 @@
+"""A history of another size than etcd's, and what snapshots keep of it."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+import pytest
+
+from kvd.errors import RequestError
+from kvd.store.state_machine import at_once
+from kvd.store.v2 import watchers
+from kvd.store.v2.history import BYTES_MAX
+from kvd.store.v2.machine import V2
+from tests.store.v2.states import state_of
+
+EVENTS = 5000
+MIB = 1 << 20
+
+
+def of_size(size):
+    return lambda: V2(history_max=size)
+
+
+@pytest.fixture
+def written(make_subject):
+    subject = make_subject(of_size(EVENTS))
+    for number in range(EVENTS):
+        subject.set(f"/k/{number % 7}", str(number))
+    return subject
+
+
+def values_from(subject, index, count=1):
+    """
+    The values that one watcher after the other gets, each from the index after the
+    last.
+    """
+    told = []
+    for since in range(index, index + count):
+        (event,) = subject.watch("/", recursive=True, since=since)
+        assert event.node.modified_index == since
+        told.append(event.node.value)
+    return told
+
+
+def restored(written, size, make_subject, before=0):
+    other = make_subject(of_size(size))
+    for number in range(before):
+        other.set("/mine", str(number))
+    section = written.v2.snapshot()
+    at_once(other.v2.restoring(version=section.version, chunks=section.chunks))()
+    other.v2.publish()
+    return other
+
+
+@pytest.mark.parametrize("size", [EVENTS, 2 * EVENTS])
+@pytest.mark.parametrize("before", [0, 50])
+def test_every_event_is_in_the_snapshot_that_a_member_begins_or_goes_on_with(
+    written, make_subject, size, before
+):
+    other = restored(written, size, make_subject, before)
+    assert values_from(other, 1, EVENTS) == [str(number) for number in range(EVENTS)]
+
+
+def test_a_larger_history_grows_from_what_the_snapshot_has(written, make_subject):
+    other = restored(written, EVENTS + 10, make_subject)
+    for number in range(10):
+        other.set("/more", str(number))
+    assert values_from(other, 1) == ["0"]
+    other.set("/more", "10")
+    with pytest.raises(RequestError, match=r"401: .* cleared \[2/1\]"):
+        values_from(other, 1)
+    assert values_from(other, 2) == ["1"]
+    assert values_from(other, EVENTS + 11) == ["10"]
+
+
+def test_a_smaller_history_keeps_the_newest(written, make_subject):
+    other = restored(written, 3000, make_subject)
+    with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
+        values_from(other, 2000)
+    assert values_from(other, 2001, 3000) == [str(n) for n in range(2000, EVENTS)]
+    # Made larger again, it has no more than that, and says so.
+    again = restored(other, EVENTS, make_subject)
+    with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
+        values_from(again, 2000)
+    assert values_from(again, 2001) == ["2000"]
+
+
+def test_a_watcher_that_missed_more_than_it_can_be_told_asks_the_history(
+    written, make_subject, monkeypatch
+):
+    monkeypatch.setattr(watchers, "PENDING_MAX", 1000)
+    other = make_subject(of_size(EVENTS))
+    told = other.watch("/", recursive=True, stream=True, since=1)
+    section = written.v2.snapshot()
+    at_once(other.v2.restoring(version=section.version, chunks=section.chunks))()
+    while other.v2.is_publishing:
+        other.v2.publish()
+    assert told[-1] is None  # its body ends, and its client asks again
+    last = told[-2].node.modified_index
+    assert [event.node.value for event in told[:-1]] == [str(n) for n in range(last)]
+    assert values_from(other, last + 1) == [str(last)]
+
+
+# -- large events ------------------------------------------------------------------------
+
+
+def large(number, size=MIB):
+    return str(number).ljust(size, ".")
+
+
+def overwritten(make_subject, times, make=V2, size=MIB):
+    subject = make_subject(make)
+    for number in range(1, times + 1):
+        subject.set("/k", large(number, size))
+    return subject
+
+
+def test_large_events_push_older_ones_out(make_subject):
+    subject = overwritten(make_subject, 40)
+    first = subject.v2.history_first_index
+    # Each weighs its own value and the one before it.
+    assert 40 - BYTES_MAX // (2 * MIB) < first <= 42 - BYTES_MAX // (2 * MIB)
+    with pytest.raises(RequestError, match=rf"401: .* cleared \[{first}/{first - 1}\]"):
+        subject.watch("/k", since=first - 1)
+    (event,) = subject.watch("/k", since=first)
+    assert (event.node.value, event.prev.value) == (large(first), large(first - 1))
+    for number in range(900):
+        subject.set("/small", str(number))
+    assert subject.v2.history_first_index == first
+    for number in range(200):
+        subject.set("/small", str(number))
+    assert subject.v2.history_first_index == 141
+
+
+def test_what_was_removed_weighs_on_as_long_as_its_removal_is_kept(make_subject):
+    subject = make_subject()
+    for number in range(40):
+        subject.set(f"/{number}", large(number), expiration_ns=subject.now + 1)
+    for number in range(20):
+        subject.delete(f"/{number}")
+    subject.sync(subject.now + 1)
+    kept = subject.v2.index + 1 - subject.v2.history_first_index
+    assert BYTES_MAX // MIB - 2 < kept <= BYTES_MAX // MIB
+
+
+def test_a_key_weighs_what_its_text_takes_in_memory(make_subject):
+    subject = make_subject()
+    for number in range(200):
+        subject.set("/\N{GRINNING FACE}" + large(number, MIB // 4))
+    assert len(subject.v2._store.history) == BYTES_MAX // MIB - 1
+
+
+def test_the_newest_event_is_kept_whatever_it_weighs(make_subject):
+    subject = overwritten(make_subject, 2, size=BYTES_MAX * 3 // 4)
+    (event,) = subject.watch("/k", since=2)
+    assert event.node.value == large(2, BYTES_MAX * 3 // 4)
+    assert subject.v2.history_first_index == 2
+
+
+def files(v2):
+    """Each file that the history has or the tree at /k, and how many there are."""
+    history = v2._store.history.all()
+    found = [file for event in history for file in (event.node, event.prev) if file]
+    found.append(v2._store.find("/k"))
+    return {id(file) for file in found}, len(found)
+
+
+def test_a_value_is_in_memory_once_also_after_a_restart(make_subject):
+    subject = overwritten(make_subject, 10)
+    for each in (subject, subject.restarted()):
+        distinct, all_of_them = files(each.v2)
+        assert (len(distinct), all_of_them) == (10, 20)
+
+
+def test_a_snapshot_of_before_the_limit_is_loaded_and_cut(make_subject):
+    # A very long history keeps 1 KiB for each event: as good as none.
+    before = overwritten(make_subject, 100, of_size(300_000))
+    assert before.v2.history_first_index == 1
+    after = make_subject()
+    section = before.v2.snapshot()
+    tracemalloc.start()
+    try:
+        at_once(after.v2.restoring(version=section.version, chunks=section.chunks))()
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < BYTES_MAX + 8 * MIB, "more than is kept was in memory at one time"
+    always = overwritten(make_subject, 100)
+    assert state_of(after.v2) == state_of(always.v2)
+    for each in (after, always):
+        each.set("/k", large(101))
+    assert state_of(after.v2) == state_of(always.v2)

@@ -1,0 +1,116 @@
+"""Importing nodes with their indexes into the v2 store."""
+
+import pytest
+
+from kvd.errors import RequestError
+from kvd.store.membership.feature_level import IMPORTS
+from kvd.store.state_machine import Missed, at_once
+from kvd.store.v2.accounts import PutRole, PutUser
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.auth_codec import AuthRequest, Switch, encode_auth_request
+from kvd.store.v2.commands import Command, Op, Principal, encode_command
+from kvd.store.v2.machine import UNAUTHORISED, V2
+from kvd.store.v2.permissions import Permissions
+from tests.store.v2.conftest import NOW, SECOND, Subject
+
+
+def import_node(subject, path, created=5, modified=7, **fields):
+    indexes = {"prev_value": created.to_bytes(8, "big"), "prev_index": modified}
+    return subject.do(Op.IMPORT, path, **indexes, **fields)
+
+
+def indexes(subject, path):
+    node = subject.get(path).node
+    return node.created_index, node.modified_index
+
+
+def test_a_key_keeps_its_indexes_and_later_keys_sort_after_it(subject):
+    import_node(subject, "/queue/00000000000000000500", 500, 700, value="first")
+    assert indexes(subject, "/queue/00000000000000000500") == (500, 700)
+    assert indexes(subject, "/queue") == (500, 500)
+    assert subject.post("/queue").node.key == "/queue/00000000000000000701"
+
+
+def test_every_import_raises_the_index(subject):
+    import_node(subject, "/a", modified=900)
+    assert import_node(subject, "/a").etcd_index == subject.v2.index == 901
+
+
+def test_watchers_cannot_miss_an_import_silently(subject):
+    subject.set("/a")
+    noted = []
+    subject.v2.note_changes(noted.append)
+    waiting = [subject.watch("/a", since=since) for since in (2, 7, 8)]
+    import_node(subject, "/a")
+    assert waiting == [[None], [None], []]
+    assert noted == [Missed("v2", 2, 7)]
+    for since in (1, 7):
+        with pytest.raises(RequestError) as raised:
+            subject.watch("/a", since=since)
+        assert raised.value.code == 401
+    subject.set("/a")
+    assert waiting[2].steps() == [("set", "/a", 8)]
+
+
+@pytest.mark.parametrize("depth", [1, 3, 12])
+def test_a_directory_keeps_its_children_and_snapshots_are_unaffected(subject, depth):
+    key = "/d" * 12 + "/key"
+    subject.set(key, "1")
+    before, checking = at_once(subject.v2.checking()), subject.v2.checking()
+    import_node(subject, "/d" * depth, 40, 40, dir=True)
+    assert at_once(checking) == before
+    restarted = subject.restarted()
+    assert at_once(restarted.v2.checking()) == at_once(subject.v2.checking())
+    assert indexes(restarted, "/d" * depth) == (40, 40)
+    assert restarted.get(key).node.value == "1"
+
+
+@pytest.mark.parametrize("is_dir", [False, True])
+def test_an_import_replaces_the_expiration(subject, is_dir):
+    subject.set("/a", expiration_ns=NOW + SECOND)
+    import_node(subject, "/a", dir=is_dir, expiration_ns=NOW + 9 * SECOND)
+    assert subject.sync(NOW + 2 * SECOND) == ()
+    assert len(subject.sync(NOW + 9 * SECOND)) == 1
+
+
+@pytest.mark.parametrize(
+    ("path", "created", "modified", "code"),
+    [
+        ("/", 5, 7, 107),
+        ("/dir", 5, 7, 102),
+        ("/dir/file/below", 5, 7, 104),
+        ("/new/a", 0, 7, 209),
+        ("/new/a", 8, 7, 209),
+        ("/new/a", 5, 2**61 + 1, 209),
+    ],
+)
+def test_an_invalid_import_changes_nothing(subject, path, created, modified, code):
+    subject.set("/dir/file")
+    assert import_node(subject, path, created, modified).code == code
+    assert (subject.v2.index, subject.keys()) == (1, ["/dir", "/dir/file"])
+
+
+def test_only_root_may_import():
+    auth = Auth()
+    everything = PutRole("all", Permissions(("/*",), ("/*",)))
+    ann = PutUser("ann", "h", roles=("all",))
+    for change in (PutUser("root", "h"), everything, ann, Switch(True)):
+        body = encode_auth_request(AuthRequest(Principal(), change))
+        auth.apply(index=1, time_ns=0, body=body)
+    subject = Subject(lambda: V2(auth=auth))
+    for by in (None, Principal("ann", auth.index)):
+        assert import_node(subject, "/a", by=by).code == UNAUTHORISED
+    assert import_node(subject, "/a", by=Principal("root", auth.index)).etcd_index == 7
+
+
+@pytest.mark.parametrize("by", [None, Principal("root", 9)])
+@pytest.mark.parametrize("op", Op)
+def test_only_imports_need_a_higher_feature_level(subject, op, by):
+    subject.v2.raised(IMPORTS)
+    level = subject.v2.needs_feature_level(encode_command(Command(op, "/a", by=by)))
+    assert level == (IMPORTS if op is Op.IMPORT else 1)
+
+
+@pytest.mark.parametrize("body", [b"", b"\1", b"\2", b"\2" + b"\xff" * 13])
+def test_a_truncated_command_is_not_an_import(subject, body):
+    assert subject.v2.needs_feature_level(body) == 1

@@ -1,8 +1,0 @@
-import pytest
-
-from tests.web.page import Page
-
-
-@pytest.fixture
-def page():
-    return Page()
