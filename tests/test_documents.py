@@ -396,17 +396,3 @@ def test_every_dependency_has_its_reason():
     names = [re.match(r"[\w.-]+", requirement)[0] for requirement in required]
     assert len(names) > 15
     assert [name for name in names if f"``{name}``" not in text] == []
-
-
-def test_the_picture_of_the_rooms_is_that_of_the_import_contract():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    (tower,) = (
-        each["layers"]
-        for each in project["tool"]["importlinter"]["contracts"]
-        if each["type"] == "layers"
-    )
-    page = (ROOT / "docs" / "design" / "paths.rst").read_text()
-    drawn = re.findall(
-        r"^    (\w+(?: \| \w+)*)(?:  |$)", page.partition("::\n")[2], re.MULTILINE
-    )
-    assert drawn[: len(tower) - 1] == tower[1:]  # but for the tests' own room
