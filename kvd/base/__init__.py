@@ -1,1 +1,8 @@
-"""Process setup, timers and small data structures that every other layer can use."""
+"""
+Process setup, timers and small data structures that every other layer can use.
+
+``process`` configures the clock, the server log and resource limits. ``gocompat``
+reproduces the behavior of Go's standard library where etcd's clients can observe it.
+
+This layer may import only ``kvd.errors``.
+"""

@@ -4,6 +4,8 @@ A Twisted client for the v2 API of kvd and etcd.
 This package also exports the errors and settings that the v3 client shares. The names
 exported here are stable. Other names may change between releases.
 
+This package may import ``net`` and the layers below it, but no server code.
+
 .. versionadded:: 1.0
 """
 

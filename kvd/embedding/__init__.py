@@ -3,6 +3,8 @@ In-process clients and a ``twisted.web`` resource for an embedded member.
 
 The names exported here are stable. The submodules may change between releases.
 
+This package is in the top layer, and may import every layer below it.
+
 .. versionadded:: 1.0
 """
 

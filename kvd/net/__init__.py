@@ -1,1 +1,8 @@
-"""Network protocols and listeners, independent of Raft and the stores."""
+"""
+Network protocols and listeners, independent of Raft and the stores.
+
+``http`` and ``http2`` are the server side of HTTP, and ``http_client`` is the client
+side. ``tls`` handles certificates and handshakes, and ``listeners`` opens ports.
+
+This layer may import ``kvd.config``, ``base`` and ``kvd.errors``.
+"""

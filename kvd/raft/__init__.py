@@ -1,1 +1,6 @@
-"""The Raft algorithm alone (sans-IO), with no clock, disk or socket."""
+"""
+The Raft consensus algorithm.
+
+This layer is sans-IO: it uses no Twisted, clock, randomness, disk, thread or socket. It
+may import ``kvd.errors`` and the sans-IO modules of ``base``.
+"""

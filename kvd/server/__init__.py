@@ -1,1 +1,10 @@
-"""The server: puts a member together from its parts, starts and stops it."""
+"""
+Assembles a member or a proxy from its components, and starts and stops it.
+
+``service`` is the Twisted service of a member, and ``parts`` creates its components.
+``options`` reads the configuration, ``bootstrap`` and ``discovery`` give a new member
+its identity, and ``proxy`` forwards requests to a cluster.
+
+This is the only layer that knows every component. It may import ``frontend`` and the
+layers below it, but not ``client``.
+"""

@@ -5,6 +5,8 @@ Members for application tests, either in memory or in a subprocess.
 are stable, and are imported on first use. The submodules contain kvd's own simulated
 clock, disk and network, and may change between releases.
 
+This package is in the top layer, and may import every layer below it.
+
 .. versionadded:: 1.0
 """
 

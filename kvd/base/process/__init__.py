@@ -1,3 +1,5 @@
 """
-The operating system's process around a member: its clock, log, limits and watchdog.
+Sets up the process: its clock, server log, resource limits and watchdog.
+
+This package may import ``kvd.errors``, and siblings that do not import it.
 """

@@ -10,4 +10,6 @@ A command is a :class:`kvd.cli.kvctl.command.Command` in the table of
 :mod:`kvd.cli.kvctl.table`, or of :mod:`kvd.cli.kvctl.v3.table`; it runs with a :class:`kvd.cli.kvctl.command.Context`, asks through
 its :class:`kvd.cli.kvctl.cluster.Cluster`, and raises
 :class:`kvd.cli.kvctl.errors.Failed` for the line and the exit status that it ends with.
+
+This package may import the layers below ``cli``, and siblings that do not import it.
 """

@@ -1,1 +1,6 @@
-"""``twistd kvd-when-leader``: any Twisted service, on the elected one of many processes."""
+"""
+``twistd kvd-when-leader``: runs a Twisted service on the elected leader of several
+processes.
+
+This package may import the layers below ``cli``, and siblings that do not import it.
+"""

@@ -4,6 +4,8 @@ A Twisted client for the v3 API of kvd and etcd.
 ``TLS``, ``Limits`` and the general errors are in :mod:`kvd.client`. The names exported
 here are stable. The submodules may change between releases.
 
+This package may import ``net`` and the layers below it, but no server code.
+
 .. versionadded:: 1.0
 """
 

@@ -1,1 +1,7 @@
-"""Requests of operators and their tools: version, health, metrics, log level."""
+"""
+Administration that the APIs share: version, health, log level, membership changes,
+password checks and the audit log.
+
+This package may import the layers below ``frontend``, and siblings that do not import
+it.
+"""

@@ -1,1 +1,6 @@
-"""gRPC on the streams of HTTP/2: messages, deadlines and statuses of calls."""
+"""
+gRPC over HTTP/2 streams: message framing, deadlines and status codes.
+
+This package may import the layers below ``frontend``, and siblings that do not import
+it.
+"""

@@ -1,1 +1,6 @@
-"""The web page of a member: its files, and the private API that they ask."""
+"""
+The web UI: its static files and the private API that they call.
+
+This package may import the layers below ``frontend``, and siblings that do not import
+it.
+"""

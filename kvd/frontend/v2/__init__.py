@@ -1,1 +1,6 @@
-"""etcd's v2 API in HTTP: keys, watches, members, users and statistics."""
+"""
+The v2 HTTP API: keys, watches, members, authentication and statistics.
+
+This package may import the layers below ``frontend``, and siblings that do not import
+it.
+"""

@@ -1,1 +1,6 @@
-"""The services of etcd's v3 API, and its JSON gateway."""
+"""
+The services of the v3 API, and its JSON gateway.
+
+This package may import the layers below ``frontend``, and siblings that do not import
+it.
+"""

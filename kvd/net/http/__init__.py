@@ -1,3 +1,5 @@
 """
-HTTP/1.0 and 1.1 by Go's rules: connections, requests, answers, for every port alike.
+An HTTP/1.1 server that follows the behavior of Go's ``net/http``.
+
+This package may import the layers below ``net``, and siblings that do not import it.
 """

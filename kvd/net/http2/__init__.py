@@ -1,1 +1,5 @@
-"""HTTP/2: frames to streams and back; knows no etcd, and of gRPC only its time-out."""
+"""
+An HTTP/2 server: frames, streams, header compression and flow control.
+
+This package may import the layers below ``net``, and siblings that do not import it.
+"""

@@ -1,1 +1,5 @@
-"""Ports: listeners by URL, over TCP, Unix sockets and TLS, and the services that have them."""
+"""
+Opens TCP, Unix and TLS listeners by URL, and starts and stops them.
+
+This package may import the layers below ``net``, and siblings that do not import it.
+"""

@@ -1,1 +1,5 @@
-"""TLS on both ports: files, contexts, handshakes, and new files without a restart."""
+"""
+TLS for clients and peers: certificates, handshakes and rotation.
+
+This package may import the layers below ``net``, and siblings that do not import it.
+"""

@@ -1,1 +1,6 @@
-"""Applies log entries to state machines: request envelope, registry and snapshots."""
+"""
+Applies committed entries to the state machines, and combines their snapshots.
+
+This package may import the layers below ``replica``, and siblings that do not import
+it. It is sans-IO.
+"""

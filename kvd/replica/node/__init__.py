@@ -1,1 +1,6 @@
-"""A member of the cluster: drives the Raft core and answers requests."""
+"""
+Drives the Raft core, and serves proposals and linearizable reads.
+
+This package may import the layers below ``replica``, and siblings that do not import
+it.
+"""

@@ -1,1 +1,6 @@
-"""The durable storage of a member: the append-only log, snapshots and recovery."""
+"""
+The data directory: the WAL, snapshots, backups and crash recovery.
+
+This package may import the layers below ``replica``, and siblings that do not import
+it.
+"""

@@ -1,1 +1,6 @@
-"""The peer protocol between members: AMP boxes over byte streams of any kind."""
+"""
+The peer protocol: Raft messages, snapshots and RPCs between members, over AMP.
+
+This package may import the layers below ``replica``, and siblings that do not import
+it.
+"""

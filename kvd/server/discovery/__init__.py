@@ -1,1 +1,5 @@
-"""Discovery of the founders of a cluster, by a discovery service or DNS SRV records."""
+"""
+Finds the initial members through a discovery service or DNS SRV records.
+
+This package may import the layers below ``server``, and siblings that do not import it.
+"""

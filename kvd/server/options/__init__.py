@@ -1,1 +1,5 @@
-"""Reads options from a file, the environment and flags into one checked ``Config``."""
+"""
+Reads a file, the environment and flags into one validated ``Config``.
+
+This package may import the layers below ``server``, and siblings that do not import it.
+"""

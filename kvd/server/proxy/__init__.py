@@ -1,4 +1,5 @@
 """
-Proxy: forwards client requests to the members of a cluster; its only data are their
-peer URLs.
+The proxy, which forwards client requests to members and stores only their URLs.
+
+This package may import the layers below ``server``, and siblings that do not import it.
 """

@@ -1,1 +1,6 @@
-"""Databases of etcd's, with the state of the v3 API: they are written and read."""
+"""
+Reads and writes the v3 store in etcd's bbolt database format.
+
+This package may import the layers below ``store``, and siblings that do not import it.
+It is sans-IO.
+"""

@@ -1,1 +1,6 @@
-"""The cluster's membership as a replicated state machine."""
+"""
+The replicated member list, cluster version and feature level.
+
+This package may import the layers below ``store``, and siblings that do not import it.
+It is sans-IO.
+"""

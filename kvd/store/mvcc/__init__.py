@@ -1,1 +1,6 @@
-"""The state machine of etcd's v3 store: keys with revisions, transactions, watchers, leases."""
+"""
+The v3 store: keys with revisions (MVCC), transactions, watchers, leases and users.
+
+This package may import the layers below ``store``, and siblings that do not import it.
+It is sans-IO.
+"""

@@ -1,1 +1,6 @@
-"""etcd's v2 store as a state machine: nodes, events, watchers, expiry."""
+"""
+The v2 store: the tree of keys, TTLs, watchers and users.
+
+This package may import the layers below ``store``, and siblings that do not import it.
+It is sans-IO.
+"""

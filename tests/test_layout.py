@@ -1,0 +1,43 @@
+"""The package tree, its import contract and its documentation agree."""
+
+import ast
+import re
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+PACKAGES = sorted((ROOT / "kvd").glob("*/**/__init__.py"))
+PUBLIC = {"client", "embedding", "testing"}
+
+
+def test_the_architecture_diagram_shows_the_layers_of_the_import_contract():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    (layers,) = (
+        contract["layers"]
+        for contract in project["tool"]["importlinter"]["contracts"]
+        if contract["type"] == "layers"
+    )
+    page = (ROOT / "docs" / "design" / "architecture.rst").read_text()
+    assert re.findall(r"^    \| (\w+(?: \| \w+)*) ", page, re.MULTILINE) == layers
+
+
+def test_each_package_documents_what_it_may_import():
+    undocumented = [
+        path
+        for path in PACKAGES
+        if not re.search(
+            r"may\s+import", ast.get_docstring(ast.parse(path.read_text())) or ""
+        )
+    ]
+    assert undocumented == []
+
+
+def test_internal_packages_contain_only_a_docstring():
+    """An import there would slow down every program that uses any of their modules."""
+    with_code = [
+        path
+        for path in PACKAGES
+        if path.relative_to(ROOT).parts[1] not in PUBLIC
+        and len(ast.parse(path.read_text()).body) > 1
+    ]
+    assert with_code == []
