@@ -58,8 +58,9 @@ def test_a_build_in_a_folder_goes_before_the_source_beside_the_bench(
 ) -> None:
     for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE"):
         monkeypatch.setenv(name, "1")  # and back, after the test
-    package = tmp_path / "kvd"
-    package.mkdir()
+    package = tmp_path / "kvd" / "base"
+    package.mkdir(parents=True)
+    (package.parent / "__init__.py").touch()
     (package / "__init__.py").touch()
     (package / f"value_class{suffix}").touch()
     assert use_build(str(tmp_path)).compiled is (suffix == ".so")

@@ -58,7 +58,7 @@ class Audited:
             port.site.member,
             checks=api.checks,
             secret=b"secret",
-            randbelow=port.randbelow,
+            make_root=port.make_root,
             rpcs=api.rpcs,
             names_of=lambda _transport: (),
             audit=None,
