@@ -163,7 +163,6 @@ class UpgradeRequired(KvdError):
             f"the cluster is at feature level {needed}, but this kvd release supports "
             f"only up to level {known}; install a newer kvd"
         )
-        self.needed = needed
 
 
 class InvariantViolated(KvdError):

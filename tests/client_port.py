@@ -68,7 +68,7 @@ class FakeMember:
             first_index=1,
             configuration=Configuration(frozenset({MEMBER_ID, 0x1F}), frozenset()),
             transferring_to=0,
-            progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True, False),),
+            progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True),),
         )
         self.proposals: list[tuple[Deferred, str, bytes]] = []
         self.observers: dict[Deferred, Callable | None] = {}
@@ -121,7 +121,6 @@ class FakeMember:
             is_leader=self.is_leader,
             ready_to_serve=self.ready,
             connected=frozenset(),
-            pending_proposals=0,
             out_of_space=self.out_of_space,
             leader_since=0.0,
         )

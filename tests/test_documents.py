@@ -26,7 +26,11 @@ from kvd.frontend.v2.key_responses import ERRORS
 from kvd.server.options.document import SECTIONS
 from kvd.server.options.load import load
 from kvd.server.options.table import DEPRECATED_NAMES, OPTIONS
-from kvd.server.options.unsupported_options import UNHONOURED, UNHONOURED_BY_NAME
+from kvd.server.options.unsupported_options import (
+    UNHONOURED,
+    UNHONOURED_BY_NAME,
+    Unhonoured,
+)
 
 ROOT = Path(__file__).parent.parent
 REWRITE = os.environ.get("KVD_REWRITE") == "1"
@@ -57,6 +61,17 @@ def literal(text: str, otherwise: str = "(empty)") -> str:
 
 def prose(text: str) -> str:
     return text.replace("*", "\\*")
+
+
+def etcd_default(option: Unhonoured) -> str:
+    return option.inert[1] if len(option.inert) > 1 else option.inert[0]
+
+
+def if_changed(option: Unhonoured) -> str:
+    """Name the consequence of a value with which etcd would behave differently."""
+    if option.noted:
+        return "notice"
+    return "error" if option.refused else "warning"
 
 
 def sentence(text: str) -> str:
@@ -105,8 +120,8 @@ def unhonoured_table() -> str:
                 literal(option.name),
                 variables(option.name, ours=False),
                 file_key(option.name),
-                literal(option.default_text),
-                option.otherwise,
+                literal(etcd_default(option)),
+                if_changed(option),
                 prose(option.why),
             )
             for option in UNHONOURED

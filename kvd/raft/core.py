@@ -79,7 +79,6 @@ class Raft(State):
         """
         A copy of the core's state; the leader's includes the progress of the others.
         """
-        learners = self.configuration.learners
         return RaftStatus(
             member_id=self.me,
             role=self.role,
@@ -100,7 +99,6 @@ class Raft(State):
                     state=progress.state.value,
                     recently_active=progress.recently_active,
                     writable=progress.writable,
-                    learner=progress.member_id in learners,
                 )
                 for progress in self.progress.values()
                 if progress.member_id != self.me

@@ -17,7 +17,6 @@ class ProgressStatus:
     state: str  # probe, replicate, snapshot
     recently_active: bool
     writable: bool
-    learner: bool
 
 
 @attrs.frozen

@@ -54,11 +54,6 @@ class GcPauses:
         """Begin to measure, for the whole process."""
         gc.callbacks.append(self._observe)
 
-    def end(self) -> None:
-        """Stop measuring."""
-        if self._observe in gc.callbacks:
-            gc.callbacks.remove(self._observe)
-
     def catch_up(self) -> None:
         """
         Collect, if much was computed without a collection; to be called a few times a second.

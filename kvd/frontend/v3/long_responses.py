@@ -36,12 +36,11 @@ class LongResponses:
     Makes responses that keep a list of items until they are sent: what these are made of
     stays in memory once, but each list refers to a million of them. Too many wait.
 
-    :ivar slices: the queue for their steps; ``clock``: theirs.
+    :ivar slices: the queue for their steps.
     """
 
     def __init__(self, slices: SliceQueue, clock: IReactorTime) -> None:
         self.slices: Final = slices
-        self.clock: Final = clock
         self._permits: Final = Permits(clock, KEPT_BYTES_MAX)
 
     def make(

@@ -135,17 +135,10 @@ def run_in_slices(slices: SliceQueue, steps: Generator[None, None, T]) -> Deferr
     return done
 
 
-def run_soon(
-    slices: SliceQueue, steps: Generator[None, None, T], *, at_once: int = 1
-) -> T | Deferred[T]:
-    """
-    Run a generator, some steps at once, which mostly is all, and the others in slices.
-
-    :param at_once: the number of these steps.
-    """
+def run_soon(slices: SliceQueue, steps: Generator[None, None, T]) -> T | Deferred[T]:
+    """Run a generator's first step now, and any further steps in time slices."""
     try:
-        for _ in range(at_once):
-            next(steps)
+        next(steps)
     except StopIteration as end:
         return cast(T, end.value)
     return run_in_slices(slices, steps)

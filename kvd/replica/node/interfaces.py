@@ -208,7 +208,6 @@ class MemberStatus:
     is_leader: bool
     ready_to_serve: bool
     connected: frozenset[int]
-    pending_proposals: int
     out_of_space: bool
     leader_since: float
 

@@ -577,7 +577,6 @@ class Node:
             is_leader=self.is_leader,
             ready_to_serve=self._readiness.reached,
             connected=self._transport.connected(),
-            pending_proposals=len(self.proposals),
             out_of_space=self.room.is_low,
             leader_since=self.timeout_reasons.leader_since,
         )

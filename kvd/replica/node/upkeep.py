@@ -64,7 +64,6 @@ class Upkeep:
         self._published = published
         self._saving_seconds = saving_seconds
         self._yield_leadership = yield_leadership
-        self._failed = failed
         self._running = False
         self._timers = Timers(self._clock, failed)
         self._raising = False

@@ -27,7 +27,6 @@ from kvd.replica.storage.tail import sealed_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
-PROGRESS_BYTES: Final = 32 << 20
 _PLACE = Struct("<QQBQ")  # index, term, kind, length of the data
 
 

@@ -105,7 +105,6 @@ class Number(amp.Argument):
         return value
 
 
-_EMPTY: list[tuple[bytes, amp.Argument]] = []
 _FOUNDER = struct.Struct(">QQ")
 
 
@@ -251,8 +250,6 @@ class Question(Rpc):
 class Ping(Rpc):
     """Checks that the other side lives; the answer is empty."""
 
-    response = _EMPTY
-
 
 class SnapshotStart(Rpc):
     """
@@ -272,7 +269,6 @@ class SnapshotChunk(Rpc):
     """
 
     arguments = [(b"content", amp.String())]
-    response = _EMPTY
 
 
 class SnapshotEnd(Rpc):
@@ -282,4 +278,3 @@ class SnapshotEnd(Rpc):
     """
 
     arguments = [(b"checksum", amp.String())]
-    response = _EMPTY

@@ -28,11 +28,7 @@ ASK_SECONDS: Final = 3.0
 
 
 async def ask_members(
-    connect: Connect,
-    clock: IReactorTime,
-    urls: Iterable[str],
-    *,
-    seconds: float = ASK_SECONDS,
+    connect: Connect, clock: IReactorTime, urls: Iterable[str]
 ) -> ClusterFacts:
     """
     Fetch the list of members from the first of these peer URLs that has one; each is
@@ -42,7 +38,6 @@ async def ask_members(
 
     :param connect: makes an endpoint for a URL, for example
         ``partial(kvd.net.listeners.listeners.endpoint, reactor)``.
-    :param seconds: time limit for each URL.
     :raises PeerError: none has it; with the reason of each.
     """
     problems = []
@@ -56,7 +51,7 @@ async def ask_members(
                 ),
                 outcome=lambda connection: connection.facts,
                 clock=clock,
-                seconds=seconds,
+                seconds=ASK_SECONDS,
             )
         except PeerError as problem:
             problems.append(f"{url}: {problem}")

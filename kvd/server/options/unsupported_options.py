@@ -38,11 +38,6 @@ class Unhonoured:
     refused: bool = False
     noted: bool = False
 
-    @property
-    def default_text(self) -> str:
-        """The default that etcd has."""
-        return self.inert[1] if len(self.inert) > 1 else self.inert[0]
-
     def changes_nothing(self, text: str) -> bool:
         """
         True if etcd, too, would behave with this value as kvd does.
@@ -52,13 +47,6 @@ class Unhonoured:
         return not text or self.kind.read(text) in map(
             self.kind.read, filter(None, self.inert)
         )
-
-    @property
-    def otherwise(self) -> str:
-        """The consequence of a value with which etcd would behave differently."""
-        if self.noted:
-            return "notice"
-        return "error" if self.refused else "warning"
 
 
 NO_PART: Final = "ignored, because kvd has no such feature"

@@ -19,15 +19,12 @@ from twisted.internet.interfaces import IReactorTime
 from kvd.errors import PeerError
 from kvd.net.http_client import Lost, NotSent, TooLong, answered, collect_body
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.member_query import ask_members
+from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
 from kvd.server.proxy.client import (
     MemberClient,
     UpstreamRequest,
 )
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls, decode_members
-
-ASK_SECONDS: Final = 3.0
-"""Time limit for each URL."""
 
 _MEMBERS: Final = UpstreamRequest(method=b"GET", target=b"/members")
 
@@ -68,9 +65,7 @@ class MemberQuery:
         raise PeerError("; ".join(problems))
 
     async def _ask_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
-        facts = await ask_members(
-            self._connect, self._clock, peer_urls, seconds=ASK_SECONDS
-        )
+        facts = await ask_members(self._connect, self._clock, peer_urls)
         return MemberUrls(
             tuple(url for member in facts.members for url in member.peer_urls),
             tuple(

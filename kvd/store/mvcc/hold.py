@@ -13,9 +13,6 @@ class Hold:
     call that releases the revision.
     """
 
-    def __init__(self, revision: int) -> None:
-        self.revision = revision
-
 
 class Holds:
     """All holds on a store."""
@@ -28,7 +25,7 @@ class Holds:
         """Hold a revision."""
         hold = self._holds.get(revision)
         if hold is None:
-            hold = self._holds[revision] = Hold(revision)
+            hold = self._holds[revision] = Hold()
         return hold
 
     def __len__(self) -> int:

@@ -42,7 +42,6 @@ def other(member_id, **fields):
         state="replicate",
         recently_active=True,
         writable=True,
-        learner=False,
     )
     return attrs.evolve(one, **fields)
 
@@ -62,7 +61,7 @@ def test_the_successor_has_room_before_it_is_furthest(worse, better):
 
 
 def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
-    status = status_of(other(2, writable=False), other(5, learner=True))
+    status = status_of(other(2, writable=False), other(5))
     assert successor_of(status) == 2
     assert successor_of(status, writable=True) == 0
     assert successor_of(status_of()) == 0

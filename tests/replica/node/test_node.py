@@ -1290,7 +1290,7 @@ def test_status_shows_the_member():
     assert status.ready_to_serve
     assert status.leader == world.leader.member_id
     assert status.connected == {o.member_id for o in world.followers}
-    assert status.pending_proposals == 0
+    assert len(world.leader.node.proposals) == 0
 
 
 def test_when_ready_fires_once_published():

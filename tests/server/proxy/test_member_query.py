@@ -8,8 +8,9 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import PeerError
 from kvd.net.http_client import Lost, NotSent
+from kvd.replica.transport.member_query import ASK_SECONDS
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
-from kvd.server.proxy.member_query import ASK_SECONDS, MemberQuery
+from kvd.server.proxy.member_query import MemberQuery
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
 from tests.server.proxy.conftest import FakeUpstream
