@@ -1,10 +1,11 @@
 """
 The only module that uses private names of Twisted and pyOpenSSL.
 
-Each section gives the measured gain, or the reason why no public API will do, and says
+Each entry gives the measured gain, or the reason why no public API will do, and says
 what happens if a release lacks the names. An optimization falls back to the public
-API. Anything else raises :class:`ConfigError` at startup. ``docs/design/twisted.rst``
-has an overview, and ``tests/base/test_twisted_compat.py`` checks the other modules.
+API. Anything else raises :class:`ConfigError` when the feature is set up.
+``docs/design/twisted.rst`` has an overview, and ``tests/base/test_twisted_compat.py``
+checks the other modules.
 """
 
 # ruff: noqa: SLF001, ANN401 -- private names, which have no types
@@ -52,7 +53,7 @@ def _require(owner: type | None, purpose: str, *names: str) -> None:
     if missing:
         raise ConfigError(
             f"Twisted {twisted.__version__} is not supported: {purpose} needs "
-            f"{missing}; run 'pip install txkvd' again to get a supported release"
+            f"{missing}; reinstall kvd to get a supported release"
         )
 
 

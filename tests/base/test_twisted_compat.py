@@ -173,7 +173,7 @@ def test_log_observers_are_listed_or_the_release_is_rejected():
 def test_tls_is_rejected_at_startup_if_twisted_lacks_a_name(monkeypatch):
     port = Certificates().port(TlsSettings(trusted_ca_file="ca.pem"), Clock())
     monkeypatch.setattr(compat, "BufferingTLSTransport", TLSMemoryBIOProtocol)
-    with pytest.raises(ConfigError, match="TLS needs _aggregator; run 'pip install"):
+    with pytest.raises(ConfigError, match="TLS needs _aggregator; reinstall kvd"):
         port.load()
 
 
