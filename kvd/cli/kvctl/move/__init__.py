@@ -1,5 +1,5 @@
 """
-``kvctl move``: moves a cluster's keys to another cluster while programs go on writing.
+``kvctl move``: migrates keys to another cluster while clients continue to write.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """

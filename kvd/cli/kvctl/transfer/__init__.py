@@ -1,5 +1,5 @@
 """
-Keys out of clusters and files, and into them: ``kvctl export``, ``import``, and the stores of ``move``.
+Reads and writes keys in clusters and files, for ``export``, ``import`` and ``move``.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """

@@ -1,5 +1,5 @@
 """
-The commands for keys and leases of the v3 API, as those of etcdctl 3.
+The v3 commands for keys and leases, which follow those of etcdctl 3.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """
