@@ -153,7 +153,9 @@ ALONE = [
 @pytest.fixture(scope="module")
 def lone_pair(lone_servers) -> Iterator[Pair]:
     """Two lone members of these tests alone: their URLs change."""
-    shared = Pair(*(MemberSide(server.port) for server in lone_servers()))
+    oracle, subject = (MemberSide(server.port) for server in lone_servers())
+    oracle.forgets = True
+    shared = Pair(oracle, subject)
     yield shared
     shared.close()
 
