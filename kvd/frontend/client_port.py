@@ -22,7 +22,7 @@ from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import Authorization
 from kvd.frontend.v2.keys import PREFIX, Keys
-from kvd.frontend.v2.sole_roots import SoleRoots, password_hash_in_v3
+from kvd.frontend.v2.root_users import SoleRoots, password_hash_in_v3
 from kvd.frontend.v2.watches import Watches
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES

@@ -19,7 +19,7 @@ from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.elections import Elections
-from kvd.frontend.v3.garbage import GarbageCollection
+from kvd.frontend.v3.garbage_collector import GarbageCollection
 from kvd.frontend.v3.health import Health
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.leases import Leases
@@ -30,7 +30,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.frontend.v3.simple_tokens import SimpleTokens
-from kvd.frontend.v3.v2_users import Prove, V2Users
+from kvd.frontend.v3.v2_auth_guard import Prove, V2Users
 from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.saving import database_of

@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRefused, Unavailable
-from kvd.frontend.v3.leader_numbers import LeaderNumbers
+from kvd.frontend.v3.lease_batcher import LeaderNumbers
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
 from kvd.store.membership.codec import encode_record

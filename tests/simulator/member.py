@@ -14,7 +14,7 @@ from kvd.config import Config
 from kvd.frontend.v3.authorization import Tokens
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.garbage import GarbageCollection
+from kvd.frontend.v3.garbage_collector import GarbageCollection
 from kvd.raft.messages import Configuration
 from kvd.raft.state import State
 from kvd.replica.node.interfaces import Persistence

@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from kvd.errors import Unavailable
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authentication import Authentication
-from kvd.frontend.v2.sole_roots import SoleRoots
+from kvd.frontend.v2.root_users import SoleRoots
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Answer, Client, Reply, Request
 from kvd.store.v2.auth import INSUFFICIENT

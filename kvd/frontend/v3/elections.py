@@ -19,7 +19,7 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.failures import refusal_for
 from kvd.frontend.v3.key_responses import in_a_row, nested
 from kvd.frontend.v3.service_client import ServiceClient
-from kvd.frontend.v3.waiting_line import WaitingLine, end_of, first_of, is_created_at
+from kvd.frontend.v3.wait_queue import WaitingLine, end_of, first_of, is_created_at
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.refusals import Refused

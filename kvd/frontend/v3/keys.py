@@ -24,7 +24,6 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import refusal_of, refuse
-from kvd.frontend.v3.key_checks import check_delete, check_put, check_range, check_txn
 from kvd.frontend.v3.key_responses import (
     delete_response,
     field,
@@ -36,6 +35,12 @@ from kvd.frontend.v3.key_responses import (
     put_response,
     range_response,
     short_range_response,
+)
+from kvd.frontend.v3.key_validation import (
+    check_delete,
+    check_put,
+    check_range,
+    check_txn,
 )
 from kvd.frontend.v3.permits import Permit, Permits
 from kvd.frontend.v3.pinned_reads import PinnedReads

@@ -19,7 +19,7 @@ from kvd.base.timers import Timers
 from kvd.errors import PeerError, Unavailable
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.lease_deadlines import LeaseDeadlines, Spread
-from kvd.frontend.v3.lease_handover import (
+from kvd.frontend.v3.lease_transfer import (
     HANDOVER_KIND,
     FinalDeadlines,
     fetch_seconds_left,

@@ -21,7 +21,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.failures import refusal_for
 from kvd.frontend.v3.key_responses import list_response
-from kvd.frontend.v3.leader_numbers import LeaderNumbers
+from kvd.frontend.v3.lease_batcher import LeaderNumbers
 from kvd.frontend.v3.lease_clock import LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease_deadlines import id_at
 from kvd.frontend.v3.quota import Quota

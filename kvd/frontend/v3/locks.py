@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.service_client import ServiceClient
-from kvd.frontend.v3.waiting_line import WaitingLine
+from kvd.frontend.v3.wait_queue import WaitingLine
 from kvd.store.mvcc import messages as pb
 
 

@@ -9,8 +9,8 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.key_checks import check_range
 from kvd.frontend.v3.key_responses import field, short_range_response
+from kvd.frontend.v3.key_validation import check_range
 from kvd.frontend.v3.permits import Permit
 from kvd.frontend.v3.step_stream import StepStream
 from kvd.store.mvcc import refusals

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v3 import calls, key_checks, key_responses, keys, long_responses
+from kvd.frontend.v3 import calls, key_responses, key_validation, keys, long_responses
 from kvd.frontend.v3.calls import Caller, LongMessage, service_rpcs
 from kvd.frontend.v3.failures import refusal_of
 from kvd.frontend.v3.keys import Keys
@@ -198,15 +198,15 @@ def test_lists_in_lists_are_counted_together(asked, monkeypatch):
     read = operation(range=pb.RangeRequest(key=b"a"))
     inner = operation(txn=pb.TxnRequest(success=[read] * 4, failure=[read] * 4))
     txn = pb.TxnRequest(success=[inner] * 4)
-    monkeypatch.setattr(key_checks, "ALL_OPERATIONS_MAX", 36)
+    monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 36)
     assert len(asked.ask("Txn", txn).responses) == 4
-    monkeypatch.setattr(key_checks, "ALL_OPERATIONS_MAX", 35)
+    monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 35)
     assert asked.begin("Txn", txn) == [refusals.TOO_MANY_OPS]
 
 
 def test_every_member_can_read_how_deep_transactions_are():
     txn = pb.TxnRequest()
-    for _ in range(key_checks.DEPTH_MAX - 1):
+    for _ in range(key_validation.DEPTH_MAX - 1):
         txn = pb.TxnRequest(success=[operation(txn=txn)])
     asked = serving(operations_max=128)
     assert asked.ask("Txn", txn).succeeded

@@ -20,7 +20,7 @@ from kvd.frontend.v3.lease_deadlines import (
     Spread,
     id_at,
 )
-from kvd.frontend.v3.lease_handover import RETAIN_SECONDS
+from kvd.frontend.v3.lease_transfer import RETAIN_SECONDS
 from kvd.store.mvcc.messages import Request
 from tests.frontend.v3.lease_fakes import FakeMember
 from tests.service_context import service_context

@@ -8,7 +8,7 @@ from twisted.internet.defer import fail, succeed
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, LongMessage
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.leader_numbers import IDS_MAX, LeaderNumbers, decode_numbers
+from kvd.frontend.v3.lease_batcher import IDS_MAX, LeaderNumbers, decode_numbers
 from kvd.frontend.v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.accounts import Principal
@@ -409,7 +409,7 @@ def test_a_long_list_comes_in_pieces(service):
 
 
 def test_leases_that_wait_for_the_leader_are_limited(service, monkeypatch):
-    monkeypatch.setattr("kvd.frontend.v3.leader_numbers.WAITING_MAX", 2)
+    monkeypatch.setattr("kvd.frontend.v3.lease_batcher.WAITING_MAX", 2)
     numbers = LeaderNumbers(service.context, "lease-renew")
     answers = [numbers.ask(7), numbers.ask(7)]
     errors = []
@@ -442,7 +442,7 @@ def test_what_comes_with_an_answer_waits_for_the_next_turn(service):
 
 
 def test_streams_have_one_keep_alive_each_while_very_many_wait(service, monkeypatch):
-    monkeypatch.setattr("kvd.frontend.v3.leader_numbers.BUSY_COUNT", 3)
+    monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlets = [Outlet(rpc), Outlet(rpc)]
     greedy, other = [rpc.open(Caller(), each) for each in outlets]

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.v3.key_checks import (
+from kvd.frontend.v3.key_validation import (
     ALL_OPERATIONS_MAX,
     check_delete,
     check_put,

@@ -16,7 +16,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import PeerError
-from kvd.frontend.v3.leader_numbers import decode_numbers, encode_numbers
+from kvd.frontend.v3.lease_batcher import decode_numbers, encode_numbers
 from kvd.frontend.v3.lease_deadlines import LeaseDeadlines
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
 from kvd.replica.node.node import Node

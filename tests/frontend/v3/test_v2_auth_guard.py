@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import HARMLESS, Caller, Rpc, joined
 from kvd.frontend.v3.failures import refusal_of
-from kvd.frontend.v3.v2_users import REFUSAL, V2Users
+from kvd.frontend.v3.v2_auth_guard import REFUSAL, V2Users
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.refusals import Refused, Status

@@ -2,7 +2,11 @@
 
 import pytest
 
-from kvd.frontend.v3.garbage import LOOK_SECONDS, UNTAKEN_LOOKS, GarbageCollection
+from kvd.frontend.v3.garbage_collector import (
+    LOOK_SECONDS,
+    UNTAKEN_LOOKS,
+    GarbageCollection,
+)
 from kvd.store.mvcc import messages as pb
 from tests.frontend.v3.asked import Asked
 
