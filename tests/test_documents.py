@@ -23,7 +23,7 @@ from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.frontend.metrics.table import DEPRECATED_NAMES as DEPRECATED_METRICS
 from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
 from kvd.frontend.v2.key_responses import ERRORS
-from kvd.server.options.document import SECTIONS
+from kvd.server.options.config_file import SECTIONS
 from kvd.server.options.load import load
 from kvd.server.options.table import DEPRECATED_NAMES, OPTIONS
 from kvd.server.options.unsupported_options import (

@@ -29,7 +29,7 @@ from kvd.base.process.systemd import NOT_AGAIN, notify
 from kvd.errors import ConfigError, StorageError
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import refuse_etcd_files
-from kvd.server.options.document import BYTES_MAX
+from kvd.server.options.config_file import BYTES_MAX
 from kvd.server.options.load import FILE_FLAGS, Loaded, load, name_of_today, nearest
 from kvd.server.options.table import OPTIONS
 from kvd.server.options.unsupported_options import UNHONOURED

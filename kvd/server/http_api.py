@@ -33,7 +33,7 @@ from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import METRICS, method_not_allowed
 from kvd.net.http.exchange import Answer, PendingAnswer, Reply, Response
 from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
-from kvd.server.web_page import WebPage
+from kvd.server.web_ui import WebPage
 
 _READS: Final = ("GET", "HEAD")
 

@@ -40,13 +40,13 @@ from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.open import Opened, open_storage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
+from kvd.server.bootstrap.directories import folder_problem, storage_settings
 from kvd.server.bootstrap.discover import lines_about, peer_urls
-from kvd.server.bootstrap.folders import folder_problem, storage_settings
 from kvd.server.bootstrap.identity import Log
 from kvd.server.bootstrap.start import Bootstrap
+from kvd.server.components import Environment, Parts
 from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import open_peer_urls
-from kvd.server.parts import Environment, Parts
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops

@@ -123,7 +123,7 @@ def test_http_and_https_may_have_one_address(files, tmp_path, make):
 
 
 def test_a_member_starts_with_what_k3s_writes_for_an_etcd(files, tmp_path):
-    """The other configurations: tests/server/options/test_configurations_of_others.py."""
+    """The other configurations: tests/server/options/test_third_party_configurations.py."""
     (server,) = secured(tmp_path, files, 1)
     (port,) = free_ports(1)
     server.options |= {

@@ -45,10 +45,10 @@ from kvd.replica.storage.folder import (
     encode_folder,
 )
 from kvd.replica.transport.settings import PeerSettings
-from kvd.server.bootstrap.folders import folder_problem
+from kvd.server.bootstrap.directories import folder_problem
 from kvd.server.bootstrap.identity import founders, identity_of
+from kvd.server.components import node_settings
 from kvd.server.options.table import BY_NAME
-from kvd.server.parts import node_settings
 from kvd.server.service import KvdService
 from kvd.store.membership.facts import ClusterFacts
 from kvd.store.membership.feature_level import NEWEST
@@ -1154,7 +1154,7 @@ def test_a_release_that_is_too_old_for_its_data_says_so_and_leaves_it_as_it_is(
     newer = partial(ClusterMachine, feature_level_max=NEWEST + 1)
     for start in range(2):
         with monkeypatch.context() as patched:
-            patched.setattr("kvd.server.parts.ClusterMachine", newer)
+            patched.setattr("kvd.server.components.ClusterMachine", newer)
             house.start(config)
             house.run()
             assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in house.ask(METRICS)

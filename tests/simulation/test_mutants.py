@@ -48,7 +48,7 @@ from kvd.replica.node.node import Node
 from kvd.replica.node.proposals import Proposals
 from kvd.replica.storage import segments, snapshots
 from kvd.replica.transport.listener import PeerListener
-from kvd.server.bootstrap.founding import Founding
+from kvd.server.bootstrap.agreement import Founding
 from kvd.store.membership.folders import UNKNOWN, FolderIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2 import mutations

@@ -25,7 +25,7 @@ from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import Opened, open_storage
 from kvd.server.bootstrap.identity import Log, bootstrap_log, founders, identity_of
-from kvd.server.parts import departing
+from kvd.server.components import departing
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord

@@ -102,7 +102,7 @@ class FoundingTransport:
     def ask(self, member_id: int) -> Deferred[FounderState]:
         """
         Fetch the state of another founder; see
-        :class:`kvd.server.bootstrap.founding.Founding`.
+        :class:`kvd.server.bootstrap.agreement.Founding`.
         """
         return Deferred.fromCoroutine(self._ask(member_id))
 

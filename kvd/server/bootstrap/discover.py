@@ -116,7 +116,7 @@ class FounderDiscovery:
         )
 
     def _by_srv(self) -> SrvDiscovery:
-        from kvd.server.discovery.names import DnsRecords  # noqa: PLC0415 -- few need its DNS
+        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415 -- few need its DNS
 
         config = self._config
         self._log.info(

@@ -16,7 +16,7 @@ from kvd.replica.apply.request import Request
 from kvd.replica.apply.revision_bump import encode_bump
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import Opened
-from kvd.server.bootstrap.folders import storage_settings
+from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
     bump_requests,
     follow,

@@ -18,7 +18,7 @@ from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import ask_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
-from kvd.server.bootstrap.own_urls import Lookup, places_of
+from kvd.server.bootstrap.peer_url_check import Lookup, places_of
 from kvd.server.options.checks import founding_problems
 from kvd.store.membership.facts import ClusterFacts
 from kvd.store.membership.feature_level import NEWEST

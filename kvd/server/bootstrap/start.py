@@ -20,13 +20,13 @@ from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.founding_port import FoundingTransport
 from kvd.replica.transport.settings import PeerIdentity
+from kvd.server.bootstrap.agreement import Founding
+from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.discover import FounderDiscovery, lines_about
-from kvd.server.bootstrap.folders import storage_settings
 from kvd.server.bootstrap.force import FORCED, backup_problem, force, read_membership
-from kvd.server.bootstrap.founding import Founding
 from kvd.server.bootstrap.identity import Log, bootstrap_log, founders, identity_of
 from kvd.server.bootstrap.join import JoinRequest
-from kvd.server.bootstrap.own_urls import OwnUrls, addresses_of
+from kvd.server.bootstrap.peer_url_check import OwnUrls, addresses_of
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import founding_problems
 from kvd.store.membership.feature_level import NEWEST

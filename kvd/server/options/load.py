@@ -16,7 +16,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.options.advertised_urls import with_reachable_urls
 from kvd.server.options.checks import founding_problems, relation_problems
-from kvd.server.options.document import read_document
+from kvd.server.options.config_file import read_document
 from kvd.server.options.option import Setting, problem, shown
 from kvd.server.options.schemes import scheme_warnings
 from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS

@@ -6,8 +6,8 @@ from typing import Final
 
 from kvd.config import DEPRECATED_FIELDS
 from kvd.server.options.discovery_types import DiscoveryUrl, Domain, ProxyUrl, SrvSuffix
+from kvd.server.options.kvd_options import OWN
 from kvd.server.options.option import Option, in_bytes, in_milliseconds
-from kvd.server.options.own_options import OWN
 from kvd.server.options.tls import TLS
 from kvd.server.options.values import (
     AuthToken,

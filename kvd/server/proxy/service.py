@@ -29,8 +29,8 @@ from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.replica.transport.connector import Connect
 from kvd.server.proxy.client import MemberClient, enable_keepalive
+from kvd.server.proxy.data_dir import ProxyFolder
 from kvd.server.proxy.endpoints import EndpointRefresh, Endpoints
-from kvd.server.proxy.folder import ProxyFolder
 from kvd.server.proxy.forwarder import Counts, Forwarder
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector

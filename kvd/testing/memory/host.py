@@ -15,7 +15,7 @@ from kvd.base.process.host import Embedded, StallWatchdog
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.frontend.admin.password_checks import LowPriorityThreads
-from kvd.server.parts import Environment, Parts
+from kvd.server.components import Environment, Parts
 from kvd.server.service import KvdService
 from kvd.testing.clock import MachineClock
 from kvd.testing.disk import SimulatedDisk

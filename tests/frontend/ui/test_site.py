@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, fail
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.ui.endpoints import Attachment, EventStream, QueryError, event_bytes
-from kvd.server.web_page import EARLY
+from kvd.server.web_ui import EARLY
 from tests.frontend.ui.page import Page
 
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"

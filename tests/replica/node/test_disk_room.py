@@ -19,7 +19,7 @@ from kvd.replica.node.disk_room import (
     least_free,
 )
 from kvd.replica.node.interfaces import Applied
-from kvd.server.parts import Parts
+from kvd.server.components import Parts
 from kvd.store.membership import codec
 from kvd.store.mvcc import messages as pb
 from kvd.store.v2.accounts import PutRole, PutUser

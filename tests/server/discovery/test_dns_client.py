@@ -15,8 +15,8 @@ from twisted.names.error import (
     DNSServerError,
 )
 
+from kvd.server.discovery.dns_client import DnsRecords, OneShotResolver
 from kvd.server.discovery.failures import LookupFailed, Unreachable
-from kvd.server.discovery.names import DnsRecords, OneShotResolver
 from kvd.server.discovery.srv import Target
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings, strategies
 
 from kvd.errors import ConfigError
-from kvd.server.options.document import BYTES_MAX, read_document
+from kvd.server.options.config_file import BYTES_MAX, read_document
 
 
 def refused(data: bytes) -> str:

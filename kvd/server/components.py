@@ -39,7 +39,7 @@ from kvd.replica.transport.transport import AmpTransport
 from kvd.server.bootstrap.forced_log import removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, Log
 from kvd.server.v3_api import V3Api
-from kvd.server.web_page import EARLY, WebPage
+from kvd.server.web_ui import EARLY, WebPage
 from kvd.store.membership.facts import ClusterFacts
 from kvd.store.membership.folders import FolderIds
 from kvd.store.membership.machine import ClusterMachine

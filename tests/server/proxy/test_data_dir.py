@@ -8,8 +8,8 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.replica.storage.disk import RealDisk
+from kvd.server.proxy.data_dir import ProxyFolder
 from kvd.server.proxy.documents import encode_peer_urls
-from kvd.server.proxy.folder import ProxyFolder
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.disk import SimulatedDisk
 

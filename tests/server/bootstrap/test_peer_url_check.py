@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
 
 from kvd.config import Config
-from kvd.server.bootstrap.own_urls import LOOKUP_SECONDS, OwnUrls, addresses_of
+from kvd.server.bootstrap.peer_url_check import LOOKUP_SECONDS, OwnUrls, addresses_of
 
 HOSTS = {"one.example": {"10.0.0.1", "fd::1"}, "two.example": {"10.0.0.2"}}
 

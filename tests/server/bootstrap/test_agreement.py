@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.errors import DataLost, PeerError
-from kvd.server.bootstrap.founding import LOG_SECONDS, RETRY_SECONDS, Founding
+from kvd.server.bootstrap.agreement import LOG_SECONDS, RETRY_SECONDS, Founding
 from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
 
 SILENT = PeerError("no response within 3 seconds")
