@@ -41,7 +41,7 @@ VERSION = (
 # docs/design/compiled.rst says how it is written, and why some of it is left out.
 COMPILED = {
     "": "errors",
-    "base": "completion histogram sorted_map turn value_class",
+    "base": "completion histogram sorted_map after_reading value_class",
     "base/gocompat": "strings",
     "base/process": "main_loop",
     "frontend/admin": "audit_log request_counts",

@@ -13,8 +13,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.process.late_imports import LateImports
-from kvd.base.turn import AfterReading
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.frontend.admin.password_checks import PasswordChecks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.frontend.v3.context import ServiceContext
 

@@ -121,9 +121,9 @@ WORST = {
     "kvd.frontend.v3.json_body._NO_CHARACTER": [fill("a")],
     "kvd.frontend.v3.json_body._NOT_BASE64": [fill("a"), fill("a", "=")],
     "kvd.frontend.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],  # of refusals only
-    "kvd.net.http2.request_head._NAME": [fill("a"), fill("a", "A")],
-    "kvd.net.http2.request_head._NOT_IN_VALUE": [fill("a")],
-    "kvd.net.http2.request_head._USUAL_TIMEOUT": [fill("1")],
+    "kvd.net.http2.request_headers._NAME": [fill("a"), fill("a", "A")],
+    "kvd.net.http2.request_headers._NOT_IN_VALUE": [fill("a")],
+    "kvd.net.http2.request_headers._USUAL_TIMEOUT": [fill("1")],
     # Of durations only.
     "kvd.base.gocompat.flags._PIECE": [option("1m"), option("1", "m"), option("1.1m")],
     "kvd.net.tls.material._PEM_LINE": [

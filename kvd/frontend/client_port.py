@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.served_member import ServedMember

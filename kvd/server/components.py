@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.process.host import Process, StallWatchdog
 from kvd.base.process.late_imports import LateImports
 from kvd.base.reactor import Reactor
-from kvd.base.turn import AfterReading
 from kvd.config import Config
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings

@@ -13,13 +13,13 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.process.late_imports import LateImports
 from kvd.base.process.logs import EMBEDDING
 from kvd.base.process.systemd import NOT_AGAIN
 from kvd.base.reactor import Reactor
-from kvd.base.turn import AfterReading
 from kvd.config import Config
 from kvd.errors import (
     ConfigError,

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents

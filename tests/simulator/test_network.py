@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import StorageError
 from kvd.raft.messages import (
     Configuration,

@@ -82,7 +82,7 @@ COMPONENTS: Final = {
     "kvd.server.proxy": "proxy",
     "kvd.replica.storage": "storage",
     "kvd.net.tls": "tls",
-    "kvd.base.turn": "turn",
+    "kvd.base.after_reading": "turn",
     "kvd.frontend.ui": "web",
     "kvd.cli.when_leader": "whenleader",
 }

@@ -19,7 +19,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.net.http.exchange import Client
 from kvd.net.http.origins import REFUSAL
-from kvd.net.http2.request_head import TIMEOUT, RequestHead
+from kvd.net.http2.request_headers import TIMEOUT, RequestHead
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.refusals import Refusal, Status

@@ -8,7 +8,7 @@ from functools import cached_property
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.frontend.v3.headers import Headers
 from kvd.frontend.v3.long_responses import LongResponses

@@ -17,7 +17,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.exchange import Client
 from kvd.net.http.write_buffer import (
@@ -33,7 +33,7 @@ from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
 from kvd.net.http2.places import Places
-from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.request_headers import RequestHead
 from kvd.net.http2.stream import Stream, StreamReceiver
 
 if TYPE_CHECKING:

@@ -18,11 +18,11 @@ from kvd.net.http2.answer_memory import AnswerMemory
 from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
-from kvd.net.http2.head_reader import HEADER_LIST_BYTES_MAX, HeadReader
 from kvd.net.http2.header_decoder import HeaderBlockError
+from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeadReader
 from kvd.net.http2.parked_request import ParkedRequest
 from kvd.net.http2.places import Places
-from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.request_headers import RequestHead
 from kvd.net.http2.stream import Stream
 
 ALLOWANCE: Final = 10_000

@@ -11,7 +11,7 @@ from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import block
-from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.request_headers import RequestHead
 from kvd.net.http2.stream import Stream, StreamReceiver
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.request_headers import RequestHead
 
 if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender

@@ -20,9 +20,9 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.gocompat.urls import place_of
 from kvd.base.reactor import Reactor
-from kvd.base.turn import AfterReading
 from kvd.net.listeners.poll_set import PollSet
 from kvd.net.listeners.tcp import PolledServer
 from kvd.net.listeners.unix import (

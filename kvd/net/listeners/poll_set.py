@@ -9,8 +9,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.reactor import Reactor
-from kvd.base.turn import AfterReading
 
 if TYPE_CHECKING:
     from select import epoll

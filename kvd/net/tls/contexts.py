@@ -13,13 +13,13 @@ from kvd.errors import ConfigError
 from kvd.net.certificate_names import UNREADABLE, NameKey, name_key
 from kvd.net.tls.ciphers import SUITES_1_3, openssl_list
 from kvd.net.tls.material import Material, utc_now
-from kvd.net.tls.namesakes import is_vouched_for
 from kvd.net.tls.rejections import (
     SIGNED_BY_ITSELF,
     VerifiedConnection,
     error_text,
     reason_for,
 )
+from kvd.net.tls.same_name_issuer import is_vouched_for
 from kvd.net.tls.settings import TlsSettings
 
 # A client that comes back within this time skips the costly part of a handshake. New

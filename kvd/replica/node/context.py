@@ -7,7 +7,7 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.raft.core import Raft
 from kvd.replica.node.interfaces import EntryApplier, Persistence, Transport
 from kvd.replica.node.settings import NodeSettings

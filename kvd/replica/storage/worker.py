@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorFDSet
 from twisted.python.failure import Failure
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import StorageError
 
 T = TypeVar("T")

@@ -13,8 +13,8 @@ from twisted.internet.interfaces import (
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.after_reading import AfterReading
 from kvd.base.completion import completion_of
-from kvd.base.turn import AfterReading
 from kvd.errors import PeerError, StorageError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot, Message

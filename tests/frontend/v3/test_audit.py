@@ -7,7 +7,7 @@ from weakref import ref
 
 import pytest
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller

@@ -8,7 +8,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.arrivals import WAITING_BYTES_MAX
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
 from kvd.net.http2.places import ALL_COUNT, FREE_COUNT, LOT_COUNT, Places
-from kvd.net.http2.request_head import read_head
+from kvd.net.http2.request_headers import read_head
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.client_port import Client
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort

@@ -17,7 +17,7 @@ from kvd.net.http2.frames import (
     settings,
     window_update,
 )
-from kvd.net.http2.request_head import usual_timeout
+from kvd.net.http2.request_headers import usual_timeout
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
 
 HEAD = headers(1, flags=END_HEADERS)  # a body follows

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import implementedBy, implementer
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.net.listeners.poll_set import READ_SECONDS, PollSet
 from kvd.net.listeners.tcp import PolledServer
 

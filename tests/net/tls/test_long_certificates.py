@@ -12,7 +12,7 @@ from OpenSSL import crypto
 from kvd.net.certificate_names import name_key, read_name
 from kvd.net.tls.contexts import _verifier
 from kvd.net.tls.rejections import SIGNED_BY_ITSELF
-from tests.net.tls.test_namesakes import NOW
+from tests.net.tls.test_same_name_issuer import NOW
 from tests.turns import TURN_MAX_MS, turn_ms
 
 NAMES = 3000  # OpenSSL takes 100 KiB of certificates before anything else is looked at

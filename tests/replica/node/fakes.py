@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import NoRoom, PeerError, StorageError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.core import Raft

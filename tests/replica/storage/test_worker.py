@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IReactorFDSet
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import StorageError
 from kvd.replica.storage.worker import ThreadWorker, WorkerLoad
 

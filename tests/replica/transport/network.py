@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 from kvd.errors import NoRoom, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings

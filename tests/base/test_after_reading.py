@@ -6,7 +6,7 @@ from functools import partial
 
 from twisted.internet.task import Clock
 
-from kvd.base.turn import AfterReading
+from kvd.base.after_reading import AfterReading
 
 
 def test_what_reading_wants_done_comes_after_all_of_it():

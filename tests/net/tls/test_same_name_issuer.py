@@ -13,7 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.task import Clock
 
 from kvd.net.tls.certificates import Issued, revoke
-from kvd.net.tls.namesakes import is_vouched_for
+from kvd.net.tls.same_name_issuer import is_vouched_for
 from tests.net.tls.world import NOW, Certificates, Meeting
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])

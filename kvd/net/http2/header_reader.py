@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvd.net.http2.header_decoder import Field, HeaderDecoder
-from kvd.net.http2.request_head import (
+from kvd.net.http2.request_headers import (
     TIMEOUT,
     MalformedError,
     RequestHead,

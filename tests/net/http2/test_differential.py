@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame
-from tests.net.http2.judges import H2Judge, OurJudge
+from tests.net.http2.reference_checks import H2Judge, OurJudge
 from tests.net.http2.wire import REQUEST, block
 
 WRONG_FIELDS = [

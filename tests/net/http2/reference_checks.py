@@ -15,7 +15,7 @@ from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import block
 from kvd.net.http2.places import ALL_COUNT, Places
-from kvd.net.http2.request_head import RequestHead
+from kvd.net.http2.request_headers import RequestHead
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.net.http2.wire import read_frames
 
