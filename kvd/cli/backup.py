@@ -14,8 +14,8 @@ from types import FrameType
 from typing import Final, NoReturn
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
 from kvd.errors import Damaged, StorageError
@@ -23,15 +23,17 @@ from kvd.replica.storage.backup import UNFINISHED, BackedUp, ContentsReader, bac
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import Disk, RealDisk
 
-_FOLDERS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
+_DIRECTORY_FLAGS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
 # The name of a backup that was made with --keep, and nothing else in its folder.
-_DATED: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+_TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd backup``, which is a command of kvctl, too."""
-    command = next(each for each in PROGRAM.subcommands if each.name == "backup")
-    return run_alone(command, arguments, streams)
+    command = next(
+        subcommand for subcommand in PROGRAM.subcommands if subcommand.name == "backup"
+    )
+    return run_standalone(command, arguments, streams)
 
 
 def run(
@@ -43,22 +45,22 @@ def run(
     :raises Failed: with a line for each problem.
     """
     keep = context.number("keep")
-    folders = checked_directories(context, keep=keep)
-    series = context.text("backup-dir") if keep else ""
-    if series:
-        os.makedirs(series, mode=0o700, exist_ok=True)
+    directories = checked_directories(context, keep=keep)
+    parent_dir = context.text("backup-dir") if keep else ""
+    if parent_dir:
+        os.makedirs(parent_dir, mode=0o700, exist_ok=True)
         date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
-        folders["backup-dir"] += f"/{date}"
-    if context.on("with-v3"):
+        directories["backup-dir"] += f"/{date}"
+    if context.is_set("with-v3"):
         context.warn(
             "kvd: with-v3 is not needed: a backup always includes both v2 and v3 data"
         )
-    done = write_backup(context, folders, disk=disk)
+    done = write_backup(context, directories, disk=disk)
     for note in done.notes:
         context.warn(f"kvd: {note}")
-    context.say(report(done, folders["backup-dir"]))
-    if series:
-        for old in _outdated(series, date, keep=keep):
+    context.print_lines(format_report(done, directories["backup-dir"]))
+    if parent_dir:
+        for old in _outdated_backups(parent_dir, date, keep=keep):
             shutil.rmtree(old)
             context.warn(f"kvd: removed {old}")
 
@@ -70,17 +72,17 @@ def checked_directories(context: Context, *, keep: int = 0) -> dict[str, str]:
     :raises Failed: with a line for each problem.
     """
     context.arguments(0, "kvd: this command takes only flags, no positional arguments")
-    given = {name: context.text(name) for name in _FOLDERS}
-    folders = {name: os.path.abspath(path) for name, path in given.items() if path}
-    problems = _problems(folders, keep)
+    given = {name: context.text(name) for name in _DIRECTORY_FLAGS}
+    directories = {name: os.path.abspath(path) for name, path in given.items() if path}
+    problems = _validate_flags(directories, keep)
     if problems:
-        raise _failed(*problems)
-    return folders
+        raise _command_error(*problems)
+    return directories
 
 
 def write_backup(
     context: Context,
-    folders: Mapping[str, str],
+    directories: Mapping[str, str],
     *,
     disk: Disk | None = None,
     read: ContentsReader | None = None,
@@ -91,75 +93,78 @@ def write_backup(
     :raises Failed: no backup was made.
     """
     member, backup = (
-        StorageSettings(data_folder=folders[data], wal_folder=folders.get(wal, ""))
+        StorageSettings(
+            data_folder=directories[data], wal_folder=directories.get(wal, "")
+        )
         for data, wal in (("data-dir", "wal-dir"), ("backup-dir", "backup-wal-dir"))
     )
     steps = back_up(
         disk or RealDisk(),
         member=member,
         backup=backup,
-        identity=Identity(_new_id(), _new_id()),
+        identity=Identity(_random_id(), _random_id()),
         random_bytes=secrets.token_bytes,
         pause=time.sleep,
         read=read,
     )
     # SIGTERM ends it like Ctrl-C, so that the unfinished backup is removed.
-    before = signal.signal(signal.SIGTERM, _terminated)
+    before = signal.signal(signal.SIGTERM, _on_sigterm)
     try:
         while True:
             context.warn(f"kvd: {next(steps)}")
     except StopIteration as end:
         done: BackedUp = end.value
     except StorageError as error:
-        raise _failed(explain(error, folders)) from None
+        raise _command_error(describe_error(error, directories)) from None
     except KeyboardInterrupt:
-        raise _failed("interrupted; the partial backup was removed") from None
+        raise _command_error("interrupted; the partial backup was removed") from None
     finally:
         signal.signal(signal.SIGTERM, before)
     return done
 
 
-def _outdated(series: str, newest: str, *, keep: int) -> list[str]:
+def _outdated_backups(parent_dir: str, newest: str, *, keep: int) -> list[str]:
     """
     All dated backups of a folder but the last ``keep``, and unfinished ones that are older.
 
     :param newest: the one just made. The clock was ahead when those with later dates were made, so
         they are the first to go.
     """
-    names = os.listdir(series)
+    names = os.listdir(parent_dir)
     dated = sorted(
-        filter(_DATED.fullmatch, names), key=lambda name: (name <= newest, name)
+        filter(_TIMESTAMP_NAME.fullmatch, names),
+        key=lambda name: (name <= newest, name),
     )
     killed = [
         name
         for name in names
-        if _DATED.fullmatch(name.removesuffix(UNFINISHED))
+        if _TIMESTAMP_NAME.fullmatch(name.removesuffix(UNFINISHED))
         and name not in dated
         and name < min(dated[-keep:])
     ]
-    return [os.path.join(series, name) for name in sorted(killed) + dated[:-keep]]
+    return [os.path.join(parent_dir, name) for name in sorted(killed) + dated[:-keep]]
 
 
-def _problems(folders: Mapping[str, str], keep: int) -> list[str]:
+def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
     """Problems that show before anything is read."""
     problems = [
         f"{name}: this flag is required (--{name} DIR)"
         for name in ("data-dir", "backup-dir")
-        if name not in folders
+        if name not in directories
     ]
     if keep < 0:
         problems.append(f"keep: expected a non-negative number of backups (got {keep})")
-    if keep and "backup-wal-dir" in folders:
+    if keep and "backup-wal-dir" in directories:
         problems.append("keep: cannot be combined with backup-wal-dir")
     taken = [
-        (name, os.path.realpath(folders[name]))
+        (name, os.path.realpath(directories[name]))
         for name in ("data-dir", "wal-dir")
-        if name in folders
+        if name in directories
     ]
     for name in ("backup-dir", "backup-wal-dir"):
-        if name not in folders:
+        if name not in directories:
             continue
-        path = folders[name]
+        path = directories[name]
         problems += [
             (
                 f"{name}: {place} is a symbolic link; use a directory that does not exist "
@@ -171,25 +176,25 @@ def _problems(folders: Mapping[str, str], keep: int) -> list[str]:
         path = os.path.realpath(path)
         problems += [
             f"{name}: {path} is inside {other}; choose a directory outside it"
-            for other, folder in taken
-            if os.path.commonpath([path, folder]) == folder
+            for other, directory in taken
+            if os.path.commonpath([path, directory]) == directory
         ]
         taken.append((name, path))
     return problems
 
 
-def explain(error: StorageError, folders: Mapping[str, str]) -> str:
+def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     """
     Describe an error: the option that names the folder, the file, and the offset.
 
-    :param folders: absolute, by the options that name them.
+    :param directories: absolute, by the options that name them.
     """
-    around = [name for name, path in folders.items() if error.path.startswith(path)]
+    around = [name for name, path in directories.items() if error.path.startswith(path)]
     # Take the folder with the longest path, in case one folder lies inside another.
-    option = max(around, key=lambda name: len(folders[name]), default="")
+    option = max(around, key=lambda name: len(directories[name]), default="")
     line = f"{option}: {error}" if option else str(error)
-    data = folders["data-dir"]
-    if "wal-dir" not in folders and error.path == f"{data}/member/wal":
+    data = directories["data-dir"]
+    if "wal-dir" not in directories and error.path == f"{data}/member/wal":
         line += "; if the member uses a separate WAL directory, pass it with --wal-dir"
     if error.path == data and error.offset < 0:
         line += "; expected a member's data directory"
@@ -197,14 +202,14 @@ def explain(error: StorageError, folders: Mapping[str, str]) -> str:
         line += "; back up another member instead, and replace this one"
     if isinstance(error, Damaged):
         line += "; if no healthy member is left, use kvd salvage"
-    if error.path in {folders["backup-dir"], folders.get("backup-wal-dir")}:
+    if error.path in {directories["backup-dir"], directories.get("backup-wal-dir")}:
         line += "; use a directory that is empty or does not exist yet"
     return line
 
 
-def report(done: BackedUp, folder: str) -> str:
+def format_report(done: BackedUp, directory: str) -> str:
     """Lines about a finished backup, one fact each."""
-    whose = f"{done.member.member_id:x} of cluster {done.member.cluster_id:x}"
+    source = f"{done.member.member_id:x} of cluster {done.member.cluster_id:x}"
     snapshot = f"snapshot at index {done.snapshot_index}, {done.snapshot_bytes} bytes"
     if not done.snapshot_index:
         snapshot = "no snapshot"
@@ -213,22 +218,22 @@ def report(done: BackedUp, folder: str) -> str:
         f"{done.last_index} of term {done.last_term}"
     )
     return (
-        f"backup of member {whose} in {folder}\n"
+        f"backup of member {source} in {directory}\n"
         f"{snapshot}\n{log}\nsha256 {done.checksum}\n"
         "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
     )
 
 
-def _new_id() -> int:
+def _random_id() -> int:
     """A random member id, which is never 0."""
     return secrets.randbelow((1 << 64) - 1) + 1
 
 
-def _failed(*problems: str) -> Failed:
-    return Failed("\n".join(f"kvd: {line}" for line in problems))
+def _command_error(*problems: str) -> CommandError:
+    return CommandError("\n".join(f"kvd: {line}" for line in problems))
 
 
-def _terminated(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 -- what signal gives
+def _on_sigterm(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 -- what signal gives
     raise KeyboardInterrupt
 
 

@@ -19,16 +19,16 @@ import signal
 import sys
 from importlib import import_module
 
-_OTHERS = ("backup", "restore", "salvage")
+_SUBCOMMANDS = ("backup", "restore", "salvage")
 
 
 def main() -> None:
     """Run a member in the foreground with the options of this process, or another program."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
-    is_other = command in _OTHERS
+    is_subcommand = command in _SUBCOMMANDS
     # A member that is asked to stop ends well; a backup that was not made does not.
-    _end_by_signal(status=int(is_other))
-    if is_other:
+    _exit_on_signals(status=int(is_subcommand))
+    if is_subcommand:
         program = import_module(f".{command}", __package__)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         raise SystemExit(program.main(sys.argv[2:]))
@@ -54,7 +54,7 @@ def main() -> None:
     run(twistd.runApp, type("Options", (twistd.ServerOptions,), known))  # type: ignore[attr-defined,no-untyped-call]  # Twisted's
 
 
-def _end_by_signal(status: int) -> None:
+def _exit_on_signals(status: int) -> None:
     """Until :class:`kvd.base.process.host.Standalone` takes the signals; nothing is begun yet."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: os._exit(status))

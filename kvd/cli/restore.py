@@ -11,9 +11,9 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from kvd.cli.kvctl.command import Context, commands_of
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.command import Context, parse_commands
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError
 from kvd.raft.messages import Configuration, SnapshotMeta
@@ -34,7 +34,7 @@ from kvd.store.state_machine import at_once
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512  # a database has whole sectors; a checksum may follow
 _COMMAND: Final = """
 restore <snapshot>            create a data directory from an etcd v3 snapshot
@@ -54,8 +54,8 @@ restore <snapshot>            create a data directory from an etcd v3 snapshot
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd restore``."""
-    (command,) = commands_of(_COMMAND, {"restore": run})
-    return run_alone(command, arguments, streams)
+    (command,) = parse_commands(_COMMAND, {"restore": run})
+    return run_standalone(command, arguments, streams)
 
 
 def run(context: Context) -> None:
@@ -63,38 +63,38 @@ def run(context: Context) -> None:
     (file,) = context.arguments(
         1, "kvd: expected exactly one snapshot file (see kvd restore --help)"
     )
-    folder, bump = context.text("data-dir"), context.number("bump-revision")
-    if not folder:
-        raise Failed("kvd: data-dir: this flag is required (--data-dir DIR)")
-    folder = os.path.abspath(folder)
-    if os.path.ismount(folder):
-        raise Failed(
-            f"kvd: data-dir: {folder} is a mount point, which restore cannot replace; "
+    data_dir, bump = context.text("data-dir"), context.number("bump-revision")
+    if not data_dir:
+        raise CommandError("kvd: data-dir: this flag is required (--data-dir DIR)")
+    data_dir = os.path.abspath(data_dir)
+    if os.path.ismount(data_dir):
+        raise CommandError(
+            f"kvd: data-dir: {data_dir} is a mount point, which restore cannot replace; "
             "use a subdirectory of it",
         )
     if not 0 <= bump <= REVISION_MAX:
-        raise Failed(
+        raise CommandError(
             "kvd: bump-revision: the number of revisions is negative or too large"
         )
     try:
-        v3 = _read_snapshot(file, bump, skips_sum=context.on("skip-hash-check"))
-        _make_folder(folder, v3)
+        v3 = _read_snapshot(file, bump, skip_checksum=context.is_set("skip-hash-check"))
+        _create_data_dir(data_dir, v3)
     except StorageError as error:
-        raise Failed(f"kvd: {error}") from None
+        raise CommandError(f"kvd: {error}") from None
     except OSError as error:
-        raise Failed(f"kvd: {error.filename}: {error.strerror}") from None
+        raise CommandError(f"kvd: {error.filename}: {error.strerror}") from None
     except KeyboardInterrupt:
-        raise Failed(
+        raise CommandError(
             "kvd: interrupted; the partial data directory was removed"
         ) from None
-    context.say(
+    context.print_lines(
         f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} leases, "
         f"{len(v3.accounts.users)} users\n"
-        f"start it with: kvd --force-new-cluster --data-dir {folder}"
+        f"start it with: kvd --force-new-cluster --data-dir {data_dir}"
     )
 
 
-def _make_folder(folder: str, v3: V3) -> None:
+def _create_data_dir(data_dir: str, v3: V3) -> None:
     """:raises StorageError: the folder is not free."""
     # Make sure that a member will be able to read the data.
     section = v3.snapshot()
@@ -107,7 +107,7 @@ def _make_folder(folder: str, v3: V3) -> None:
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     make_folder(
         RealDisk(),
-        StorageSettings(data_folder=folder),
+        StorageSettings(data_folder=data_dir),
         meta=SnapshotMeta(1, 1, Configuration()),
         pieces=applier.snapshot(),
         identity=identity,
@@ -115,7 +115,7 @@ def _make_folder(folder: str, v3: V3) -> None:
     )
 
 
-def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
+def _read_snapshot(path: str, bump: int, *, skip_checksum: bool) -> V3:
     """:raises StorageError: the file is no snapshot, or damaged."""
     v3 = V3()
     if not os.stat(path).st_size:
@@ -127,8 +127,8 @@ def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             database = BoltReader(data)
-            if not skips_sum:
-                _check_sum(data)
+            if not skip_checksum:
+                _verify_checksum(data)
             history = history_of(database, bump=bump)
             at_once(v3.restoring(version=VERSION, chunks=history))()
         except StorageError as error:
@@ -142,7 +142,7 @@ def _read_snapshot(path: str, bump: int, *, skips_sum: bool) -> V3:
     return v3
 
 
-def _check_sum(data: mmap.mmap) -> None:
+def _verify_checksum(data: mmap.mmap) -> None:
     """:raises StorageError: the file was cut, or does not agree with its checksum."""
     checksum = hashlib.sha256()
     rest = len(data) % _SECTOR_BYTES
@@ -151,8 +151,8 @@ def _check_sum(data: mmap.mmap) -> None:
     if rest != checksum.digest_size:
         raise StorageError("the file is truncated or is not an etcd snapshot")
     size = len(data) - rest
-    for at in range(0, size, _PIECE_BYTES):
-        checksum.update(data[at : min(at + _PIECE_BYTES, size)])
+    for at in range(0, size, _CHUNK_BYTES):
+        checksum.update(data[at : min(at + _CHUNK_BYTES, size)])
     if data[size:] != checksum.digest():
         raise StorageError("the snapshot's checksum does not match its contents")
 

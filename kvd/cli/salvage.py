@@ -8,8 +8,8 @@ from functools import partial
 from typing import Final
 
 from kvd.cli import backup
-from kvd.cli.kvctl.command import Context, commands_of
-from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.command import Context, parse_commands
+from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.salvage import read_intact
 
@@ -32,8 +32,8 @@ salvage                       build a backup from a corrupt data directory
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd salvage``."""
-    (command,) = commands_of(_COMMAND, {"salvage": run})
-    return run_alone(command, arguments, streams)
+    (command,) = parse_commands(_COMMAND, {"salvage": run})
+    return run_standalone(command, arguments, streams)
 
 
 def run(context: Context) -> None:
@@ -43,11 +43,11 @@ def run(context: Context) -> None:
     :raises Failed: with a line for each problem.
     """
     directories = backup.checked_directories(context)
-    read = partial(read_intact, skip_lost=context.on("skip-lost-entries"))
+    read = partial(read_intact, skip_lost=context.is_set("skip-lost-entries"))
     done = backup.write_backup(context, directories, read=read)
     for note in done.notes:
-        context.say(note)
-    context.say(backup.report(done, directories["backup-dir"]))
+        context.print_lines(note)
+    context.print_lines(backup.format_report(done, directories["backup-dir"]))
 
 
 if __name__ == "__main__":

@@ -36,8 +36,11 @@ from kvd.server.options.unsupported_options import UNHONOURED
 
 _PROBLEMS_SHOWN_MAX: Final = 100
 IDENTITY_FILE: Final = "member/identity"
-PROXY_FOLDER: Final = "proxy"
-_ANYWHERE: Final = ("203.0.113.1", 9)  # reserved for documentation, on no network
+PROXY_DIRECTORY: Final = "proxy"
+_ROUTE_PROBE_ADDRESS: Final = (
+    "203.0.113.1",
+    9,
+)  # reserved for documentation, on no network
 _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}
@@ -88,28 +91,28 @@ class Options(usage.Options):
             flags = split_flags(given)
             names = {name for name, _ in flags}
             if "help" in names:
-                _say(str(self))
+                _print_and_exit(str(self))
             if "version" in names:
-                _say(version())
+                _print_and_exit(version())
             self.loaded = load(
                 flags=flags,
                 environ=os.environ,
                 read_file=_read_file,
-                is_new=_is_new,
+                is_new=_is_new_member,
                 is_proxy=_is_proxy,
                 default_host=_default_host,
             )
             # twistd changes to a user of its option --uid later.
             if self.parent is None or not self.parent.get("uid"):
-                folder = self.loaded.config.data_dir
-                refuse_foreign_data(folder, given, user_id=os.geteuid())
+                data_dir = self.loaded.config.data_dir
+                check_data_dir_owner(data_dir, given, user_id=os.geteuid())
         except NotAFlag as error:
-            _end([str(error)], _EXIT_BAD_CONFIGURATION)
+            _exit_with_errors([str(error)], _EXIT_BAD_CONFIGURATION)
         except FlagError as error:
-            _end([str(error)], _EXIT_BAD_USAGE)
+            _exit_with_errors([str(error)], _EXIT_BAD_USAGE)
         except ConfigError as error:
             status = _EXIT_BAD_USAGE if error.unread else _EXIT_BAD_CONFIGURATION
-            _end(error.problems, status, may_pass=error.may_pass)
+            _exit_with_errors(error.problems, status, may_pass=error.may_pass)
 
     def getSynopsis(self) -> str:
         return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"
@@ -145,7 +148,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
     flags = []
     rest = list(arguments)
     while rest:
-        name, text = take(rest, _needs_text)
+        name, text = take(rest, _takes_value)
         name = _SHORT.get(name, name)
         if text is None:
             text = "true" if _SWITCHES.get(name_of_today(name)) else ""
@@ -153,7 +156,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
     return flags
 
 
-def _needs_text(name: str) -> bool:
+def _takes_value(name: str) -> bool:
     name = _SHORT.get(name, name)
     if name in {"help", "version"}:
         return False
@@ -215,7 +218,7 @@ def makeService(options: Options) -> IService:
     )
 
 
-def _say(text: str) -> NoReturn:
+def _print_and_exit(text: str) -> NoReturn:
     sys.stdout.write(text)
     raise SystemExit(0)
 
@@ -227,15 +230,15 @@ def _read_file(path: str) -> bytes:
 
 def _default_host() -> str:
     """The address of the default route; nothing is sent, a route is looked up."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as looking:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            looking.connect(_ANYWHERE)
+            probe.connect(_ROUTE_PROBE_ADDRESS)
         except OSError:
             return ""
-        return str(looking.getsockname()[0])
+        return str(probe.getsockname()[0])
 
 
-def _is_new(data_dir: str) -> bool:
+def _is_new_member(data_dir: str) -> bool:
     if os.path.exists(os.path.join(data_dir, IDENTITY_FILE)):
         return False
     try:
@@ -247,7 +250,7 @@ def _is_new(data_dir: str) -> bool:
     return True
 
 
-def refuse_foreign_data(
+def check_data_dir_owner(
     data_dir: str, arguments: Sequence[str], *, user_id: int
 ) -> None:
     """
@@ -280,10 +283,12 @@ def refuse_foreign_data(
 
 
 def _is_proxy(data_dir: str) -> bool:
-    return os.path.exists(os.path.join(data_dir, PROXY_FOLDER))
+    return os.path.exists(os.path.join(data_dir, PROXY_DIRECTORY))
 
 
-def _end(problems: Sequence[str], status: int, *, may_pass: bool = False) -> NoReturn:
+def _exit_with_errors(
+    problems: Sequence[str], status: int, *, may_pass: bool = False
+) -> NoReturn:
     for line in problems[:_PROBLEMS_SHOWN_MAX]:
         sys.stderr.write(f"kvd: {line}\n")
     if len(problems) > _PROBLEMS_SHOWN_MAX:

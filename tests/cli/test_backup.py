@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from kvd.cli import backup, command
-from kvd.cli.kvctl.program import run_alone
+from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
@@ -36,7 +36,7 @@ class Shell:
         (made,) = (each for each in PROGRAM.subcommands if each.name == "backup")
         made = made._replace(run=partial(backup.run, **others))
         out, err = io.StringIO(), io.StringIO()
-        status = run_alone(made, arguments, Streams(io.BytesIO(), out, err))
+        status = run_standalone(made, arguments, Streams(io.BytesIO(), out, err))
         self.out, self.err = out.getvalue(), err.getvalue()
         return status
 
@@ -274,8 +274,8 @@ def test_sigterm_removes_what_is_unfinished(shell, running):
 def test_an_error_of_neither_folder_is_told_as_it_is():
     folders = {"data-dir": "/d", "backup-dir": "/b"}
     error = backup.StorageError("odd", path="/elsewhere")
-    assert backup.explain(error, folders) == "/elsewhere: odd"
-    assert backup.explain(backup.StorageError("odd"), folders) == "odd"
+    assert backup.describe_error(error, folders) == "/elsewhere: odd"
+    assert backup.describe_error(backup.StorageError("odd"), folders) == "odd"
 
 
 def test_the_command_has_it(monkeypatch, capsys):

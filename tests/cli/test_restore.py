@@ -402,7 +402,7 @@ def test_help_is_printed(shell):
 
 def test_the_command_has_it(monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["kvd", "restore", "--help"])
-    monkeypatch.setattr(command, "_end_by_signal", lambda status: None)
+    monkeypatch.setattr(command, "_exit_on_signals", lambda status: None)
     with pytest.raises(SystemExit) as ended:
         command.main()
     assert ended.value.code == 0

@@ -19,7 +19,7 @@ from kvd.base.gocompat.flags import FlagError
 from kvd.base.gocompat.urls import address_of
 from kvd.base.process.logs import release, standard_error
 from kvd.cli import command, tap
-from kvd.cli.tap import Options, makeService, refuse_foreign_data, split_flags
+from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
 from kvd.errors import ConfigError
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.server.options.table import OPTIONS
@@ -261,7 +261,7 @@ def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch
 
     def start(user_id):
         arguments = ["--config", "/etc/my kvd.yml"]
-        refuse_foreign_data(str(tmp_path), arguments, user_id=user_id)
+        check_data_dir_owner(str(tmp_path), arguments, user_id=user_id)
 
     tmp_path.chmod(0o755)
     start(0)
@@ -308,7 +308,7 @@ def test_a_member_on_all_interfaces_advertises_the_default_route(monkeypatch):
 
 def test_the_default_route_has_an_address_or_there_is_none(monkeypatch):
     assert address_of(tap._default_host() or "127.0.0.1")
-    monkeypatch.setattr(tap, "_ANYWHERE", ("256.0.0.1", 9))
+    monkeypatch.setattr(tap, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
     assert tap._default_host() == ""
 
 

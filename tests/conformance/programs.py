@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.streams import ERRORS, Streams
+from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
 from tests.servers import missing_tools
 
 COMMAND_SECONDS = 60
@@ -53,7 +53,7 @@ def etcdctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> S
 
 def kvctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Said:
     """In this process."""
-    out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", ERRORS) for _ in "oe")
+    out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER) for _ in "oe")
     status = program.run(
         words,
         {f"ETCDCTL_{name}": text for name, text in environ.items()},

@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvd.cli.kvctl.move.mover import FEW_KEYS
+from kvd.cli.kvctl.move.mover import SMALL_STORE_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held, revisions
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
 # By release of etcd: more keys than a move compares at its end, and fewer.
-KEYS = {"3.4": FEW_KEYS + 2000, "3.5": 1000}
+KEYS = {"3.4": SMALL_STORE_KEYS + 2000, "3.5": 1000}
 GATEWAY = {"enable-grpc-gateway": True}
 
 
@@ -121,7 +121,9 @@ def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_side
                 kill_and_start_the_leader(new, writer)
                 switch(process, log, writer)
             again = re.search(r"v3: (\d+) keys changed after that", log())
-            assert count < FEW_KEYS or (again and int(again[1]) < count // 5), log()
+            assert count < SMALL_STORE_KEYS or (again and int(again[1]) < count // 5), (
+                log()
+            )
             print(release, source[0].make.value, re.search("keys.* match.*", log())[0])
             assert ("and revisions match" in log()) == (target is new), log()
             keys = held(source[0])

@@ -8,15 +8,15 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.command import Context, Run
-from kvd.cli.kvctl.endpoint import target_of
-from kvd.cli.kvctl.errors import ClusterError, Failed
-from kvd.cli.kvctl.node import written
-from kvd.cli.kvctl.streams import ask_password
-from kvd.cli.kvctl.wire import JSON, Answer, Request
+from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.endpoint import escape_path
+from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.node import encode_json
+from kvd.cli.kvctl.streams import prompt_password
+from kvd.cli.kvctl.wire import JSON, EndpointResponse, Request
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
-_SWITCH: Final = "/v2/auth/enable"
+_AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
 _Patterns: TypeAlias = Sequence[str] | None
 """Keys, or prefixes of keys with an asterisk; None where none were ever given."""
 
@@ -32,39 +32,39 @@ class Account(NamedTuple):
     name: str
     cluster: Cluster
 
-    def ask(
+    def send(
         self,
         method: str,
         document: Mapping[str, Any] | None = None,  # JSON
         *,
         accepted: Sequence[int] = (200,),
         deadline: float | None = None,
-    ) -> Answer:
+    ) -> EndpointResponse:
         """
         Send a request about it.
 
         :raises ClusterError: no member answered, or the server refused, in its words.
         """
-        place = _place(self.kind, self.name)
-        about = (written(document).encode(), JSON) if document else ()
-        answer = self.cluster.ask(Request(method, place, *about), deadline=deadline)
-        documents.check_accepted(answer, accepted)
-        return answer
+        path = _account_path(self.kind, self.name)
+        about = (encode_json(document).encode(), JSON) if document else ()
+        response = self.cluster.send(Request(method, path, *about), deadline=deadline)
+        documents.check_status_with_message(response, accepted)
+        return response
 
 
-def _cluster_of(context: Context) -> Cluster:
+def _connect(context: Context) -> Cluster:
     """
     Connect to the cluster for one such command.
 
     :raises Failed: it cannot be reached.
     """
     cluster = context.cluster
-    if context.on("debug"):  # etcdctl says it again for these commands
+    if context.is_set("debug"):  # etcdctl says it again for these commands
         context.warn(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
     return cluster
 
 
-def _given(context: Context) -> Account:
+def _account_from_args(context: Context) -> Account:
     """
     The user or role that a command is given.
 
@@ -73,78 +73,80 @@ def _given(context: Context) -> Account:
     kind = context.path[-2].name
     missing = "a username" if kind == "user" else "a role name"
     (name,) = context.arguments(1, f"Please provide {missing}")
-    return Account(kind, name, _cluster_of(context))
+    return Account(kind, name, _connect(context))
 
 
-def _list(context: Context) -> None:
+def _list_accounts(context: Context) -> None:
     context.arguments(0, "No arguments accepted")
     kind = context.path[-2].name
-    answer = _cluster_of(context).ask(Request("GET", _place(kind, "")))
+    response = _connect(context).send(Request("GET", _account_path(kind, "")))
     if kind == "user":
-        documents.check_accepted(answer, (200,))
+        documents.check_status_with_message(response, (200,))
     else:
-        documents.check_status(answer, 200)
-    listed = documents.listed(documents.read(answer.body), f"{kind}s", dict)
-    context.say(*[documents.text(each, kind) for each in listed])
+        documents.check_status(response, 200)
+    listed = documents.list_field(
+        documents.parse_object(response.body), f"{kind}s", dict
+    )
+    context.print_lines(*[documents.text_field(entry, kind) for entry in listed])
 
 
-def _remove(context: Context) -> None:
-    account = _given(context)
-    account.ask("DELETE", accepted=(200, 201))
-    context.say(f"{account.kind.title()} {account.name} removed")
+def _remove_account(context: Context) -> None:
+    account = _account_from_args(context)
+    account.send("DELETE", accepted=(200, 201))
+    context.print_lines(f"{account.kind.title()} {account.name} removed")
 
 
-def _turn(context: Context, method: str, done: str) -> None:
+def _toggle_auth(context: Context, method: str, done: str) -> None:
     context.arguments(0, "No arguments accepted")
-    answer = _cluster_of(context).ask(Request(method, _SWITCH))
-    documents.check_accepted(answer, (200, 201))
-    context.say(done)
+    response = _connect(context).send(Request(method, _AUTH_ENABLE_PATH))
+    documents.check_status_with_message(response, (200, 201))
+    context.print_lines(done)
 
 
-def _place(kind: str, name: str) -> str:
+def _account_path(kind: str, name: str) -> str:
     """The request target of a user or a role; of all of them when the name is empty."""
-    return target_of(f"/v2/auth/{kind}s/{name}").rstrip("/")
+    return escape_path(f"/v2/auth/{kind}s/{name}").rstrip("/")
 
 
 # -- users ---------------------------------------------------------------------------
 
 
 def _show_user(context: Context) -> None:
-    found = documents.read(_given(context).ask("GET").body)
-    name, roles = documents.text(found, "user"), _roles_of(found)
-    context.say(f"User: {name}", f"Roles: {' '.join(roles)}")
+    found = documents.parse_object(_account_from_args(context).send("GET").body)
+    name, roles = documents.text_field(found, "user"), _parse_role_names(found)
+    context.print_lines(f"User: {name}", f"Roles: {' '.join(roles)}")
 
 
 def _add_user(context: Context) -> None:
-    given = _given(context)
+    given = _account_from_args(context)
     name, colon, password = given.name.partition(":")
     if not colon:
-        password = ask_password(context.streams, _NEW_PASSWORD)
+        password = prompt_password(context.streams, _NEW_PASSWORD)
     user = given._replace(name=name)
-    user.ask("PUT", _with_password(name, password), accepted=(200, 201))
-    context.say(f"User {name} created")
+    user.send("PUT", _user_document(name, password), accepted=(200, 201))
+    context.print_lines(f"User {name} created")
 
 
 def _change_password(context: Context) -> None:
-    user = _given(context)
-    password = ask_password(context.streams, _NEW_PASSWORD)
+    user = _account_from_args(context)
+    password = prompt_password(context.streams, _NEW_PASSWORD)
     _check_exists(user)
-    documents.read(user.ask("PUT", _with_password(user.name, password)).body)
-    context.say("Password updated")
+    documents.parse_object(user.send("PUT", _user_document(user.name, password)).body)
+    context.print_lines("Password updated")
 
 
 def _change_roles(context: Context) -> None:
     roles = context.texts("roles")
     if not roles:
-        raise Failed("No roles specified; please use `--roles`")
-    user = _given(context)
+        raise CommandError("No roles specified; please use `--roles`")
+    user = _account_from_args(context)
     # The last word, grant or revoke, is also the name of the field.
     document = {"user": user.name, "roles": None, context.path[-1].name: roles}
-    documents.read(user.ask("PUT", document).body)
-    context.say(f"User {user.name} updated")
+    documents.parse_object(user.send("PUT", document).body)
+    context.print_lines(f"User {user.name} updated")
 
 
-def _with_password(name: str, password: str) -> dict[str, Any]:  # JSON
+def _user_document(name: str, password: str) -> dict[str, Any]:  # JSON
     given = {"password": password} if password else {}
     return {"user": name, **given, "roles": None}
 
@@ -156,15 +158,15 @@ def _check_exists(user: Account) -> None:
 
     :raises ClusterError: with the server's words.
     """
-    answer = user.ask("GET", accepted=(200, 404))
-    if answer.status == 404:
-        said = documents.text(documents.read(answer.body), "message")
+    response = user.send("GET", accepted=(200, 404))
+    if response.status == 404:
+        message = documents.text_field(documents.parse_object(response.body), "message")
         # "auth: Role ..." means that the user exists, but one of its roles does not.
-        if not said.startswith("auth: Role "):
-            documents.check_accepted(answer, (200,))
+        if not message.startswith("auth: Role "):
+            documents.check_status_with_message(response, (200,))
 
 
-def _roles_of(user: dict[str, Any]) -> list[str]:  # JSON
+def _parse_role_names(user: dict[str, Any]) -> list[str]:  # JSON
     """
     The names of a user's roles, which an answer gives whole.
 
@@ -175,53 +177,55 @@ def _roles_of(user: dict[str, Any]) -> list[str]:  # JSON
     :raises BadAnswer: there are others.
     """
     found = documents.field(user, "roles", list)
-    if any(isinstance(each, dict) for each in found):
-        whole = documents.listed(user, "roles", dict)
-        names = [documents.text(each, "role") for each in whole]
+    if any(isinstance(entry, dict) for entry in found):
+        whole = documents.list_field(user, "roles", dict)
+        names = [documents.text_field(entry, "role") for entry in whole]
         return [""] * len(names) + names
-    return documents.listed(user, "roles", str)
+    return documents.list_field(user, "roles", str)
 
 
 # -- roles ---------------------------------------------------------------------------
 
 
 def _show_role(context: Context) -> None:
-    name, *patterns = _role(_given(context).ask("GET"))
-    context.say(f"Role: {name}")
+    name, *patterns = _parse_role(_account_from_args(context).send("GET"))
+    context.print_lines(f"Role: {name}")
     for heading, found in zip(("KV Read:", "KV Write:"), patterns, strict=True):
-        context.say(heading, *(f"\t{pattern}" for pattern in found or ()))
+        context.print_lines(heading, *(f"\t{pattern}" for pattern in found or ()))
 
 
 def _add_role(context: Context) -> None:
-    role = _given(context)
+    role = _account_from_args(context)
     deadline = role.cluster.deadline()
     try:
-        _role(role.ask("GET", deadline=deadline))
+        _parse_role(role.send("GET", deadline=deadline))
     except ClusterError:
         pass  # the server says why if it cannot be added either
     else:
-        raise Failed(f"Role {role.name} already exists")
-    document = {"role": role.name, "permissions": _permissions()}
-    role.ask("PUT", document, accepted=(200, 201), deadline=deadline)
-    context.say(f"Role {role.name} created")
+        raise CommandError(f"Role {role.name} already exists")
+    document = {"role": role.name, "permissions": _permissions_document()}
+    role.send("PUT", document, accepted=(200, 201), deadline=deadline)
+    context.print_lines(f"Role {role.name} created")
 
 
 def _change_permissions(context: Context) -> None:
     verb = context.path[-1].name  # also the name of the field
     path = checked_path(context.text("path"))
-    kinds = [kind for kind in ("read", "write", "readwrite") if context.on(kind)]
+    kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
-        raise Failed("Please specify exactly one of --read, --write or --readwrite")
-    role = _given(context)
+        raise CommandError(
+            "Please specify exactly one of --read, --write or --readwrite"
+        )
+    role = _account_from_args(context)
     deadline = role.cluster.deadline()
-    document = {"role": role.name, "permissions": _permissions()}
-    document[verb] = _permissions(kinds[0], path)
-    before = _role(role.ask("GET", deadline=deadline))
-    after = _role(role.ask("PUT", document, deadline=deadline))
+    document = {"role": role.name, "permissions": _permissions_document()}
+    document[verb] = _permissions_document(kinds[0], path)
+    before = _parse_role(role.send("GET", deadline=deadline))
+    after = _parse_role(role.send("PUT", document, deadline=deadline))
     if after == before:
         done = {"grant": "granted", "revoke": "revoked"}[verb]
-        context.say(f"Role unchanged; already {done}")
-    context.say(f"Role {role.name} updated")
+        context.print_lines(f"Role unchanged; already {done}")
+    context.print_lines(f"Role {role.name} updated")
 
 
 def checked_path(path: str) -> str:
@@ -231,51 +235,55 @@ def checked_path(path: str) -> str:
     :raises Failed: it is not; the right one is told.
     """
     if not path:
-        raise Failed("No path specified; please use `--path`")
+        raise CommandError("No path specified; please use `--path`")
     given = path.encode("utf-8", "surrogateescape")
     clean = strings.clean_path(given)
     if clean != given:
         shown = clean.decode("utf-8", "surrogateescape")
-        raise Failed(f"Not canonical path; please use `--path={shown}`")
+        raise CommandError(f"Not canonical path; please use `--path={shown}`")
     return path
 
 
-def _permissions(kind: str = "", path: str = "") -> dict[str, Any]:  # JSON
-    """:param kind: right to the path: ``read``, ``write`` or ``readwrite``; empty: none."""
-    rights = {name: [path] if name in kind else None for name in ("read", "write")}
-    return {"kv": rights}
+def _permissions_document(kind: str = "", path: str = "") -> dict[str, Any]:  # JSON
+    """:param kind: right to the path: ``parse_object``, ``write`` or ``readwrite``; empty: none."""
+    permissions = {name: [path] if name in kind else None for name in ("read", "write")}
+    return {"kv": permissions}
 
 
-def _role(answer: Answer) -> tuple[str, _Patterns, _Patterns]:
+def _parse_role(response: EndpointResponse) -> tuple[str, _Patterns, _Patterns]:
     """
     The name of a role, and the patterns that it may read, and write.
 
     :raises BadAnswer: it is none.
     """
-    document = documents.read(answer.body)
+    document = documents.parse_object(response.body)
     permissions = documents.field(document, "permissions", dict)
     found = documents.field(permissions, "kv", dict)
     read, write = (
-        documents.listed(found, name, str) if found.get(name) is not None else None
+        documents.list_field(found, name, str) if found.get(name) is not None else None
         for name in ("read", "write")
     )
-    return documents.text(document, "role"), read, write
+    return documents.text_field(document, "role"), read, write
 
 
-RUN: Final[dict[str, Run]] = {
+HANDLERS: Final[dict[str, CommandHandler]] = {
     "user add": _add_user,
     "user get": _show_user,
-    "user list": _list,
-    "user remove": _remove,
+    "user list": _list_accounts,
+    "user remove": _remove_account,
     "user grant": _change_roles,
     "user revoke": _change_roles,
     "user passwd": _change_password,
     "role add": _add_role,
     "role get": _show_role,
-    "role list": _list,
-    "role remove": _remove,
+    "role list": _list_accounts,
+    "role remove": _remove_account,
     "role grant": _change_permissions,
     "role revoke": _change_permissions,
-    "auth enable": lambda context: _turn(context, "PUT", "Authentication Enabled"),
-    "auth disable": lambda context: _turn(context, "DELETE", "Authentication Disabled"),
+    "auth enable": lambda context: _toggle_auth(
+        context, "PUT", "Authentication Enabled"
+    ),
+    "auth disable": lambda context: _toggle_auth(
+        context, "DELETE", "Authentication Disabled"
+    ),
 }

@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 
 
 def run(context: Context) -> None:
@@ -17,21 +17,21 @@ def run(context: Context) -> None:
     from kvd.net.tls.generate import generate  # noqa: PLC0415 -- no other command needs it
 
     if len(context.args) > 1:
-        raise Failed("certificates: expected at most one directory")
-    folder = context.args[0] if context.args else "certificates"
+        raise CommandError("certificates: expected at most one directory")
+    directory = context.args[0] if context.args else "certificates"
     try:
         written = generate(
-            folder,
+            directory,
             hosts=context.texts("host"),
             clients=context.texts("client"),
             revoked=context.texts("revoke"),
             days=context.number("days"),
-            renew=context.on("renew"),
+            renew=context.is_set("renew"),
             now=datetime.now(UTC),
         )
     except (OSError, ValueError, TypeError, OverflowError) as error:
-        raise Failed(f"certificates: {error}") from None
-    context.say(
-        f"wrote {', '.join(written)} to {folder}; keep ca.key private and do not copy "
+        raise CommandError(f"certificates: {error}") from None
+    context.print_lines(
+        f"wrote {', '.join(written)} to {directory}; keep ca.key private and do not copy "
         "it to any member"
     )

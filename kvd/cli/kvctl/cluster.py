@@ -10,15 +10,15 @@ from http.client import responses
 from typing import Final
 
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.endpoint import Endpoint, endpoint_of
+from kvd.cli.kvctl.endpoint import Endpoint, parse_endpoint
 from kvd.cli.kvctl.errors import (
-    AllFailed,
-    BadAnswer,
+    AllEndpointsFailed,
     EndpointFailed,
+    InvalidResponse,
     NoEndpoints,
 )
-from kvd.cli.kvctl.member_list import MEMBERS, members_of
-from kvd.cli.kvctl.wire import JSON, Answer, Request, Wire
+from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
+from kvd.cli.kvctl.wire import JSON, EndpointResponse, HttpTransport, Request
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
@@ -31,7 +31,7 @@ class Cluster:
     The cluster's endpoints, tried in turn, beginning with the one that answered last.
 
     :ivar wire: sends the requests.
-    :param total_seconds: time limit for one call of :meth:`ask`, or of :meth:`sync`.
+    :param total_seconds: time limit for one call of :meth:`send`, or of :meth:`sync`.
     :param shuffle: the order of the endpoints; at random, so that not everybody asks
         the same member.
     """
@@ -39,7 +39,7 @@ class Cluster:
     def __init__(
         self,
         endpoints: Sequence[Endpoint],
-        wire: Wire,
+        wire: HttpTransport,
         *,
         total_seconds: float,
         shuffle: Shuffle,
@@ -50,24 +50,24 @@ class Cluster:
         self._total_seconds = total_seconds
         self._shuffle = shuffle
         self._clock = clock
-        self._pinned = 0
+        self._preferred_index = 0
 
-    def reorder(self) -> None:
+    def reshuffle(self) -> None:
         """Ask the endpoints in another order from now on."""
         self._endpoints = tuple(self._shuffle(self._endpoints))
 
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints' URLs, in the order in which they were shuffled."""
-        return tuple(each.url for each in self._endpoints)
+        return tuple(item.url for item in self._endpoints)
 
     def deadline(self) -> float:
-        """The time limit of a command that begins now; for :meth:`ask`."""
+        """The time limit of a command that begins now; for :meth:`send`."""
         return self._clock() + self._total_seconds
 
-    def ask(
+    def send(
         self, request: Request, *, once: bool = False, deadline: float | None = None
-    ) -> Answer:
+    ) -> EndpointResponse:
         """
         Send a request to the endpoints in turn; returns the first answer whose status
         is below 500.
@@ -76,29 +76,33 @@ class Cluster:
             failure of that one is raised, or of the last one.
         :param deadline: result of :meth:`deadline`, for several requests of one command;
             None: this one has all the time that a command has.
-        :raises ClusterError: none; :class:`AllFailed` says what each endpoint said.
+        :raises ClusterError: none; :class:`AllEndpointsFailed` says what each endpoint said.
         """
         if not self._endpoints:
             raise NoEndpoints
-        if deadline is None and not request.patient:
+        if deadline is None and not request.long_poll:
             deadline = self.deadline()
         failures: list[EndpointFailed] = []
         count = len(self._endpoints)
-        for turn in range(self._pinned, self._pinned + count):
-            endpoint = self._endpoints[turn % count]
+        for attempt in range(self._preferred_index, self._preferred_index + count):
+            endpoint = self._endpoints[attempt % count]
             try:
-                answer = _usable(endpoint, self.wire.ask(endpoint, request, deadline))
+                response = _check_server_error(
+                    endpoint, self.wire.send(endpoint, request, deadline)
+                )
             except EndpointFailed as failure:
                 if once and (failure.sent or len(failures) == count - 1):
-                    self._pinned = (turn + 1) % count
+                    self._preferred_index = (attempt + 1) % count
                     raise
                 failures.append(failure)
             else:
-                self._pinned = turn % count
-                return answer
-        raise AllFailed(failures)
+                self._preferred_index = attempt % count
+                return response
+        raise AllEndpointsFailed(failures)
 
-    def ask_endpoint(self, url: str, target: str, body: bytes | None = None) -> Answer:
+    def query_endpoint(
+        self, url: str, target: str, body: bytes | None = None
+    ) -> EndpointResponse:
         """
         Send a GET, or a POST of JSON, to this endpoint only, for information about itself; any
         status will do.
@@ -109,12 +113,12 @@ class Cluster:
         :raises ClusterError: it does not answer.
         """
         try:
-            endpoint = endpoint_of(url)
+            endpoint = parse_endpoint(url)
         except ValueError as error:
             raise EndpointFailed(url, str(error)) from None
         method, content_type = ("GET", "") if body is None else ("POST", JSON)
         request = Request(method, target, body, content_type, anonymous=True)
-        return self.wire.ask(endpoint, request, self.deadline())
+        return self.wire.send(endpoint, request, self.deadline())
 
     def sync(self) -> None:
         """
@@ -126,31 +130,33 @@ class Cluster:
         :raises NoEndpoints: no member says where it is reached.
         :raises ClusterError: no member could be reached, or none answered with a list.
         """
-        members = members_of(self.ask(Request("GET", MEMBERS)))
-        urls = [url for each in members for url in each.client_urls]
+        members = parse_members(self.send(Request("GET", MEMBERS_PATH)))
+        urls = [url for item in members for url in item.client_urls]
         try:
-            found = [endpoint_of(url) for url in urls][:ENDPOINTS_MAX]
+            found = [parse_endpoint(url) for url in urls][:ENDPOINTS_MAX]
         except ValueError as error:
-            raise BadAnswer(str(error)) from None
+            raise InvalidResponse(str(error)) from None
         if not found:
             raise NoEndpoints
-        secure = [each for each in found if each.secure]
-        if secure and all(each.secure for each in self._endpoints):
+        secure = [item for item in found if item.secure]
+        if secure and all(item.secure for item in self._endpoints):
             found = secure
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
-            self._pinned = 0
+            self._preferred_index = 0
 
 
-def _usable(endpoint: Endpoint, answer: Answer) -> Answer:
+def _check_server_error(
+    endpoint: Endpoint, response: EndpointResponse
+) -> EndpointResponse:
     """:raises EndpointFailed: the server, or a proxy in front of it, has an error."""
-    if answer.status < 500:
-        return answer
-    if b'"code":' in answer.body:  # the v3 API names the error
-        said = documents.text(documents.read(answer.body), "message")
-    elif answer.status in {500, 503}:
-        said = f"client: etcd member {endpoint.url} has no leader"
+    if response.status < 500:
+        return response
+    if b'"code":' in response.body:  # the v3 API names the error
+        message = documents.text_field(documents.parse_object(response.body), "message")
+    elif response.status in {500, 503}:
+        message = f"client: etcd member {endpoint.url} has no leader"
     else:
-        why = responses.get(answer.status, "")
-        said = f"client: etcd member {endpoint.url} returns server error [{why}]"
-    raise EndpointFailed(endpoint.url, said)
+        why = responses.get(response.status, "")
+        message = f"client: etcd member {endpoint.url} returns server error [{why}]"
+    raise EndpointFailed(endpoint.url, message)

@@ -7,19 +7,19 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import Endpoint, endpoint_of
+from kvd.cli.kvctl.endpoint import Endpoint, parse_endpoint
 from kvd.cli.kvctl.errors import (
     BAD_CONNECTION,
     SERVER_ERROR,
     ClusterError,
-    Failed,
+    CommandError,
     NoEndpoints,
-    failed,
+    etcdctl_error,
 )
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS
-from kvd.cli.kvctl.streams import ask_password
-from kvd.cli.kvctl.tls import Files
-from kvd.cli.kvctl.wire import Settings, Wire
+from kvd.cli.kvctl.streams import prompt_password
+from kvd.cli.kvctl.tls import TlsFiles
+from kvd.cli.kvctl.wire import HttpTransport, TransportSettings
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -28,7 +28,7 @@ DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 DIAL_SECONDS: Final = 30.0
 
 
-def variable(environ: Mapping[str, str], name: str) -> str:
+def environment_variable(environ: Mapping[str, str], name: str) -> str:
     """
     The environment variable ``KVCTL_NAME``, or else ``ETCDCTL_NAME``; empty if neither
     is set.
@@ -36,27 +36,33 @@ def variable(environ: Mapping[str, str], name: str) -> str:
     return environ.get(f"KVCTL_{name}") or environ.get(f"ETCDCTL_{name}", "")
 
 
-def _setting(context: Context, flag: str) -> str:
+def _flag_or_variable(context: Context, flag: str) -> str:
     """The text of a flag, or else of the environment variable with one of its names."""
-    names = next(each.names for each in GLOBAL_FLAGS if each.name == flag)
+    names = next(
+        definition.names for definition in GLOBAL_FLAGS if definition.name == flag
+    )
     variables = (name.upper().replace("-", "_") for name in names if len(name) > 1)
-    found = (variable(context.environ, name) for name in variables)
+    found = (environment_variable(context.environ, name) for name in variables)
     return context.text(flag) or next(filter(None, found), "")
 
 
-def connect(context: Context, *, sync: bool, asked: Settings | None = None) -> Cluster:
+def connect(
+    context: Context, *, sync: bool, request_settings: TransportSettings | None = None
+) -> Cluster:
     """
     Connect to the cluster of the command's flags; ``sync`` replaces the endpoints by
     the members' own.
 
     :param sync: whether the members' own URLs are asked for, unless ``--no-sync``.
-    :param asked: the result of :func:`settings`, where that is used for something else, too:
+    :param request_settings: the result of :func:`build_settings`, where that is used for something else, too:
         it may ask for a password.
     :raises Failed: with the status that etcdctl would have.
     """
-    tell = context.warn if context.on("debug") else None
+    debug_log = context.warn if context.is_set("debug") else None
     endpoints = given_endpoints(context)
-    wire = Wire(asked or settings(context), tell=tell)
+    wire = HttpTransport(
+        request_settings or build_settings(context), debug_log=debug_log
+    )
     context.closing.callback(wire.close)
     cluster = Cluster(
         endpoints,
@@ -64,39 +70,41 @@ def connect(context: Context, *, sync: bool, asked: Settings | None = None) -> C
         total_seconds=context.seconds("total-timeout"),
         shuffle=lambda given: random.sample(given, len(given)),
     )
-    if sync and not context.on("no-sync"):
-        _sync(cluster, tell)
-    if tell is not None:
-        tell(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
+    if sync and not context.is_set("no-sync"):
+        _sync_endpoints(cluster, debug_log)
+    if debug_log is not None:
+        debug_log(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
     return cluster
 
 
-def _sync(cluster: Cluster, tell: Callable[[str], object] | None) -> None:
+def _sync_endpoints(
+    cluster: Cluster, debug_log: Callable[[str], object] | None
+) -> None:
     """
     Sync the endpoints; any failure but one of connections leaves them as they are.
 
     :raises Failed:
     """
     given = ",".join(cluster.endpoints)
-    if tell is not None:
-        tell(f"start to sync cluster using endpoints({given})")
+    if debug_log is not None:
+        debug_log(f"start to sync cluster using endpoints({given})")
     try:
         cluster.sync()
     except NoEndpoints as error:
-        raise Failed(
+        raise CommandError(
             "etcd cluster has no published client endpoints.\n"
             "Try '--no-sync' if you want to access non-published client "
-            f"endpoints({given}).\n{failed(error).text}",
+            f"endpoints({given}).\n{etcdctl_error(error).text}",
             SERVER_ERROR,
         ) from None
     except ClusterError as error:
         if error.connection:
-            raise failed(error, BAD_CONNECTION) from None
-    if tell is not None:
-        tell(f"got endpoints({','.join(cluster.endpoints)}) after sync")
+            raise etcdctl_error(error, BAD_CONNECTION) from None
+    if debug_log is not None:
+        debug_log(f"got endpoints({','.join(cluster.endpoints)}) after sync")
 
 
-def settings(context: Context) -> Settings:
+def build_settings(context: Context) -> TransportSettings:
     """
     The settings of requests: time-outs, TLS and user.
 
@@ -105,15 +113,17 @@ def settings(context: Context) -> Settings:
     total = context.seconds("total-timeout")
     bytes_max = context.number("response-bytes-max")
     if bytes_max < 1:
-        raise Failed("--response-bytes-max must be greater than 0")
-    files = files_of(context)
+        raise CommandError("--response-bytes-max must be greater than 0")
+    files = tls_files(context)
     files.check()
-    return Settings(
+    return TransportSettings(
         request_seconds=max(0.0, context.seconds("timeout")),
         dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
         body_bytes_max=bytes_max,
         files=files,
-        auth=auth_of(context, _setting(context, "username"), "Password: "),
+        auth=read_credentials(
+            context, _flag_or_variable(context, "username"), "Password: "
+        ),
     )
 
 
@@ -123,68 +133,70 @@ def given_endpoints(context: Context) -> list[Endpoint]:
 
     :raises Failed: one that cannot be read, or the DNS does not answer.
     """
-    texts = _discovered(context)
+    texts = _discover_endpoints(context)
     if not texts:
-        texts = (_named(context) or DEFAULT_ENDPOINTS).split(",")
+        texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
     if context.text("api") == "3":  # etcdctl 3 takes them without a scheme, too
-        files = files_of(context)
+        files = tls_files(context)
         scheme = "https" if files.ca or files.certificate else "http"
         texts = [text if "://" in text else f"{scheme}://{text}" for text in texts]
     try:
-        return [endpoint_of(text) for text in texts]
+        return [parse_endpoint(text) for text in texts]
     except ValueError as error:
         # As etcdctl takes them for v3, they have no scheme.
         hint = "v2 endpoints must be URLs, such as http://127.0.0.1:2379"
-        raise Failed(str(error), hint=hint) from None
+        raise CommandError(str(error), hint=hint) from None
 
 
 def are_endpoints_given(context: Context) -> bool:
     """True if a flag, the environment or the DNS names endpoints, not the defaults."""
-    return bool(_domain(context)[0] or _named(context))
+    return bool(_srv_domain(context)[0] or _endpoints_setting(context))
 
 
-def _named(context: Context) -> str:
+def _endpoints_setting(context: Context) -> str:
     names = ("endpoints", "endpoint", "peers")
-    return next(filter(None, (_setting(context, name) for name in names)), "")
+    return next(filter(None, (_flag_or_variable(context, name) for name in names)), "")
 
 
-def _domain(context: Context) -> tuple[str, bool]:
+def _srv_domain(context: Context) -> tuple[str, bool]:
     """The domain of the SRV records, and whether insecure ones may be used."""
-    insecure = context.on("insecure-discovery")
-    is_set = bool(variable(context.environ, "INSECURE_DISCOVERY"))
-    return _setting(context, "discovery-srv"), insecure or is_set
+    insecure = context.is_set("insecure-discovery")
+    is_set = bool(environment_variable(context.environ, "INSECURE_DISCOVERY"))
+    return _flag_or_variable(context, "discovery-srv"), insecure or is_set
 
 
-def _discovered(context: Context) -> list[str]:
-    domain, insecure = _domain(context)
+def _discover_endpoints(context: Context) -> list[str]:
+    domain, insecure = _srv_domain(context)
     if not domain:
         return []
     from kvd.cli.kvctl.srv import client_urls  # noqa: PLC0415 -- takes its time to import
 
-    service = variable(context.environ, "DISCOVERY_SRV_NAME")
-    kept = []
+    service = environment_variable(context.environ, "DISCOVERY_SRV_NAME")
+    urls = []
     for url in client_urls(domain, service):
         if url.startswith("http://") and not insecure:
             context.warn(f'ignoring discovered insecure endpoint "{url}"')
         else:
-            kept.append(url)
-    return kept
+            urls.append(url)
+    return urls
 
 
-def files_of(context: Context) -> Files:
+def tls_files(context: Context) -> TlsFiles:
     """The TLS files that flags and environment name; they are not read yet."""
-    domain, insecure = _domain(context)
-    return Files(
-        ca=_setting(context, "ca-file"),
-        certificate=_setting(context, "cert-file"),
-        key=_setting(context, "key-file"),
+    domain, insecure = _srv_domain(context)
+    return TlsFiles(
+        ca=_flag_or_variable(context, "ca-file"),
+        certificate=_flag_or_variable(context, "cert-file"),
+        key=_flag_or_variable(context, "key-file"),
         server_name="" if insecure else domain.rstrip("."),
     )
 
 
-def auth_of(context: Context, user: str, prompt: str) -> tuple[str, str] | None:
+def read_credentials(
+    context: Context, user: str, prompt: str
+) -> tuple[str, str] | None:
     """Name and password of ``name[:password]``, which is asked for; None without a name."""
     name, colon, password = user.partition(":")
     if name and not colon:
-        password = ask_password(context.streams, prompt)
+        password = prompt_password(context.streams, prompt)
     return (name, password) if name else None

@@ -22,15 +22,15 @@ from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from kvd import __version__
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.flags import Flag, Value, flags_of
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.flags import Flag, FlagValue, parse_flag_declarations
 from kvd.cli.kvctl.streams import Streams
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.cluster import Cluster
 
 
-Run = Callable[["Context"], int | None]
+CommandHandler = Callable[["Context"], int | None]
 """Carries a command out; returns its exit status, None for 0."""
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ class Command(NamedTuple):
     :ivar name: the word that is typed.
     :ivar help: one line.
     :ivar run: function that carries it out, or raises
-        :class:`kvd.cli.kvctl.errors.Failed`; None for a group.
+        :class:`kvd.cli.kvctl.errors.CommandError`; None for a group.
     :ivar arguments: arguments as its usage shows them, such as ``<key> <value>``.
     :ivar flags: its own, beside ``--help``.
     :ivar subcommands: commands of a group.
@@ -52,19 +52,19 @@ class Command(NamedTuple):
 
     name: str
     help: str
-    run: Run | None = None
+    run: CommandHandler | None = None
     arguments: str = ""
     flags: tuple[Flag, ...] = ()
     subcommands: tuple[Command, ...] = ()
     about: str = ""
     aliases: tuple[str, ...] = ()
 
-    def named(self, word: str) -> bool:
+    def is_named(self, word: str) -> bool:
         """True if the word is the command's name or an alias."""
         return word == self.name or word in self.aliases
 
 
-def commands_of(text: str, run: Mapping[str, Run]) -> tuple[Command, ...]:
+def parse_commands(text: str, run: Mapping[str, CommandHandler]) -> tuple[Command, ...]:
     """
     Parse declarations of commands, a group before its own.
 
@@ -73,16 +73,16 @@ def commands_of(text: str, run: Mapping[str, Run]) -> tuple[Command, ...]:
     found: dict[str, Command] = {}
     for declaration in re.split(r"\n(?=\S)", text.strip()):
         first, _, below = declaration.partition("\n")
-        usage, explained = re.split("  +", first, maxsplit=1)
-        words = [each for each in usage.split() if each[0] not in "<["]
+        usage, help_text = re.split("  +", first, maxsplit=1)
+        words = [part for part in usage.split() if part[0] not in "<["]
         lines = textwrap.dedent(below).splitlines()
         command = Command(
             words[-1],
-            explained,
+            help_text,
             run.get(" ".join(words)),
             " ".join(usage.split()[len(words) :]),
-            flags_of(each for each in lines if each.startswith("-")),
-            about="\n".join(each for each in lines if not each.startswith("-")).strip(),
+            parse_flag_declarations(part for part in lines if part.startswith("-")),
+            about="\n".join(part for part in lines if not part.startswith("-")).strip(),
         )
         if len(words) > 1:
             group = found[words[0]]
@@ -91,13 +91,13 @@ def commands_of(text: str, run: Mapping[str, Run]) -> tuple[Command, ...]:
     return tuple(found.values())
 
 
-def help_of(path: Sequence[Command]) -> str:
+def format_help(path: Sequence[Command]) -> str:
     """
     The help of the program, of a group of commands, or of one command.
 
     :param path: the commands from the program to this one.
     """
-    command, name = path[-1], " ".join(each.name for each in path)
+    command, name = path[-1], " ".join(subcommand.name for subcommand in path)
     version = f" {__version__}" if len(path) == 1 else ""
     flags = " [flags]" if command.flags else ""
     arguments = command.arguments
@@ -105,11 +105,11 @@ def help_of(path: Sequence[Command]) -> str:
         arguments = "command [flags] [arguments]"
     sections = {
         "usage": [f"{name}{flags} {arguments}".rstrip()],
-        "commands": aligned(
-            (", ".join((each.name, *each.aliases)), each.help)
-            for each in command.subcommands
+        "commands": align_columns(
+            (", ".join((subcommand.name, *subcommand.aliases)), subcommand.help)
+            for subcommand in command.subcommands
         ),
-        "flags": aligned(map(_row, command.flags)),
+        "flags": align_columns(map(_flag_help_row, command.flags)),
         "about": command.about.strip().splitlines(),
     }
     lines = [f"{name}{version}: {command.help}"]
@@ -119,13 +119,13 @@ def help_of(path: Sequence[Command]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _row(flag: Flag) -> tuple[str, str]:
-    names = f"{', '.join(flag.typed)} {flag.placeholder}".rstrip()
+def _flag_help_row(flag: Flag) -> tuple[str, str]:
+    names = f"{', '.join(flag.dashed_names)} {flag.placeholder}".rstrip()
     default = f" (default: {flag.default})" if flag.default else ""
     return names, f"{flag.help}{default}"
 
 
-def aligned(rows: Iterable[Sequence[str]]) -> list[str]:
+def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
     """The lines of a table; two blanks stand between its columns."""
     rows = list(rows)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -148,7 +148,7 @@ class Context:
         self,
         path: Sequence[Command],
         args: Sequence[str],
-        values: Mapping[str, Value],
+        values: Mapping[str, FlagValue],
         streams: Streams,
         environ: Mapping[str, str],
         connect: Callable[[Context, bool], Cluster],
@@ -169,7 +169,7 @@ class Context:
         :raises Failed: there are more, or fewer.
         """
         if len(self.args) != count:
-            raise Failed(expected)
+            raise CommandError(expected)
         return self.args
 
     def text(self, flag: str) -> str:
@@ -184,7 +184,7 @@ class Context:
         """A flag's duration."""
         return self._value(flag, float)
 
-    def on(self, flag: str) -> bool:
+    def is_set(self, flag: str) -> bool:
         """True if a switch is given."""
         return self._value(flag, bool)
 
@@ -225,7 +225,7 @@ class Context:
         """
         return self._connect(self, sync)
 
-    def say(self, *lines: str) -> None:
+    def print_lines(self, *lines: str) -> None:
         """Print lines of the result."""
         self.streams.out.writelines(f"{line}\n" for line in lines)
 

@@ -14,16 +14,16 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.program import program_of
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.program import root_command
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import HELP_FLAG
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-_FILE: Final = ":file"
-_FILES: Final = ("file", "directory", "<file>", "[directory]")
+_COMPLETE_FILES: Final = ":file"
+_FILE_PLACEHOLDERS: Final = ("file", "directory", "<file>", "[directory]")
 """Placeholders of help that stand for the name of a file."""
 SHELLS: Final = {
     # Keys are names that other users chose: no shell may see one before it is quoted.
@@ -86,10 +86,10 @@ complete -c kvctl -f -a '(__kvctl)'
 def run(context: Context) -> None:
     """Print the script of the given shell, or candidates for a script."""
     if context.args[:1] == ("candidates",) and len(context.args) > 1:
-        context.say(*candidates(context, context.args[1:]))
+        context.print_lines(*candidates(context, context.args[1:]))
         return
     if len(context.args) != 1 or context.args[0] not in SHELLS:
-        raise Failed(f"completion: expected one of {', '.join(SHELLS)}")
+        raise CommandError(f"completion: expected one of {', '.join(SHELLS)}")
     context.streams.out.write(SHELLS[context.args[0]])
 
 
@@ -103,53 +103,68 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     api = context.text("api")
     for flag, word in pairwise(before):
         api = word if flag == "--api" else api
-    top = command = program_of(api)
+    top = command = root_command(api)
     # The program's own flags, which are also used to ask the cluster for keys.
-    of_program: list[str] = []
+    global_flags: list[str] = []
     placeholder = ""  # of the flag whose value comes next
     has_argument = False
     for word in before:
-        below = [each for each in command.subcommands if each.named(word)]
+        below = [
+            candidate for candidate in command.subcommands if candidate.is_named(word)
+        ]
         if below and not placeholder:
             command = below[0]
             continue
         if command is top:
-            of_program.append(word)
+            global_flags.append(word)
         if placeholder:
             placeholder = ""
         elif word.startswith("-"):
             placeholder = next(
-                (flag.placeholder for flag in command.flags if word in flag.typed), ""
+                (
+                    flag.placeholder
+                    for flag in command.flags
+                    if word in flag.dashed_names
+                ),
+                "",
             )
         else:
             has_argument = True
     argument = "" if has_argument else command.arguments.split(" ")[0]
     if placeholder:
-        found = [_FILE] if placeholder in _FILES else []
+        found = [_COMPLETE_FILES] if placeholder in _FILE_PLACEHOLDERS else []
     elif current.startswith("-"):
         flags = dict.fromkeys((*command.flags, HELP_FLAG))
-        found = [f"{name}\t{flag.help}" for flag in flags for name in flag.typed]
+        found = [f"{name}\t{flag.help}" for flag in flags for name in flag.dashed_names]
     elif not has_argument and (command.subcommands or command.name == "help"):
         group = command if command.subcommands else top
-        found = [f"{each.name}\t{each.help}" for each in group.subcommands]
+        found = [
+            f"{candidate.name}\t{candidate.help}" for candidate in group.subcommands
+        ]
     elif argument in {"<key>", "[key]"}:
-        found = _keys(current, of_program, context.environ)
-    elif argument.startswith(_FILES):
-        found = [_FILE]
+        found = _complete_keys(current, global_flags, context.environ)
+    elif argument.startswith(_FILE_PLACEHOLDERS):
+        found = [_COMPLETE_FILES]
     else:
         found = argument[1:-1].split("|") if "|" in argument else []
-    return (each for each in found if each.startswith((current, _FILE)))
+    return (
+        candidate
+        for candidate in found
+        if candidate.startswith((current, _COMPLETE_FILES))
+    )
 
 
-def _keys(current: str, flags: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+def _complete_keys(
+    current: str, flags: Sequence[str], environ: Mapping[str, str]
+) -> list[str]:
     """
     The keys beside the one that is typed.
 
     :param flags: flags of the program, which say what cluster has them.
     """
     parent = current.rpartition("/")[0] or "/"
-    soon = ("--timeout", "500ms", "--total-timeout", "1s")
+    short_timeouts = ("--timeout", "500ms", "--total-timeout", "1s")
     listed = io.StringIO()
     streams = Streams(io.BytesIO(), listed, io.StringIO())
-    program.run([*flags, *soon, "ls", "-p", "--", parent], environ, streams)
+    program.run([*flags, *short_timeouts, "ls", "-p", "--", parent], environ, streams)
     return [key for key in listed.getvalue().splitlines() if key[:1] == "/"]

@@ -8,31 +8,35 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
-from kvd.cli.kvctl.errors import BadAnswer, ClusterError, Failed
-from kvd.cli.kvctl.wire import Answer
+from kvd.cli.kvctl.errors import ClusterError, CommandError, InvalidResponse
+from kvd.cli.kvctl.wire import EndpointResponse
 
-OfPairs = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
+ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
 T = TypeVar("T", str, list[Any], dict[str, Any])
 _NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}
 
 
-def read(body: bytes, of_pairs: OfPairs | None = None) -> dict[str, Any]:  # JSON
+def parse_object(
+    body: bytes, pairs_hook: ObjectPairsHook | None = None
+) -> dict[str, Any]:  # JSON
     """
     Parse an answer's object; ``null`` is an empty one.
 
-    :param of_pairs: makes an object of its names and values; None: it has them as they are.
+    :param pairs_hook: makes an object of its names and values; None: it has them as they are.
     :raises BadAnswer: it is something else.
     """
     try:
         document = json.loads(
-            body.decode("utf-8", "surrogateescape"), object_pairs_hook=of_pairs
+            body.decode("utf-8", "surrogateescape"), object_pairs_hook=pairs_hook
         )
     except (ValueError, RecursionError):
-        raise BadAnswer(f"the response is not valid JSON: {body[:100]!r}") from None
+        raise InvalidResponse(
+            f"the response is not valid JSON: {body[:100]!r}"
+        ) from None
     if document is None:
         return {}
     if not isinstance(document, dict):
-        raise BadAnswer(f"the response is not a JSON object: {document!r:.100}")
+        raise InvalidResponse(f"the response is not a JSON object: {document!r:.100}")
     return document
 
 
@@ -46,13 +50,13 @@ def field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
     if value is None:
         return kind()
     if not isinstance(value, kind):
-        raise BadAnswer(
+        raise InvalidResponse(
             f"response field {name} is not of type {_NAMES[kind]}: {value!r:.100}"
         )
     return value
 
 
-def listed(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
+def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
     """
     A field with a list of values of this type; empty if it is missing.
 
@@ -61,54 +65,62 @@ def listed(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
     values = field(document, name, list)
     if not all(isinstance(value, kind) for value in values):
         kinds = f"list of {_NAMES[kind]}s"
-        raise BadAnswer(f"response field {name} is not a {kinds}: {values!r:.100}")
+        raise InvalidResponse(
+            f"response field {name} is not a {kinds}: {values!r:.100}"
+        )
     return values
 
 
-def text(document: Mapping[str, Any], name: str) -> str:
+def text_field(document: Mapping[str, Any], name: str) -> str:
     """A text field; see :func:`field`."""
     return field(document, name, str)
 
 
-class Refused(BadAnswer):
+class ErrorResponse(InvalidResponse):
     """
     The server refused the request.
 
     :ivar status: HTTP status.
     """
 
-    def __init__(self, text: str, status: int) -> None:
-        super().__init__(text)
+    def __init__(self, text_field: str, status: int) -> None:
+        super().__init__(text_field)
         self.status = status
 
 
-def check_status(answer: Answer, *expected: int) -> None:
+def check_status(response: EndpointResponse, *expected: int) -> None:
     """Check an answer's status; only a server that forbids something may say why."""
-    if answer.status in expected:
+    if response.status in expected:
         return
-    reason = f"unexpected status code {answer.status}"
-    if answer.status == HTTPStatus.FORBIDDEN:
-        with suppress(BadAnswer):
-            reason = text(read(answer.body), "message") or reason
-    raise Refused(reason, answer.status)
+    reason = f"unexpected status code {response.status}"
+    if response.status == HTTPStatus.FORBIDDEN:
+        with suppress(InvalidResponse):
+            reason = text_field(parse_object(response.body), "message") or reason
+    raise ErrorResponse(reason, response.status)
 
 
-def check_accepted(answer: Answer, expected: Sequence[int]) -> None:
+def check_status_with_message(
+    response: EndpointResponse, expected: Sequence[int]
+) -> None:
     """
     Check an answer's status, and raise with the server's words.
 
     :raises BadAnswer: it has none.
     """
-    if answer.status not in expected:
-        raise Refused(text(read(answer.body), "message"), answer.status)
+    if response.status not in expected:
+        raise ErrorResponse(
+            text_field(parse_object(response.body), "message"), response.status
+        )
 
 
-def refused(error: ClusterError, before: str = "", hint: str = "") -> Failed:
+def to_command_error(
+    error: ClusterError, prefix: str = "", hint: str = ""
+) -> CommandError:
     """
     The error that ends a command: the bare words, perhaps with others before them.
 
     :param hint: hint for a terminal, unless there is a better one.
     """
-    if isinstance(error, Refused) and error.status == HTTPStatus.UNAUTHORIZED:
+    if isinstance(error, ErrorResponse) and error.status == HTTPStatus.UNAUTHORIZED:
         hint = "use --username to authenticate as a user with the root role"
-    return Failed(f"{before}{error}", hint=hint)
+    return CommandError(f"{prefix}{error}", hint=hint)

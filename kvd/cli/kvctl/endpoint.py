@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from kvd.base.gocompat import strings
 
-_USUAL: Final = re.compile(
+_URL_PATTERN: Final = re.compile(
     r"(?:(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):)?//"
     r"(?P<host>[A-Za-z0-9._~-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>[0-9]*))?"
     r"(?P<path>/[A-Za-z0-9._~/-]*)?"
@@ -52,25 +52,25 @@ class Endpoint(NamedTuple):
         return "" if self.socket_path else self.path
 
 
-def endpoint_of(text: str) -> Endpoint:
+def parse_endpoint(text: str) -> Endpoint:
     """
     Parse an endpoint's URL; without a scheme it is http.
 
     :raises ValueError: it cannot be read.
     """
-    found = _USUAL.fullmatch(text)
-    if found is None:
+    match = _URL_PATTERN.fullmatch(text)
+    if match is None:
         scheme, colon, _ = text.partition(":")
         if not colon:
             text = f"http://{text}"
-            found = _USUAL.fullmatch(text)
+            match = _URL_PATTERN.fullmatch(text)
         elif _SCHEME.fullmatch(scheme) and scheme.lower() not in _PORTS:
             return Endpoint(text, scheme.lower(), "", 0)
-    if found is None and "@" in text:  # behind a password, which is not shown
+    if match is None and "@" in text:  # behind a password, which is not shown
         raise ValueError("an endpoint URL must not contain credentials; use --username")
-    if found is None:
+    if match is None:
         raise ValueError(f"endpoint {text}: expected scheme://host:port")
-    parts = found.groupdict()
+    parts = match.groupdict()
     scheme = (parts["scheme"] or "http").lower()
     return Endpoint(
         text if parts["scheme"] else f"http:{text}",
@@ -81,7 +81,7 @@ def endpoint_of(text: str) -> Endpoint:
     )
 
 
-def target_of(path: str) -> str:
+def escape_path(path: str) -> str:
     """The request target of a path: without empty and dotted segments, escaped."""
     return strings.escape_path(
         strings.clean_path(path.encode("utf-8", "surrogateescape"))

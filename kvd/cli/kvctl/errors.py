@@ -11,9 +11,11 @@ BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2
 SERVER_ERROR: Final = 4
 NOT_HEALTHY: Final = 5
-DEFAULTS: Final = frozenset({"http://127.0.0.1:2379", "http://127.0.0.1:4001"})
+DEFAULT_ENDPOINT_URLS: Final = frozenset(
+    {"http://127.0.0.1:2379", "http://127.0.0.1:4001"}
+)
 # Words of a failure, in small letters, and what they may mean.
-_MEANINGS: Final = """
+_HINTS: Final = """
 connection refused         nothing is listening there: check that a member is running and that this is its client port
 not known                  the host name does not resolve: check its spelling
 exceeded header timeout    no response: the member may be overloaded, paused or down; --timeout waits longer
@@ -32,7 +34,7 @@ has no leader              the cluster has no leader or no quorum: run kvctl che
 """
 
 
-class Failed(KvdError):
+class CommandError(KvdError):
     """
     Ends the command with a message and an exit status.
 
@@ -101,7 +103,7 @@ class DeadlineExceeded(ClusterError):
         super().__init__("context deadline exceeded")
 
 
-class AllFailed(ClusterError):
+class AllEndpointsFailed(ClusterError):
     """
     Every endpoint was tried and failed.
 
@@ -109,18 +111,18 @@ class AllFailed(ClusterError):
     """
 
     def __init__(self, failures: Sequence[EndpointFailed]) -> None:
-        said = [
-            f"error #{number}: {each.with_endpoint}\n"
-            for number, each in enumerate(failures)
+        message = [
+            f"error #{number}: {failure.with_endpoint}\n"
+            for number, failure in enumerate(failures)
         ]
         text = "client: etcd cluster is unavailable or misconfigured"
-        super().__init__("; ".join([text, *said]))
-        self.connection = all(each.connection for each in failures)
+        super().__init__("; ".join([text, *message]))
+        self.connection = all(failure.connection for failure in failures)
         self.failures = tuple(failures)
-        self.detail = "".join(said)
+        self.detail = "".join(message)
 
 
-class BadAnswer(ClusterError):
+class InvalidResponse(ClusterError):
     """The answer is not one of a v2 server."""
 
 
@@ -131,7 +133,7 @@ NOT_JSON: Final = (
 EMPTY_BODY: Final = "client: response body is empty"
 
 
-class KeysRefused(KvdError):
+class KeysApiError(KvdError):
     """
     The server refused a request about a key.
 
@@ -143,31 +145,33 @@ class KeysRefused(KvdError):
         self.code = code
 
 
-def failed(error: KvdError, status: int = SERVER_ERROR) -> Failed:
+def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
     """
     Make the error that prints ``Error:``, the text, and each endpoint's failure, as
     etcdctl does.
     """
-    said = error.with_endpoint if isinstance(error, EndpointFailed) else error
-    text = f"Error:  {said}"
-    if not isinstance(error, AllFailed):
-        return Failed(text, status)
-    return Failed(f"{text}\n{error.detail}", status, of_failures(error.failures))
+    message = error.with_endpoint if isinstance(error, EndpointFailed) else error
+    text = f"Error:  {message}"
+    if not isinstance(error, AllEndpointsFailed):
+        return CommandError(text, status)
+    return CommandError(
+        f"{text}\n{error.detail}", status, format_failure_hints(error.failures)
+    )
 
 
-def of_failures(failures: Sequence[EndpointFailed]) -> str:
+def format_failure_hints(failures: Sequence[EndpointFailed]) -> str:
     """The endpoints that were tried, each one's failure, and what that may mean."""
     lines = ["kvctl tried these endpoints:"]
-    meanings: dict[str, None] = {}  # each once
-    for each in failures:
-        words = str(each).removeprefix("client: ")
-        lines.append(f"  {each.endpoint}: {words}")
-        for row in _MEANINGS.strip().splitlines():
-            sign, _, meaning = row.partition("  ")
-            if sign in words.lower():
-                meanings[f"  {meaning.strip()}"] = None
-    lines += meanings
-    if failures and {each.endpoint for each in failures} <= DEFAULTS:
+    hints: dict[str, None] = {}  # each once
+    for failure in failures:
+        words = str(failure).removeprefix("client: ")
+        lines.append(f"  {failure.endpoint}: {words}")
+        for row in _HINTS.strip().splitlines():
+            fragment, _, hint = row.partition("  ")
+            if fragment in words.lower():
+                hints[f"  {hint.strip()}"] = None
+    lines += hints
+    if failures and {failure.endpoint for failure in failures} <= DEFAULT_ENDPOINT_URLS:
         lines.append(
             "  these are the default endpoints; set others with --endpoints or "
             "KVCTL_ENDPOINTS"

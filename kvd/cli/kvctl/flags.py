@@ -15,15 +15,17 @@ from typing import Final, NamedTuple
 
 from kvd.base.gocompat.flags import FlagError, duration_seconds, take, undefined
 from kvd.base.gocompat.strings import quote
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 
-Value = bool | str | int | float | tuple[str, ...]
+FlagValue = bool | str | int | float | tuple[str, ...]
 
 
-_NUMBERS: Final = frozenset({"bytes", "days", "index", "number", "seconds"})
+_INTEGER_PLACEHOLDERS: Final = frozenset(
+    {"bytes", "days", "index", "number", "seconds"}
+)
 _OLD_NAMES: Final = {"response-bytes-max": ("answer-bytes-max",)}
 """Deprecated flag names, which are accepted but not shown in help or completion."""
-_DECLARED: Final = re.compile(
+_DECLARATION: Final = re.compile(
     r"(-[^\s,]+(?:, -[^\s,]+)*)(?: ([^\s=]+)(?:=(\S+))?)?  +(\S.*)"
 )
 
@@ -50,17 +52,17 @@ class Flag(NamedTuple):
         return self.names[0]
 
     @property
-    def accepted(self) -> tuple[str, ...]:
+    def accepted_names(self) -> tuple[str, ...]:
         """The names, including deprecated ones."""
         return (*self.names, *_OLD_NAMES.get(self.name, ()))
 
     @property
-    def typed(self) -> tuple[str, ...]:
+    def dashed_names(self) -> tuple[str, ...]:
         """The names with their dashes."""
         return tuple(f"-{n}" if len(n) == 1 else f"--{n}" for n in self.names)
 
     @property
-    def kind(self) -> type[Value]:
+    def kind(self) -> type[FlagValue]:
         """The type of its value: a duration is a float, in seconds."""
         if not self.placeholder:
             return bool
@@ -68,15 +70,15 @@ class Flag(NamedTuple):
             return tuple
         if self.placeholder == "duration":
             return float
-        return int if self.placeholder in _NUMBERS else str
+        return int if self.placeholder in _INTEGER_PLACEHOLDERS else str
 
     @property
-    def unset(self) -> Value:
+    def default_value(self) -> FlagValue:
         """The value of a flag that is not given."""
-        return _READERS[self.kind](self.default) if self.default else self.kind()
+        return _PARSERS[self.kind](self.default) if self.default else self.kind()
 
 
-def flags_of(lines: Iterable[str]) -> tuple[Flag, ...]:
+def parse_flag_declarations(lines: Iterable[str]) -> tuple[Flag, ...]:
     """
     Parse flags that are declared as help shows them.
 
@@ -87,22 +89,22 @@ def flags_of(lines: Iterable[str]) -> tuple[Flag, ...]:
     """
     flags = []
     for line in lines:
-        declared = _DECLARED.fullmatch(line)
+        declared = _DECLARATION.fullmatch(line)
         if declared is None:
             raise ValueError(
                 f"malformed flag declaration, expected a flag and its help text: {line}"
             )
-        names, placeholder, default, explained = declared.groups("")
+        names, placeholder, default, help_text = declared.groups("")
         without_dashes = tuple(re.findall("-+([^ ,]+)", names))
-        flags.append(Flag(without_dashes, explained, placeholder, default))
+        flags.append(Flag(without_dashes, help_text, placeholder, default))
     return tuple(flags)
 
 
 def parse(
     flags: Sequence[Flag],
     words: Sequence[str],
-    before: Mapping[str, Value] | None = None,
-) -> tuple[dict[str, Value], list[str]]:
+    before: Mapping[str, FlagValue] | None = None,
+) -> tuple[dict[str, FlagValue], list[str]]:
     """
     Parse flags up to the first word that is none; return the values of all flags by their first
     names, and the words from that one on.
@@ -110,8 +112,8 @@ def parse(
     :param before: values of flags that were given before other words.
     :raises Failed: they cannot be read.
     """
-    known = {name: flag for flag in flags for name in flag.accepted}
-    values = {flag.name: flag.unset for flag in flags} | dict(before or {})
+    known = {name: flag for flag in flags for name in flag.accepted_names}
+    values = {flag.name: flag.default_value for flag in flags} | dict(before or {})
     rest = list(words)
 
     def needs_text(name: str) -> bool:
@@ -126,9 +128,9 @@ def parse(
         try:
             name, text = take(rest, needs_text)
         except FlagError as error:
-            raise Failed(str(error)) from None
+            raise CommandError(str(error)) from None
         flag = known[name]
-        value = True if text is None else _value(flag, name, text)
+        value = True if text is None else _parse_value(flag, name, text)
         earlier = values[flag.name]
         if isinstance(value, tuple) and isinstance(earlier, tuple):
             value = earlier + value
@@ -136,7 +138,7 @@ def parse(
     return values, rest
 
 
-def reordered(
+def move_flags_to_front(
     flags: Sequence[Flag], words: Sequence[str], *, strictly: bool = False
 ) -> list[str]:
     """
@@ -148,15 +150,15 @@ def reordered(
     :param strictly: True for the rules of etcdctl 3: a switch takes no word along, and what
         looks like a flag is one, even if there is none of that name.
     """
-    names = {name for flag in flags for name in flag.accepted}
+    names = {name for flag in flags for name in flag.accepted_names}
     switches = {
-        name for flag in flags if not flag.placeholder for name in flag.accepted
+        name for flag in flags if not flag.placeholder for name in flag.accepted_names
     }
     moved: list[str] = []
     stay: list[str] = []
     may_be_text = False
     for number, word in enumerate(words):
-        name = _looks_like(word)
+        name = _flag_name(word)
         known = bool(name) if strictly else name in names
         if may_be_text and (strictly or not known):
             may_be_text = False
@@ -172,30 +174,30 @@ def reordered(
     return moved + stay
 
 
-def _looks_like(word: str) -> str:
+def _flag_name(word: str) -> str:
     """The name that a word would give as a flag, empty if it is none."""
     if not word.startswith("-"):
         return ""
     return word.removeprefix("--").removeprefix("-").partition("=")[0]
 
 
-def _value(flag: Flag, name: str, text: str) -> Value:
+def _parse_value(flag: Flag, name: str, text: str) -> FlagValue:
     try:
-        return _READERS[flag.kind](text)
+        return _PARSERS[flag.kind](text)
     except ValueError:
         shown = quote(text.encode("utf-8", "surrogateescape"))
         expected = flag.placeholder or "true or false"
         text = f"invalid value {shown} for flag -{name}: expected {expected}"
-        raise Failed(text) from None
+        raise CommandError(text) from None
 
 
-def _switch(text: str) -> bool:
+def _parse_bool(text: str) -> bool:
     if text.lower() not in {"1", "t", "true", "0", "f", "false"}:
         raise ValueError(text)
     return text.lower() in {"1", "t", "true"}
 
 
-def _number(text: str) -> int:
+def _parse_int64(text: str) -> int:
     """Parse a whole number of 64 bits, decimal, ``0x``, ``0o`` or ``0b``."""
     value = int(text, 0)
     if not -(2**63) <= value < 2**63:
@@ -204,16 +206,16 @@ def _number(text: str) -> int:
 
 
 # Each raises ValueError for what is no value.
-_READERS: Final[dict[type[Value], Callable[[str], Value]]] = {
-    bool: _switch,
+_PARSERS: Final[dict[type[FlagValue], Callable[[str], FlagValue]]] = {
+    bool: _parse_bool,
     str: str,
     tuple: lambda text: (text,),
-    int: _number,
+    int: _parse_int64,
     float: duration_seconds,
 }
 
 
-GLOBAL_FLAGS: Final = flags_of(
+GLOBAL_FLAGS: Final = parse_flag_declarations(
     """\
 --api version               API version: 2 or 3 (default: KVCTL_API, ETCDCTL_API, or 2)
 --debug                     print each request to standard error, as a curl command line

@@ -10,10 +10,15 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.cluster_access import connect, settings
+from kvd.cli.kvctl.cluster_access import build_settings, connect
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.documents import Refused, read, text
-from kvd.cli.kvctl.errors import BadAnswer, ClusterError, Failed, failed
+from kvd.cli.kvctl.documents import ErrorResponse, parse_object, text_field
+from kvd.cli.kvctl.errors import (
+    ClusterError,
+    CommandError,
+    InvalidResponse,
+    etcdctl_error,
+)
 from kvd.cli.kvctl.wire import JSON, Request
 
 # Exit statuses of etcdctl 3.
@@ -25,10 +30,10 @@ BAD_ARGUMENTS: Final = 128
 Message: TypeAlias = dict[str, Any]
 """Fields by their names in etcd's ``rpc.proto``; each type of message has others."""
 
-_TEXTS: Final = frozenset(
+_STRING_FIELDS: Final = frozenset(
     {"cancel_reason", "error", "key", "message", "token", "type", "value"}
 )
-_TOKEN_REFUSALS: Final = (
+_TOKEN_ERRORS: Final = (
     "invalid auth token",
     "user name is empty",
     "revision of auth store is old",
@@ -68,38 +73,44 @@ class Gateway:
         :raises Failed: no member answered, which is then its cause, or the cluster refused it.
         """
         # A write is sent once, and may take all the time that there is.
-        ask = partial(self._ask, method, message, patient=not reads, streamed=streamed)
+        send = partial(
+            self._post, method, message, patient=not reads, streamed=streamed
+        )
         try:
             if streamed or not self.cluster.wire.authorization:
                 self.authenticate()
             try:
-                return ask()
-            except Refused as refusal:
+                return send()
+            except ErrorResponse as rejection:
                 # It was not carried out: a member forgets tokens when it starts.
-                if not self.auth or not str(refusal).endswith(_TOKEN_REFUSALS):
+                if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
                     raise
             self.authenticate()
-            return ask()
-        except Refused as refusal:
-            raise Failed(f"Error: {error.format(refusal)}") from None
-        except BadAnswer as problem:
+            return send()
+        except ErrorResponse as rejection:
+            raise CommandError(f"Error: {error.format(rejection)}") from None
+        except InvalidResponse as problem:
             hint = "check that enable-grpc-gateway is set on the member"
-            raise Failed(f"Error: {problem}", hint=hint) from None
+            raise CommandError(f"Error: {problem}", hint=hint) from None
         except ClusterError as problem:
-            raise failed(problem, ERROR) from problem
+            raise etcdctl_error(problem, ERROR) from problem
 
-    def _ask(self, method: str, message: Mapping[str, object], **how: bool) -> Message:
-        """:raises ClusterError: :class:`Refused`, if it was the cluster's decision."""
+    def _post(
+        self, method: str, message: Mapping[str, object], **options: bool
+    ) -> Message:
+        """:raises ClusterError: :class:`ErrorResponse`, if it was the cluster's decision."""
         body = json.dumps(
             message, default=lambda data: b64encode(data).decode()
         ).encode("ascii")
-        request = Request("POST", f"/v3/{method}", body, JSON, **how)
+        request = Request("POST", f"/v3/{method}", body, JSON, **options)
         # Only a write is waited for with patience, and it is sent once.
-        once, deadline = request.patient, self.cluster.deadline()
-        answer = self.cluster.ask(request, once=once, deadline=deadline)
-        if request.streamed and answer.status == 200:
-            return {"responses": (_response(each, 200) for each in answer.lines)}
-        return _response(answer.body, answer.status)
+        once, deadline = request.long_poll, self.cluster.deadline()
+        response = self.cluster.ask(request, once=once, deadline=deadline)
+        if request.streamed and response.status == 200:
+            return {
+                "responses": (_parse_response(line, 200) for line in response.lines)
+            }
+        return _parse_response(response.body, response.status)
 
     def authenticate(self) -> None:
         """
@@ -111,31 +122,32 @@ class Gateway:
             return
         message = dict(zip(("name", "password"), self.auth, strict=True))
         try:
-            found = self._ask("auth/authenticate", message, anonymous=True)
-            self.cluster.wire.authorization = text(found, "token")
-        except Refused as refusal:
-            if not str(refusal).endswith("authentication is not enabled"):
-                raise Failed(f"Error: {refusal}", BAD_CONNECTION) from None
+            found = self._post("auth/authenticate", message, anonymous=True)
+            self.cluster.wire.authorization = text_field(found, "token")
+        except ErrorResponse as rejection:
+            if not str(rejection).endswith("authentication is not enabled"):
+                raise CommandError(f"Error: {rejection}", BAD_CONNECTION) from None
             self.auth = None
 
 
-def _response(body: bytes, status: int) -> Message:
+def _parse_response(body: bytes, status: int) -> Message:
     """
     Parse a response, also one of a stream, which is within another object.
 
-    :raises Refused: or :class:`BadAnswer`.
+    :raises Refused: or :class:`InvalidResponse`.
     """
-    document = read(body, _numbered)
+    document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
     if status != 200 or error is not None:
-        raise Refused(
-            text(error if isinstance(error, dict) else document, "message"), status
+        raise ErrorResponse(
+            text_field(error if isinstance(error, dict) else document, "message"),
+            status,
         )
     response: Message = document.get("result", document)
     return response
 
 
-def gateway_of(context: Context, *formats: str) -> Gateway:
+def connect_gateway(context: Context, *formats: str) -> Gateway:
     """
     Connect to the v3 API of the endpoints that a command is given; etcdctl 3 does not ask them
     for others, either.
@@ -144,28 +156,35 @@ def gateway_of(context: Context, *formats: str) -> Gateway:
     :raises Failed: for settings that cannot be used, and an unknown output format.
     """
     if context.output not in (formats or ("simple", "json")):
-        raise Failed("Error: unsupported output format", BAD_FEATURE)
-    asked = settings(context)
+        raise CommandError("Error: unsupported output format", BAD_FEATURE)
+    request_settings = build_settings(context)
     # A write may take all the time of the command, but connecting to one endpoint may not.
-    dial_seconds = min(asked.dial_seconds, asked.request_seconds or inf)
-    of_wire = asked._replace(auth=None, dial_seconds=dial_seconds)
-    return Gateway(connect(context, sync=False, asked=of_wire), asked.auth)
+    dial_seconds = min(
+        request_settings.dial_seconds, request_settings.request_seconds or inf
+    )
+    transport_settings = request_settings._replace(auth=None, dial_seconds=dial_seconds)
+    return Gateway(
+        connect(context, sync=False, request_settings=transport_settings),
+        request_settings.auth,
+    )
 
 
-def _numbered(pairs: list[tuple[str, Any]]) -> Message:
+def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
     """An object of JSON, in which numbers of 64 bits are texts, with numbers for these."""
     return {
-        name: int(value) if isinstance(value, str) and name not in _TEXTS else value
+        name: int(value)
+        if isinstance(value, str) and name not in _STRING_FIELDS
+        else value
         for name, value in pairs
     }
 
 
-def end_of(prefix: bytes) -> bytes:
+def prefix_range_end(prefix: bytes) -> bytes:
     """The first key behind those with a prefix; a zero byte if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
 
 
-def as_bytes(text: str) -> bytes:
+def as_bytes(text_field: str) -> bytes:
     """The bytes of a text that was typed, also of one that is no UTF-8."""
-    return text.encode("utf-8", "surrogateescape")
+    return text_field.encode("utf-8", "surrogateescape")

@@ -15,18 +15,18 @@ In = TypeVar("In")
 Out = TypeVar("Out")
 
 
-class Jobs:
+class JobPool:
     """
     Threads for jobs that may be left in the middle when the command ends.
 
-    :param at_once: number of jobs that run at the same time; others wait for them.
+    :param max_concurrent: number of jobs that run at the same time; others wait for them.
     """
 
-    def __init__(self, context: Context, at_once: int = JOBS_MAX) -> None:
-        self._threads = ThreadPool(at_once)
+    def __init__(self, context: Context, max_concurrent: int = JOBS_MAX) -> None:
+        self._threads = ThreadPool(max_concurrent)
         context.closing.callback(self._threads.terminate)
 
-    def begin(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
+    def submit(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
         """Begin a job; return a function that waits for its result, or raises its error."""
         pending = self._threads.apply_async(job, args)
 
@@ -41,5 +41,5 @@ class Jobs:
 
     def map(self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:
         """Run a job for each item; return the results in the items' order."""
-        begun = [self.begin(job, item) for item in items]
-        return [result() for result in begun]
+        waiters = [self.submit(job, item) for item in items]
+        return [result() for result in waiters]

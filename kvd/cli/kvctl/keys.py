@@ -5,13 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kvd.cli.kvctl.command import Context, Run
-from kvd.cli.kvctl.errors import ClusterError, Failed, KeysRefused, failed
-from kvd.cli.kvctl.node import Node, Response, form, response_of, show, target, walk
+from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError, etcdctl_error
+from kvd.cli.kvctl.node import (
+    KeysResponse,
+    Node,
+    encode_form,
+    key_target,
+    parse_response,
+    print_response,
+    walk,
+)
 from kvd.cli.kvctl.wire import FORM, Request
 
 
-def key_of(context: Context) -> str:
+def key_argument(context: Context) -> str:
     """
     The key: the first argument, once the cluster is connected, as etcdctl does first.
 
@@ -19,11 +27,11 @@ def key_of(context: Context) -> str:
     """
     _ = context.cluster
     if not context.args:
-        raise Failed("Error:  key required")
+        raise CommandError("Error:  key required")
     return context.args[0]
 
 
-def value_of(context: Context, missing: Failed | None = None) -> str:
+def value_argument(context: Context, missing: CommandError | None = None) -> str:
     """
     The value: the second argument, or all of standard input, as it is.
 
@@ -37,127 +45,136 @@ def value_of(context: Context, missing: Failed | None = None) -> str:
     except OSError:
         value = b""  # a folder, for example
     if not value:
-        raise missing or Failed("Error:  value required")
+        raise missing or CommandError("Error:  value required")
     return value.decode("utf-8", "surrogateescape")
 
 
-def ask(
+def send_key_request(
     context: Context, method: str, key: str, query: Mapping[str, str], **fields: str
-) -> Response:
+) -> KeysResponse:
     """
     Send one request about a key to the cluster.
 
     :param fields: fields of the form in the body that a ``PUT`` or a ``POST`` has.
     :raises Failed: no member answered, or the server refused it.
     """
-    body = form(fields).encode("ascii") if method in {"PUT", "POST"} else None
+    body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
-    request = Request(method, target(key, query), body, content_type)
+    request = Request(method, key_target(key, query), body, content_type)
     # What was perhaps done must not be done again at another endpoint, and then fail.
     once = method == "DELETE" or query.get("prevExist") == "false"
     try:
-        return response_of(context.cluster.ask(request, once=once))
-    except (ClusterError, KeysRefused) as error:
-        raise failed(error) from None
+        return parse_response(context.cluster.ask(request, once=once))
+    except (ClusterError, KeysApiError) as error:
+        raise etcdctl_error(error) from None
 
 
-def _read(context: Context, key: str, *, recursive: bool) -> Response:
+def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     """
     Read a key or a directory, as the flags say.
 
     :raises Failed:
     """
     query = {
-        "recursive": _word(recursive),
-        "sorted": _word(context.on("sort")),
-        "quorum": _word(context.on("quorum")),
+        "recursive": _format_bool(recursive),
+        "sorted": _format_bool(context.is_set("sort")),
+        "quorum": _format_bool(context.is_set("quorum")),
     }
     try:
-        return ask(context, "GET", key, query)
-    except Failed as failure:
+        return send_key_request(context, "GET", key, query)
+    except CommandError as failure:
         if " 100: " in failure.text:
-            from kvd.cli.kvctl.other_api import hint_of_key  # noqa: PLC0415 -- seldom
+            from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- seldom
 
-            failure.hint = hint_of_key(context, context.cluster, key)
+            failure.hint = missing_key_hint(context, context.cluster, key)
         raise
 
 
-def _word(is_so: bool) -> str:
-    return "true" if is_so else "false"
+def _format_bool(value: bool) -> str:
+    return "true" if value else "false"
 
 
 def _get(context: Context) -> None:
-    response = _read(context, key_of(context), recursive=False)
+    response = _read_key(context, key_argument(context), recursive=False)
     if response.node.is_dir:
-        raise Failed(f"{response.node.key}: is a directory")
-    show(context, response)
+        raise CommandError(f"{response.node.key}: is a directory")
+    print_response(context, response)
 
 
 def _ls(context: Context) -> None:
     key = context.args[0] if context.args else "/"
-    is_tree = context.on("tree") or context.on("values")
-    response = _read(context, key, recursive=is_tree or context.on("recursive"))
+    is_tree = context.is_set("tree") or context.is_set("values")
+    response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
     if is_tree:
-        draw(context, response.node)
+        print_tree(context, response.node)
     elif context.output != "simple":
-        show(context, response)
+        print_response(context, response)
     else:
         if not response.node.is_dir:
-            context.say(response.node.key)
+            context.print_lines(response.node.key)
         for node in walk(response.node):
-            context.say(f"{node.key}/" if node.is_dir and context.on("p") else node.key)
+            context.print_lines(
+                f"{node.key}/" if node.is_dir and context.is_set("p") else node.key
+            )
 
 
-def draw(context: Context, node: Node) -> None:
+def print_tree(context: Context, node: Node) -> None:
     """Draw all below a node, with values if ``--values`` is given."""
-    from kvd.cli.kvctl.tree import drawn, style_for  # noqa: PLC0415 -- for this alone
+    from kvd.cli.kvctl.tree import draw_tree, style_for_locale  # noqa: PLC0415 -- for this alone
 
-    style = style_for(context.environ)
-    for line in drawn(node, style, values=context.on("values")):
-        context.say(line)
+    style = style_for_locale(context.environ)
+    for line in draw_tree(node, style, values=context.is_set("values")):
+        context.print_lines(line)
 
 
 def _set(context: Context) -> None:
-    _write(context, _condition(context, "swap-with"))
+    _write_key(context, _compare_condition(context, "swap-with"))
 
 
 def _mk(context: Context) -> None:
-    if context.on("in-order"):
-        _write(context, {}, "POST")
+    if context.is_set("in-order"):
+        _write_key(context, {}, "POST")
     else:
-        _write(context, {"prevExist": "false"})
+        _write_key(context, {"prevExist": "false"})
 
 
-def _write(context: Context, query: dict[str, str], method: str = "PUT") -> None:
-    key, value = key_of(context), value_of(context)
-    show(context, ask(context, method, key, query, value=value, **_ttl(context)))
+def _write_key(context: Context, query: dict[str, str], method: str = "PUT") -> None:
+    key, value = key_argument(context), value_argument(context)
+    print_response(
+        context,
+        send_key_request(
+            context, method, key, query, value=value, **_ttl_field(context)
+        ),
+    )
 
 
-def _directory(context: Context, **query: str) -> None:
+def _write_directory(context: Context, **query: str) -> None:
     """Create a directory, or change the ttl of an existing one."""
     query["dir"] = "true"
-    response = ask(context, "PUT", key_of(context), query, **_ttl(context))
+    response = send_key_request(
+        context, "PUT", key_argument(context), query, **_ttl_field(context)
+    )
     if context.output != "simple":
-        show(context, response)
+        print_response(context, response)
 
 
 def _rm(context: Context) -> None:
-    query = {name: "true" for name in ("dir", "recursive") if context.on(name)}
-    _remove(context, query | _condition(context, "with"))
+    query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
+    _delete_key(context, query | _compare_condition(context, "with"))
 
 
-def _remove(context: Context, query: dict[str, str]) -> None:
-    response = ask(context, "DELETE", key_of(context), query)
+def _delete_key(context: Context, query: dict[str, str]) -> None:
+    response = send_key_request(context, "DELETE", key_argument(context), query)
     if not response.node.is_dir or context.output != "simple":
-        show(context, response)
+        print_response(context, response)
 
 
-def _ttl(context: Context) -> dict[str, str]:
+def _ttl_field(context: Context) -> dict[str, str]:
     seconds = context.number("ttl")
     return {"ttl": str(seconds)} if seconds > 0 else {}
 
 
-def _condition(context: Context, flags: str) -> dict[str, str]:
+def _compare_condition(context: Context, flags: str) -> dict[str, str]:
     """
     Make the condition of the flags ``--...-value`` and ``--...-index``.
 
@@ -172,15 +189,15 @@ def _condition(context: Context, flags: str) -> dict[str, str]:
     return condition
 
 
-RUN: Final[dict[str, Run]] = {
+HANDLERS: Final[dict[str, CommandHandler]] = {
     "get": _get,
     "ls": _ls,
     "mk": _mk,
-    "mkdir": lambda context: _directory(context, prevExist="false"),
+    "mkdir": lambda context: _write_directory(context, prevExist="false"),
     "rm": _rm,
-    "rmdir": lambda context: _remove(context, {"dir": "true"}),
+    "rmdir": lambda context: _delete_key(context, {"dir": "true"}),
     "set": _set,
-    "setdir": _directory,
-    "update": lambda context: _write(context, {"prevExist": "true"}),
-    "updatedir": lambda context: _directory(context, prevExist="true"),
+    "setdir": _write_directory,
+    "update": lambda context: _write_key(context, {"prevExist": "true"}),
+    "updatedir": lambda context: _write_directory(context, prevExist="true"),
 }

@@ -9,30 +9,30 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.command import Context, Run
-from kvd.cli.kvctl.endpoint import target_of
+from kvd.cli.kvctl.command import CommandHandler, Context
+from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import (
     NOT_HEALTHY,
-    AllFailed,
-    BadAnswer,
+    AllEndpointsFailed,
     ClusterError,
-    Failed,
-    failed,
+    CommandError,
+    InvalidResponse,
+    etcdctl_error,
 )
-from kvd.cli.kvctl.member_list import MEMBERS, member_of, members_of
-from kvd.cli.kvctl.node import written
+from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
+from kvd.cli.kvctl.node import encode_json
 from kvd.cli.kvctl.wire import JSON, Request
 from kvd.frontend.checks.member import Member
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.cluster import Cluster
 
-_LEADER: Final = f"{MEMBERS}/leader"
-_ABOUT_REMOVAL: Final = (
+_LEADER: Final = f"{MEMBERS_PATH}/leader"
+_REMOVAL_DOCS_NOTE: Final = (
     "For more details, read the documentation at https://github.com/etcd-io/etcd/blob/"
     "master/Documentation/runtime-configuration.md#remove-a-member\n"
 )
-_IF_REFUSED: Final = (
+_REJECTED_CHANGE_HINT: Final = (
     "this error is also returned when a membership change is rejected because too "
     "few members would be running for a quorum (strict-reconfig-check)"
 )
@@ -40,109 +40,121 @@ INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
 
 
-def members(cluster: Cluster, deadline: float | None = None) -> list[Member]:
+def list_members(cluster: Cluster, deadline: float | None = None) -> list[Member]:
     """
     All members, sorted by id.
 
     :raises ClusterError: no member answered, or not with that list.
     """
-    return members_of(cluster.ask(Request("GET", MEMBERS), deadline=deadline))
+    return parse_members(cluster.ask(Request("GET", MEMBERS_PATH), deadline=deadline))
 
 
-def environment(name: str, added: Member, listed: Sequence[Member]) -> list[str]:
+def new_member_environment(
+    name: str, added: Member, listed: Sequence[Member]
+) -> list[str]:
     """
     The environment variables with which a new member is started.
 
     :param name: its own name, which the cluster does not know yet.
     """
-    founders = ",".join(
-        f"{name if each.member_id == added.member_id else each.name}={url}"
-        for each in listed
-        for url in each.peer_urls
+    initial_cluster = ",".join(
+        f"{name if member.member_id == added.member_id else member.name}={url}"
+        for member in listed
+        for url in member.peer_urls
     )
     return [
-        f"ETCD_NAME={_quoted(name)}",
-        f"ETCD_INITIAL_CLUSTER={_quoted(founders)}",
+        f"ETCD_NAME={_quote(name)}",
+        f"ETCD_INITIAL_CLUSTER={_quote(initial_cluster)}",
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
 
 
-def _line(member: Member, *, leads: bool) -> str:
+def _format_member(member: Member, *, is_leader: bool) -> str:
     """The member's line in ``member list``."""
     peer_urls = ",".join(member.peer_urls)
     if not member.started:
         return f"{member.member_id}[unstarted]: peerURLs={peer_urls}"
     return (
         f"{member.member_id}: name={member.name} peerURLs={peer_urls} "
-        f"clientURLs={','.join(member.client_urls)} isLeader={str(leads).lower()}"
+        f"clientURLs={','.join(member.client_urls)} isLeader={str(is_leader).lower()}"
     )
 
 
-def _list(context: Context) -> None:
+def _list_command(context: Context) -> None:
     context.arguments(0, "No arguments accepted")
     cluster = context.cluster
     deadline = cluster.deadline()
-    listed = members(cluster, deadline)
-    with _explained("Failed to get leader:  "):
-        answer = cluster.ask(Request("GET", _LEADER), deadline=deadline)
-        documents.check_status(answer, 200)
-        leader = member_of(documents.read(answer.body))
-    for each in listed:
-        context.say(_line(each, leads=each.member_id == leader.member_id))
+    listed = list_members(cluster, deadline)
+    with _as_command_error("Failed to get leader:  "):
+        response = cluster.ask(Request("GET", _LEADER), deadline=deadline)
+        documents.check_status(response, 200)
+        leader = parse_member(documents.parse_object(response.body))
+    for member in listed:
+        context.print_lines(
+            _format_member(member, is_leader=member.member_id == leader.member_id)
+        )
 
 
-def _add(context: Context) -> None:
+def _add_member(context: Context) -> None:
     name, url = context.arguments(2, "Provide a name and a single member peerURL")
     cluster = context.cluster
     deadline = cluster.deadline()
-    adding = Request("POST", MEMBERS, _urls(url), JSON)
-    with _explained(changes=True):
-        answer = cluster.ask(adding, deadline=deadline)
-        documents.check_status(answer, 201, 409)
-        documents.check_accepted(answer, (201,))
-        added = member_of(documents.read(answer.body))
-        context.say(f"Added member named {name} with ID {added.member_id} to cluster")
-        listed = members(cluster, deadline)
-    context.say("", *environment(name, added, listed))
+    adding = Request("POST", MEMBERS_PATH, _encode_peer_urls(url), JSON)
+    with _as_command_error(changes=True):
+        response = cluster.ask(adding, deadline=deadline)
+        documents.check_status(response, 201, 409)
+        documents.check_status_with_message(response, (201,))
+        added = parse_member(documents.parse_object(response.body))
+        context.print_lines(
+            f"Added member named {name} with ID {added.member_id} to cluster"
+        )
+        listed = list_members(cluster, deadline)
+    context.print_lines("", *new_member_environment(name, added, listed))
 
 
-def _remove(context: Context) -> None:
+def _remove_member(context: Context) -> None:
     (given,) = context.arguments(1, "Provide a single member ID")
     cluster = context.cluster
     deadline = cluster.deadline()
-    with _explained("Error while verifying ID against known members: "):
-        listed = members(cluster, deadline)
-    for each in listed:
-        if each.name == given:
+    with _as_command_error("Error while verifying ID against known members: "):
+        listed = list_members(cluster, deadline)
+    for member in listed:
+        if member.name == given:
             context.warn(
                 f"Found a member named {given}; if this is correct, please use its "
-                f"ID, eg:\n\t{context.path[0].name} member remove {each.member_id}\n{_ABOUT_REMOVAL}"
+                f"ID, eg:\n\t{context.path[0].name} member remove {member.member_id}\n{_REMOVAL_DOCS_NOTE}"
             )
-    if given not in {each.member_id for each in listed}:
-        raise Failed(f"Couldn't find a member in the cluster with an ID of {given}.")
+    if given not in {member.member_id for member in listed}:
+        raise CommandError(
+            f"Couldn't find a member in the cluster with an ID of {given}."
+        )
     problem = f"Received an error trying to remove member {given}: "
-    with _explained(problem, changes=True):
-        answer = cluster.ask(Request("DELETE", _place(given)), deadline=deadline)
-        documents.check_status(answer, 204, 410)
-    context.say(f"Removed member {given} from cluster")
+    with _as_command_error(problem, changes=True):
+        response = cluster.ask(
+            Request("DELETE", _member_path(given)), deadline=deadline
+        )
+        documents.check_status(response, 204, 410)
+    context.print_lines(f"Removed member {given} from cluster")
 
 
-def _update(context: Context) -> None:
+def _update_member(context: Context) -> None:
     given, urls = context.arguments(
         2,
         "Provide an ID and a list of comma separated peerURL "
         "(0xabcd http://example.com,http://example1.com)",
     )
     cluster = context.cluster
-    moving = Request("PUT", _place(given), _urls(*urls.split(",")), JSON)
-    with _explained(changes=True):
-        answer = cluster.ask(moving)
-        documents.check_status(answer, 204, 404, 409)
-        documents.check_accepted(answer, (204,))
-    context.say(f"Updated member with ID {given} in cluster")
+    moving = Request(
+        "PUT", _member_path(given), _encode_peer_urls(*urls.split(",")), JSON
+    )
+    with _as_command_error(changes=True):
+        response = cluster.ask(moving)
+        documents.check_status(response, 204, 404, 409)
+        documents.check_status_with_message(response, (204,))
+    context.print_lines(f"Updated member with ID {given} in cluster")
 
 
-def _urls(*given: str) -> bytes:
+def _encode_peer_urls(*given: str) -> bytes:
     """
     Encode the body of a request with peer URLs.
 
@@ -151,13 +163,13 @@ def _urls(*given: str) -> bytes:
     from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- takes its time
 
     try:
-        return written({"peerURLs": peer_urls(given)}).encode()
+        return encode_json({"peerURLs": peer_urls(given)}).encode()
     except BadUrlError as error:
-        raise Failed(str(error)) from None
+        raise CommandError(str(error)) from None
 
 
 @contextmanager
-def _explained(before: str = "", *, changes: bool = False) -> Iterator[None]:
+def _as_command_error(before: str = "", *, changes: bool = False) -> Iterator[None]:
     """
     End the command with the cluster's error, and words before it.
 
@@ -167,16 +179,18 @@ def _explained(before: str = "", *, changes: bool = False) -> Iterator[None]:
     try:
         yield
     except ClusterError as error:
-        is_unclear = changes and isinstance(error, AllFailed) and not error.connection
-        hint = _IF_REFUSED if is_unclear else ""
-        raise documents.refused(error, before, hint) from None
+        is_unclear = (
+            changes and isinstance(error, AllEndpointsFailed) and not error.connection
+        )
+        hint = _REJECTED_CHANGE_HINT if is_unclear else ""
+        raise documents.to_command_error(error, before, hint) from None
 
 
-def _place(member_id: str) -> str:
-    return target_of(f"{MEMBERS}/{member_id}")
+def _member_path(member_id: str) -> str:
+    return escape_path(f"{MEMBERS_PATH}/{member_id}")
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     return strings.quote(text.encode("utf-8", "surrogateescape"))
 
 
@@ -188,15 +202,15 @@ def check_health(
 
     :param pause: lets these seconds go by.
     """
-    forever = context.on("forever")
+    forever = context.is_set("forever")
     try:
-        cluster, listed = _listed(context)
+        cluster, listed = _connect_and_list_members(context)
         while True:
-            healthy = sum([_is_healthy(context, cluster, each) for each in listed])
-            context.say(verdict(healthy, of=len(listed)))
+            healthy = sum([_is_healthy(context, cluster, member) for member in listed])
+            context.print_lines(health_summary(healthy, total=len(listed)))
             if not forever:
                 return 0 if healthy == len(listed) else NOT_HEALTHY
-            context.say(f"\nnext check after {INTERVAL_SECONDS} second...\n")
+            context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
     except KeyboardInterrupt:
@@ -205,28 +219,28 @@ def check_health(
         raise
 
 
-def verdict(healthy: int, *, of: int) -> str:
+def health_summary(healthy: int, *, total: int) -> str:
     """The health of the cluster, by the number of its healthy members."""
-    if healthy == of:
+    if healthy == total:
         return "cluster is healthy"
     return "cluster is degraded" if healthy else "cluster is unavailable"
 
 
-def says_healthy(body: bytes) -> bool:
+def parse_health(body: bytes) -> bool:
     """
     Parse an answer of ``/health``; its status says the same.
 
     :raises BadAnswer: it says neither.
     """
-    said = documents.read(body).get("health")
-    if said is not None and not isinstance(said, str | bool):
-        raise BadAnswer(
-            f"response field health is neither true nor false: {said!r:.100}"
+    health = documents.parse_object(body).get("health")
+    if health is not None and not isinstance(health, str | bool):
+        raise InvalidResponse(
+            f"response field health is neither true nor false: {health!r:.100}"
         )
-    return said in {"true", True}
+    return health in {"true", True}
 
 
-def _listed(context: Context) -> tuple[Cluster, Sequence[Member]]:
+def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Member]]:
     """
     Connect to the cluster and list its members.
 
@@ -234,49 +248,51 @@ def _listed(context: Context) -> tuple[Cluster, Sequence[Member]]:
     """
     cluster = context.connect(sync=False)
     try:
-        return cluster, members(cluster)
+        return cluster, list_members(cluster)
     except ClusterError as error:
-        context.say("cluster may be unhealthy: failed to list members")
-        raise failed(error) from None
+        context.print_lines("cluster may be unhealthy: failed to list members")
+        raise etcdctl_error(error) from None
 
 
 def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
     """Ask a member's URLs in turn for its health; the first answer counts."""
     who = f"member {member.member_id}"
     if not member.client_urls:
-        context.say(f"{who} is unreachable: no available published client urls")
+        context.print_lines(f"{who} is unreachable: no available published client urls")
         return False
     for url in member.client_urls:
         try:
-            healthy = _ask_health(cluster, url)
+            healthy = _query_health(cluster, url)
         except ClusterError as error:
-            context.say(f"failed to check the health of {who} on {url}: {error}")
+            context.print_lines(
+                f"failed to check the health of {who} on {url}: {error}"
+            )
             continue
         word = "healthy" if healthy else "unhealthy"
-        context.say(f"{who} is {word}: got {word} result from {url}")
+        context.print_lines(f"{who} is {word}: got {word} result from {url}")
         return healthy
     tried = " ".join(member.client_urls)
-    context.say(f"{who} is unreachable: [{tried}] are all unreachable")
+    context.print_lines(f"{who} is unreachable: [{tried}] are all unreachable")
     return False
 
 
-def _ask_health(cluster: Cluster, url: str) -> bool:
+def _query_health(cluster: Cluster, url: str) -> bool:
     """
     Ask one URL for its health.
 
     :raises ClusterError: no answer, or one that says neither.
     """
     try:
-        answer = cluster.ask_endpoint(url, _HEALTH)
+        response = cluster.query_endpoint(url, _HEALTH)
     except ClusterError as error:
-        raise BadAnswer(f'Get "{url}{_HEALTH}": {error}') from None
-    return says_healthy(answer.body)
+        raise InvalidResponse(f'Get "{url}{_HEALTH}": {error}') from None
+    return parse_health(response.body)
 
 
-RUN: Final[dict[str, Run]] = {
-    "member list": _list,
-    "member add": _add,
-    "member remove": _remove,
-    "member update": _update,
+HANDLERS: Final[dict[str, CommandHandler]] = {
+    "member list": _list_command,
+    "member add": _add_member,
+    "member remove": _remove_member,
+    "member update": _update_member,
     "cluster-health": check_health,
 }

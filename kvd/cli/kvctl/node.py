@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlencode
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.endpoint import target_of
-from kvd.cli.kvctl.errors import EMPTY_BODY, NOT_JSON, BadAnswer, KeysRefused
+from kvd.cli.kvctl.endpoint import escape_path
+from kvd.cli.kvctl.errors import EMPTY_BODY, NOT_JSON, InvalidResponse, KeysApiError
 
 if TYPE_CHECKING:
-    from kvd.cli.kvctl.wire import Answer
+    from kvd.cli.kvctl.wire import EndpointResponse
 
 KEYS: Final = "/v2/keys"
 
@@ -36,7 +36,7 @@ class Node(NamedTuple):
     ttl: int = 0
 
 
-class Response(NamedTuple):
+class KeysResponse(NamedTuple):
     """
     The answer to a request about a key.
 
@@ -49,74 +49,74 @@ class Response(NamedTuple):
     etcd_index: int
 
 
-def response_of(answer: Answer) -> Response:
+def parse_response(http_response: EndpointResponse) -> KeysResponse:
     """
     Parse an answer.
 
-    :raises KeysRefused: the server said no.
+    :raises KeysApiError: the server said no.
     :raises BadAnswer: no v2 server says that.
     """
-    if answer.status not in {200, 201}:
-        raise _refusal(answer.body)
-    if not answer.body:
-        raise BadAnswer(EMPTY_BODY)
-    document = _document(answer.body)
+    if http_response.status not in {200, 201}:
+        raise _parse_error(http_response.body)
+    if not http_response.body:
+        raise InvalidResponse(EMPTY_BODY)
+    document = _parse_json_object(http_response.body)
     try:
         previous = document.get("prevNode")
-        return Response(
-            _text(document.get("action", "")),
-            _tree(document["node"]),
-            None if previous is None else _tree(previous),
-            int(answer.headers.get("x-etcd-index") or 0),
+        return KeysResponse(
+            _require_str(document.get("action", "")),
+            _parse_node(document["node"]),
+            None if previous is None else _parse_node(previous),
+            int(http_response.headers.get("x-etcd-index") or 0),
         )
     except (TypeError, ValueError, KeyError, AttributeError, OverflowError):
-        raise BadAnswer(NOT_JSON) from None
+        raise InvalidResponse(NOT_JSON) from None
 
 
-def show(context: Context, response: Response) -> None:
+def print_response(context: Context, response: KeysResponse) -> None:
     """Print an answer in the format of ``--output``."""
     node = response.node
     deleted = response.action == "delete"
     before = "" if response.previous is None else response.previous.value
     match context.output:
         case "simple":
-            context.say(f"PrevNode.Value: {before}" if deleted else node.value)
+            context.print_lines(f"PrevNode.Value: {before}" if deleted else node.value)
         case "extended":
-            context.say(f"Key: {node.key}")
-            context.say(f"Created-Index: {node.created_index}")
-            context.say(f"Modified-Index: {node.modified_index}")
+            context.print_lines(f"Key: {node.key}")
+            context.print_lines(f"Created-Index: {node.created_index}")
+            context.print_lines(f"Modified-Index: {node.modified_index}")
             if response.previous is not None:
-                context.say(f"PrevNode.Value: {before}")
-            context.say(f"TTL: {node.ttl}")
-            context.say(f"Index: {response.etcd_index}")
+                context.print_lines(f"PrevNode.Value: {before}")
+            context.print_lines(f"TTL: {node.ttl}")
+            context.print_lines(f"Index: {response.etcd_index}")
             if not deleted:
-                context.say(f"\n{node.value}")
+                context.print_lines(f"\n{node.value}")
         case "json":
-            context.say(response_json(response))
+            context.print_lines(response_json(response))
         case other:
             context.warn(f"Unsupported output format: {other}")
 
 
-def response_json(response: Response) -> str:
+def response_json(response: KeysResponse) -> str:
     """
     The answer as Go's client library writes it, whose order differs from the server's.
     """
     previous = response.previous
     document = {
         "action": response.action,
-        "node": _fields(response.node),
-        "prevNode": None if previous is None else _fields(previous),
+        "node": _node_to_json(response.node),
+        "prevNode": None if previous is None else _node_to_json(previous),
     }
-    return written(document)
+    return encode_json(document)
 
 
 def walk(node: Node) -> Iterator[Node]:
     """All nodes below a node, each directory before what is in it."""
-    waiting = list(reversed(node.nodes or ()))
-    while waiting:
-        each = waiting.pop()
-        yield each
-        waiting.extend(reversed(each.nodes or ()))
+    stack = list(reversed(node.nodes or ()))
+    while stack:
+        child = stack.pop()
+        yield child
+        stack.extend(reversed(child.nodes or ()))
 
 
 # Characters that Go escapes and Python does not; they occur only within strings. A lone surrogate
@@ -129,68 +129,68 @@ _ESCAPES: Final = str.maketrans(
 )
 
 
-def written(document: object) -> str:
+def encode_json(document: object) -> str:
     """Encode JSON as Go does."""
     text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
     return text.translate(_ESCAPES)
 
 
-def _document(body: bytes) -> dict[str, Any]:  # JSON
+def _parse_json_object(body: bytes) -> dict[str, Any]:  # JSON
     try:
         document = json.loads(body.decode("utf-8", "surrogateescape"))
     except RecursionError:
-        raise BadAnswer(
+        raise InvalidResponse(
             "client: the directories in the response are nested too deeply to parse"
         ) from None
     except ValueError:
         document = None
     if not isinstance(document, dict):
-        raise BadAnswer(NOT_JSON)
+        raise InvalidResponse(NOT_JSON)
     return document
 
 
-def _refusal(body: bytes) -> KeysRefused:
-    document = _document(body)
+def _parse_error(body: bytes) -> KeysApiError:
+    document = _parse_json_object(body)
     try:
-        return KeysRefused(
+        return KeysApiError(
             int(document.get("errorCode", 0)),
-            _text(document.get("message", "")),
-            _text(document.get("cause", "")),
+            _require_str(document.get("message", "")),
+            _require_str(document.get("cause", "")),
             int(document.get("index", 0)),
         )
     except (TypeError, ValueError, OverflowError):
-        raise BadAnswer(NOT_JSON) from None
+        raise InvalidResponse(NOT_JSON) from None
 
 
-def _text(value: object) -> str:
+def _require_str(value: object) -> str:
     if not isinstance(value, str):
         raise TypeError("expected a JSON string")
     return value
 
 
-def _tree(document: dict[str, Any]) -> Node:
+def _parse_node(document: dict[str, Any]) -> Node:
     """
     Parse a node with all that is below it; the JSON parser has limited its depth.
     """
     children = document.get("nodes")
     return Node(
-        key=_text(document.get("key", "")),
+        key=_require_str(document.get("key", "")),
         is_dir=bool(document.get("dir", False)),
-        value=_text(document.get("value", "")),
-        nodes=None if children is None else tuple(map(_tree, children)),
+        value=_require_str(document.get("value", "")),
+        nodes=None if children is None else tuple(map(_parse_node, children)),
         created_index=int(document.get("createdIndex", 0)),
         modified_index=int(document.get("modifiedIndex", 0)),
-        expiration=_text(document.get("expiration", "")),
+        expiration=_require_str(document.get("expiration", "")),
         ttl=int(document.get("ttl", 0)),
     )
 
 
-def _fields(node: Node) -> dict[str, Any]:  # JSON
+def _node_to_json(node: Node) -> dict[str, Any]:  # JSON
     return {
         "key": node.key,
         **({"dir": True} if node.is_dir else {}),
         "value": node.value,
-        "nodes": None if node.nodes is None else [*map(_fields, node.nodes)],
+        "nodes": None if node.nodes is None else [*map(_node_to_json, node.nodes)],
         "createdIndex": node.created_index,
         "modifiedIndex": node.modified_index,
         **({"expiration": node.expiration} if node.expiration else {}),
@@ -198,12 +198,12 @@ def _fields(node: Node) -> dict[str, Any]:  # JSON
     }
 
 
-def form(fields: Mapping[str, str]) -> str:
+def encode_form(fields: Mapping[str, str]) -> str:
     """Encode the fields of a form, sorted by name."""
     return urlencode(sorted(fields.items()), errors="surrogateescape")
 
 
-def target(key: str, query: Mapping[str, str] | None = None) -> str:
+def key_target(key: str, query: Mapping[str, str] | None = None) -> str:
     """The request target of a key."""
-    path = target_of(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
-    return f"{path}?{form(query)}" if query else path
+    path = escape_path(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
+    return f"{path}?{encode_form(query)}" if query else path

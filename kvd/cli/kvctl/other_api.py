@@ -6,51 +6,55 @@ import shlex
 
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import ClusterError, Failed, KeysRefused
-from kvd.cli.kvctl.gateway import Gateway, as_bytes, end_of
-from kvd.cli.kvctl.node import response_of, target, walk
+from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
+from kvd.cli.kvctl.gateway import Gateway, as_bytes, prefix_range_end
+from kvd.cli.kvctl.node import key_target, parse_response, walk
 from kvd.cli.kvctl.wire import Request
 
 
-def hint_of_key(context: Context, cluster: Cluster, key: str) -> str:
+def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     """The command line that finds a missing key; empty without one, or without a terminal."""
-    if not context.streams.err.isatty() or not _count(context, cluster, key):
+    if not context.streams.err.isatty() or not _count_keys(context, cluster, key):
         return ""
-    api = _other(context)
+    api = _other_api_version(context)
     return (
         f"this key exists in the v{api} API: kvctl --api {api} get {shlex.quote(key)}"
     )
 
 
-def tell_left_out(context: Context, cluster: Cluster, prefix: str) -> None:
+def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) -> None:
     """Say how many keys an export leaves out, if the cluster tells."""
-    if count := _count(context, cluster, prefix.rstrip("/"), below=True):
-        api = _other(context)
+    if count := _count_keys(context, cluster, prefix.rstrip("/"), below=True):
+        api = _other_api_version(context)
         context.warn(
             f"kvctl: {count} keys of the v{api} API were not exported; use kvctl "
             f"--api {api} export for those"
         )
 
 
-def _other(context: Context) -> str:
+def _other_api_version(context: Context) -> str:
     return "2" if context.text("api") == "3" else "3"
 
 
-def _count(context: Context, cluster: Cluster, key: str, *, below: bool = False) -> int:
+def _count_keys(
+    context: Context, cluster: Cluster, key: str, *, below: bool = False
+) -> int:
     """
     Count the keys that the other API has; 0 where they cannot be read.
 
     :param below: True to count all that is below the key, too.
     """
     try:
-        if _other(context) == "2":
+        if _other_api_version(context) == "2":
             query = {"recursive": "true"} if below else None
-            node = response_of(cluster.ask(Request("GET", target(key, query)))).node
-            return sum(not each.is_dir for each in (node, *walk(node)))
+            node = parse_response(
+                cluster.ask(Request("GET", key_target(key, query)))
+            ).node
+            return sum(not item.is_dir for item in (node, *walk(node)))
         name = as_bytes(key)
-        end = end_of(name) if below else b""
+        end = prefix_range_end(name) if below else b""
         message = {"key": name or b"\0", "range_end": end, "count_only": True}
         found = Gateway(cluster, None).call("kv/range", message, reads=True)
         return int(found.get("count", 0))
-    except (ClusterError, Failed, KeysRefused):
+    except (ClusterError, CommandError, KeysApiError):
         return 0

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvd import __version__
-from kvd.cli.kvctl.command import Command, Context, help_of
-from kvd.cli.kvctl.documents import refused
-from kvd.cli.kvctl.errors import BAD_ARGUMENTS, ClusterError, Failed
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, Value, parse, reordered
-from kvd.cli.kvctl.streams import Streams, of_process
+from kvd.cli.kvctl.command import Command, Context, format_help
+from kvd.cli.kvctl.documents import to_command_error
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, ClusterError, CommandError
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, FlagValue, move_flags_to_front, parse
+from kvd.cli.kvctl.streams import Streams, process_streams
 from kvd.cli.kvctl.table import HELP, HELP_FLAG, PROGRAM
 
 if TYPE_CHECKING:
@@ -52,12 +52,12 @@ def _interrupt_once(number: int, _frame: object) -> NoReturn:
 
 
 def _run_as_process() -> int:
-    streams = of_process()
+    streams = process_streams()
     try:
         status = run(sys.argv[1:], os.environ, streams)
         streams.out.flush()
     except OSError as error:
-        status = _unwritten(streams, error)
+        status = _handle_write_error(streams, error)
     if status == PIPE_CLOSED:
         # Nobody reads any more. End as programs do that never thought of it, and
         # before the interpreter tries to write the rest.
@@ -66,7 +66,7 @@ def _run_as_process() -> int:
     return status
 
 
-def _unwritten(streams: Streams, error: OSError) -> int:
+def _handle_write_error(streams: Streams, error: OSError) -> int:
     """The exit status when the result cannot be written."""
     if isinstance(error, BrokenPipeError):
         return PIPE_CLOSED
@@ -87,10 +87,10 @@ def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> in
         pipe.
     :raises OSError: the result cannot be written.
     """
-    return _status_of(lambda: _run(argv, environ, streams), streams)
+    return _run_and_report_errors(lambda: _run(argv, environ, streams), streams)
 
 
-def run_alone(
+def run_standalone(
     command: Command, words: Sequence[str], streams: Streams | None = None
 ) -> int:
     """
@@ -98,18 +98,18 @@ def run_alone(
 
     :param streams: None: the process's own.
     """
-    own = streams or of_process()
+    own = streams or process_streams()
     path = [command._replace(name=f"kvd {command.name}")]
     flags = (*command.flags, HELP_FLAG)
 
-    def parsed_and_run() -> int:
-        values, args = parse(flags, reordered(flags, words, strictly=True))
+    def parse_and_run() -> int:
+        values, args = parse(flags, move_flags_to_front(flags, words, strictly=True))
         if values["help"] or command.run is None:
-            own.out.write(help_of(path))
+            own.out.write(format_help(path))
             return 0
         return command.run(Context(path, args, values, own, {}, _connect)) or 0
 
-    return _status_of(parsed_and_run, own)
+    return _run_and_report_errors(parse_and_run, own)
 
 
 def _connect(context: Context, sync: bool) -> Cluster:
@@ -118,12 +118,12 @@ def _connect(context: Context, sync: bool) -> Cluster:
     return connect(context, sync=sync)
 
 
-def _status_of(run: Callable[[], int], streams: Streams) -> int:
+def _run_and_report_errors(run: Callable[[], int], streams: Streams) -> int:
     """Carry something out; tell an error, and return the exit status."""
     try:
         return run()
-    except (Failed, ClusterError) as error:
-        failure = error if isinstance(error, Failed) else refused(error)
+    except (CommandError, ClusterError) as error:
+        failure = error if isinstance(error, CommandError) else to_command_error(error)
         streams.warn(failure.text)
         if failure.hint and streams.err.isatty():
             streams.warn(f"hint: {failure.hint}")
@@ -136,17 +136,17 @@ def _status_of(run: Callable[[], int], streams: Streams) -> int:
 
 def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> int:
     path = [PROGRAM]
-    values: dict[str, Value] = {}
+    values: dict[str, FlagValue] = {}
     words = list(argv)
     while True:
         command = path[-1]
-        values, words = _parsed(path, words, streams, values)
+        values, words = _parse_flags(path, words, streams, values)
         if len(path) == 1:
-            api = values["api"] = _api(values["api"], environ)
-            path = [program_of(api)]
+            api = values["api"] = _select_api(values["api"], environ)
+            path = [root_command(api)]
             command = path[0]
         if values["help"]:
-            streams.out.write(help_of(path))
+            streams.out.write(format_help(path))
             return 0
         if values["version"]:
             streams.out.write(
@@ -156,24 +156,28 @@ def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> i
         if not command.subcommands:
             break
         choice = (*command.subcommands, *(() if len(path) == 1 else (HELP,)))
-        found = [each for each in choice if words and each.named(words[0])]
+        found = [
+            subcommand
+            for subcommand in choice
+            if words and subcommand.is_named(words[0])
+        ]
         if not found:
-            return _explain(path, words, streams)
+            return _print_help(path, words, streams)
         path.append(found[0])
         words = words[1:]
     if command.run is None:
-        return _explain(path[:-1], words, streams)
+        return _print_help(path[:-1], words, streams)
     context = Context(path, words, values, streams, environ, _connect)
     with context.closing:
         return command.run(context) or 0
 
 
-def _parsed(
+def _parse_flags(
     path: Sequence[Command],
     words: Sequence[str],
     streams: Streams,
-    before: Mapping[str, Value],
-) -> tuple[dict[str, Value], list[str]]:
+    before: Mapping[str, FlagValue],
+) -> tuple[dict[str, FlagValue], list[str]]:
     """
     Parse the flags of the last command; with the v3 API also those of the program.
 
@@ -186,36 +190,44 @@ def _parsed(
         is_v3 = before["api"] == "3"
         flags = (*flags, HELP_FLAG, *(GLOBAL_FLAGS if is_v3 else ()))
         if not command.subcommands:
-            words = reordered(flags, words, strictly=is_v3)
+            words = move_flags_to_front(flags, words, strictly=is_v3)
     try:
         return parse(flags, words, before)
-    except Failed as problem:
+    except CommandError as problem:
         sign = "." if command.subcommands else ":"
-        streams.out.write(f"Incorrect Usage{sign} {problem}\n\n{help_of(path)}")
+        streams.out.write(f"Incorrect Usage{sign} {problem}\n\n{format_help(path)}")
         raise
 
 
-def _explain(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
+def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
     """
     Print the help of the given command, or of the last one.
 
     :raises Failed: nothing is called so.
     """
-    named = [each for each in path[-1].subcommands if words and each.named(words[0])]
-    if named or not words or not words[0]:
-        streams.out.write(help_of([*path, *named]))
-        return 0
-    if len(path) == 1 and (elsewhere := of_other_api(path[0], words)):
-        raise Failed(elsewhere, NO_SUCH_COMMAND)
-    known = [
-        name for each in path[-1].subcommands for name in (each.name, *each.aliases)
+    named = [
+        subcommand
+        for subcommand in path[-1].subcommands
+        if words and subcommand.is_named(words[0])
     ]
-    raise Failed(
-        f"No help topic for '{words[0]}'", NO_SUCH_COMMAND, of_word(words[0], known)
+    if named or not words or not words[0]:
+        streams.out.write(format_help([*path, *named]))
+        return 0
+    if len(path) == 1 and (elsewhere := suggest_other_api(path[0], words)):
+        raise CommandError(elsewhere, NO_SUCH_COMMAND)
+    known = [
+        name
+        for subcommand in path[-1].subcommands
+        for name in (subcommand.name, *subcommand.aliases)
+    ]
+    raise CommandError(
+        f"No help topic for '{words[0]}'",
+        NO_SUCH_COMMAND,
+        suggest_command(words[0], known),
     )
 
 
-def _api(flag: Value, environ: Mapping[str, str]) -> str:
+def _select_api(flag: FlagValue, environ: Mapping[str, str]) -> str:
     """
     The API that the flag ``--api`` or the environment names.
 
@@ -223,11 +235,11 @@ def _api(flag: Value, environ: Mapping[str, str]) -> str:
     """
     version = flag or environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
     if version not in {"2", "3"}:
-        raise Failed(f"unsupported API version {version}; use --api 2 or --api 3")
+        raise CommandError(f"unsupported API version {version}; use --api 2 or --api 3")
     return str(version)
 
 
-def program_of(api: str) -> Command:
+def root_command(api: str) -> Command:
     """The program with the commands of this API: ``2`` or ``3``."""
     if api == "2":
         return PROGRAM
@@ -236,7 +248,7 @@ def program_of(api: str) -> Command:
     return table.PROGRAM
 
 
-def of_word(word: str, known: Iterable[str]) -> str:
+def suggest_command(word: str, known: Iterable[str]) -> str:
     """The command that is most like the typed word; empty if there is none."""
     import difflib  # noqa: PLC0415 -- only needed after a typo
 
@@ -244,7 +256,7 @@ def of_word(word: str, known: Iterable[str]) -> str:
     return f"did you mean {near[0]}?" if near else ""
 
 
-def of_other_api(program: Command, words: Sequence[str]) -> str:
+def suggest_other_api(program: Command, words: Sequence[str]) -> str:
     """
     The command line for an unknown command that another API has; empty if none has it.
 
@@ -257,14 +269,16 @@ def of_other_api(program: Command, words: Sequence[str]) -> str:
             f"kvctl does not implement the v3 command {word}; use: ETCDCTL_API=3 "
             f"etcdctl {word}"
         )
-    other = "3" if program is program_of("2") else "2"
-    if not any(each.named(word) for each in program_of(other).subcommands):
+    other = "3" if program is root_command("2") else "2"
+    if not any(
+        subcommand.is_named(word) for subcommand in root_command(other).subcommands
+    ):
         return ""
-    said = f"{word} is a v{other} command; "
+    message = f"{word} is a v{other} command; "
     if name := _NAMES_IN_V3.get(word):
-        said, words, other = (
-            f"{said}its v3 equivalent is {name}; ",
+        message, words, other = (
+            f"{message}its v3 equivalent is {name}; ",
             [name, *words[1:]],
             "3",
         )
-    return f"{said}use: kvctl --api {other} {shlex.join(words)}"
+    return f"{message}use: kvctl --api {other} {shlex.join(words)}"

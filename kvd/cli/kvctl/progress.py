@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TextIO, cast
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-Advance = Callable[..., object]
+ProgressCallback = Callable[..., object]
 """
 Takes the amount that is done so far; then the total and the text before the bar, if they are
 others now.
@@ -17,7 +17,9 @@ others now.
 
 
 @contextmanager
-def bar(context: Context, what: str, total: float | None) -> Iterator[Advance]:
+def progress_bar(
+    context: Context, label: str, total: float | None
+) -> Iterator[ProgressCallback]:
     """
     Show a progress bar on standard error, so that the result may go elsewhere. Lines that the
     command writes there meanwhile appear above it.
@@ -36,12 +38,12 @@ def bar(context: Context, what: str, total: float | None) -> Iterator[Advance]:
     console = Console(file=streams.err)
     # Some are shown for days: four pictures a second take little processor time.
     with Progress(console=console, transient=True, refresh_per_second=4) as progress:
-        task = progress.add_task(what, total=total)
+        task = progress.add_task(label, total=total)
         above = cast(TextIO, FileProxy(console, streams.err))
         context.streams = streams._replace(err=above)
         try:
-            yield lambda done, total=None, what=what: progress.update(
-                task, completed=done, total=total, description=escape(what)
+            yield lambda done, total=None, label=label: progress.update(
+                task, completed=done, total=total, description=escape(label)
             )
         finally:
             context.streams = streams

@@ -10,7 +10,7 @@ from typing import Final
 from dns.exception import DNSException
 from dns.resolver import Resolver
 
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 
 TARGETS_MAX: Final = 1000
 TOTAL_SECONDS: Final = 6.0
@@ -32,21 +32,23 @@ def client_urls(
     urls = []
     problems = []
     for scheme, kind in _KINDS:
-        ending = f"-{service}" if service else ""
-        name = f"_etcd-client{kind}{ending}._tcp.{domain.rstrip('.')}"
+        suffix = f"-{service}" if service else ""
+        name = f"_etcd-client{kind}{suffix}._tcp.{domain.rstrip('.')}"
         try:
-            answer = (resolver or Resolver()).resolve(
+            records = (resolver or Resolver()).resolve(
                 name, "SRV", lifetime=TOTAL_SECONDS
             )
         except (DNSException, ValueError) as problem:
             problems.append(f"lookup {name}: {problem}")
             continue
-        for each in [each for each in answer if str(each.target) != "."][:TARGETS_MAX]:
-            host = each.target.to_text(omit_final_dot=True)
-            urls.append(f"{scheme}://{host}.:{each.port}")
+        for record in [record for record in records if str(record.target) != "."][
+            :TARGETS_MAX
+        ]:
+            host = record.target.to_text(omit_final_dot=True)
+            urls.append(f"{scheme}://{host}.:{record.port}")
     if not urls:
         why = " and ".join(problems) or (
             f"{domain} has no SRV records for client endpoints"
         )
-        raise Failed(f"dns lookup errors: {why}")
+        raise CommandError(f"dns lookup errors: {why}")
     return urls

@@ -7,14 +7,14 @@ import io
 import sys
 from typing import BinaryIO, Final, NamedTuple, TextIO
 
-ERRORS: Final = "kvctl"
+ERROR_HANDLER: Final = "kvctl"
 """
 The rule by which text becomes bytes: a byte that was no UTF-8 on its way in is itself again, and
 what JSON calls a character but is none becomes U+FFFD.
 """
 
 
-def _encoded(error: UnicodeError) -> tuple[bytes, int]:
+def _encode_surrogates(error: UnicodeError) -> tuple[bytes, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
     out = b"".join(
@@ -26,7 +26,7 @@ def _encoded(error: UnicodeError) -> tuple[bytes, int]:
     return out, error.end
 
 
-codecs.register_error(ERRORS, _encoded)
+codecs.register_error(ERROR_HANDLER, _encode_surrogates)
 
 
 class Streams(NamedTuple):
@@ -49,13 +49,13 @@ class Streams(NamedTuple):
         self.err.flush()
 
 
-def of_process() -> Streams:
+def process_streams() -> Streams:
     """
     The process's own streams; a closed one reads as empty, and drops what is written.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors=ERRORS, newline="\n")
+            stream.reconfigure(encoding="utf-8", errors=ERROR_HANDLER, newline="\n")
     return Streams(
         # What is not open is None, which typeshed does not know.
         getattr(sys.stdin, "buffer", None) or io.BytesIO(),
@@ -71,7 +71,7 @@ class _NullStream(io.StringIO):
         return len(text)
 
 
-def ask_password(streams: Streams, prompt: str) -> str:
+def prompt_password(streams: Streams, prompt: str) -> str:
     """
     Read a password from standard input, not shown on the terminal; empty at the end of
     input.

@@ -2,7 +2,7 @@
 The table of all commands, in the order in which help lists them; parsing, help and completion
 are made from it.
 
-A module of commands exports ``RUN``: its functions, by the words of their commands.
+A module of commands exports ``HANDLERS``: its functions, by the words of their commands.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from kvd.cli.kvctl import (
     members,
     watch_commands,
 )
-from kvd.cli.kvctl.command import Command, Run, commands_of
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, flags_of
+from kvd.cli.kvctl.command import Command, CommandHandler, parse_commands
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, parse_flag_declarations
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-HELP_FLAG, VERSION_FLAG = flags_of(
+HELP_FLAG, VERSION_FLAG = parse_flag_declarations(
     ("--help, -h  show this help", "--version, -v  show the version")
 )
 HELP: Final = Command(
@@ -32,7 +32,7 @@ HELP: Final = Command(
     arguments="[command]",
     aliases=("h",),
 )
-_ABOUT_VALUE: Final = """
+_VALUE_HELP: Final = """
     If the value starts with a dash, put -- before the key so that it is not parsed as a flag:
 
       kvctl {} -- <key> <value>
@@ -56,7 +56,7 @@ cluster-health                check the health of the members and of the cluster
 mk <key> <value>              create a key; fail if it exists
     --in-order                create a key with an increasing, generated name in the directory <key>
     --ttl seconds             TTL in seconds; 0 means no expiration
-{_ABOUT_VALUE.format("mk")}
+{_VALUE_HELP.format("mk")}
 mkdir <key>                   create a directory; fail if it exists
     --ttl seconds             TTL in seconds; 0 means no expiration
 rm <key>                      remove a key or a directory
@@ -79,12 +79,12 @@ set <key> <value>             set the value of a key
     --ttl seconds             TTL in seconds; 0 means no expiration
     --swap-with-value value   only if the key has this value
     --swap-with-index index   only if the key has this modified index
-{_ABOUT_VALUE.format("set")}
+{_VALUE_HELP.format("set")}
 setdir <key>                  create a directory, or change the TTL of an existing one
     --ttl seconds             TTL in seconds; 0 means no expiration
 update <key> <value>          change the value of an existing key
     --ttl seconds             TTL in seconds; 0 means no expiration
-{_ABOUT_VALUE.format("update")}
+{_VALUE_HELP.format("update")}
 updatedir <key>               change the TTL of an existing directory
     --ttl seconds             TTL in seconds; 0 means no expiration
 watch <key>                   wait for a key to change
@@ -193,7 +193,7 @@ certificates [directory]      generate a CA and TLS certificates for members and
 """  # noqa: S608 -- no SQL
 
 
-def later(module: str) -> Run:
+def lazy_handler(module: str) -> CommandHandler:
     """
     The function ``run`` of a module that is loaded when its command runs.
 
@@ -213,22 +213,22 @@ PROGRAM: Final = Command(
     "command-line client for kvd and etcd (v2 API; use --api 3 for v3)",
     flags=(*GLOBAL_FLAGS, HELP_FLAG, VERSION_FLAG),
     subcommands=(
-        *commands_of(
+        *parse_commands(
             _COMMANDS,
             {
-                "backup": later(".backup"),
+                "backup": lazy_handler(".backup"),
                 "certificates": certificates.run,
-                **keys.RUN,
-                **watch_commands.RUN,
-                **members.RUN,
-                **accounts.RUN,
-                "top": later("top"),
-                "check": later("check.command"),
-                "bench": later("bench.command"),
-                "export": later("transfer.export_command"),
-                "import": later("transfer.import_command"),
-                "move": later("move.command"),
-                "completion": later("completion"),
+                **keys.HANDLERS,
+                **watch_commands.HANDLERS,
+                **members.HANDLERS,
+                **accounts.HANDLERS,
+                "top": lazy_handler("top"),
+                "check": lazy_handler("check.command"),
+                "bench": lazy_handler("bench.command"),
+                "export": lazy_handler("transfer.export_command"),
+                "import": lazy_handler("transfer.import_command"),
+                "move": lazy_handler("move.command"),
+                "completion": lazy_handler("completion"),
             },
         ),
         HELP,

@@ -6,10 +6,10 @@ import os
 import ssl
 from typing import NamedTuple
 
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 
 
-class Files(NamedTuple):
+class TlsFiles(NamedTuple):
     """
     The certificate files of a client.
 
@@ -31,7 +31,7 @@ class Files(NamedTuple):
         :raises Failed: worded as etcdctl does.
         """
         if bool(self.certificate) != bool(self.key):
-            raise Failed(
+            raise CommandError(
                 "KeyFile and CertFile must both be present"
                 f"[key: {self.key}, cert: {self.certificate}]"
             )
@@ -48,36 +48,40 @@ class Files(NamedTuple):
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.hostname_checks_common_name = False
         if self.certificate:
-            _readable(self.certificate)
-            _readable(self.key)
+            _check_readable(self.certificate)
+            _check_readable(self.key)
             try:
-                context.load_cert_chain(self.certificate, self.key, _no_password)
+                context.load_cert_chain(
+                    self.certificate, self.key, _reject_encrypted_key
+                )
             except (OSError, ValueError) as error:
-                raise _unusable(f"{self.certificate}, {self.key}", error) from None
+                raise _invalid_file_error(
+                    f"{self.certificate}, {self.key}", error
+                ) from None
         if not self.ca:
             context.load_default_certs()
             return context
-        _readable(self.ca)
+        _check_readable(self.ca)
         try:
             context.load_verify_locations(self.ca)
         except OSError as error:
-            raise _unusable(self.ca, error) from None
+            raise _invalid_file_error(self.ca, error) from None
         return context
 
 
-def _no_password() -> str:
+def _reject_encrypted_key() -> str:
     raise ValueError("encrypted private keys are not supported")
 
 
-def _readable(path: str) -> None:
+def _check_readable(path: str) -> None:
     try:
         with open(path, "rb"):
             pass
     except OSError as error:
         why = os.strerror(error.errno or 0).lower()
-        raise Failed(f"open {path}: {why}") from None
+        raise CommandError(f"open {path}: {why}") from None
 
 
-def _unusable(what: str, error: Exception) -> Failed:
+def _invalid_file_error(what: str, error: Exception) -> CommandError:
     why = getattr(error, "reason", "") or error
-    return Failed(f"{what}: {str(why).replace('_', ' ').lower()}")
+    return CommandError(f"{what}: {str(why).replace('_', ' ').lower()}")

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from kvd.cli.kvctl.command import aligned
-from kvd.cli.kvctl.errors import BAD_CONNECTION, Failed
-from kvd.cli.kvctl.jobs import Jobs
-from kvd.cli.kvctl.member_survey import MemberSurvey, NoMemberList
+from kvd.cli.kvctl.command import align_columns
+from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberSurvey
 from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks.member_figures import NOTHING, Observation, in_bytes, lag_of
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 SHORTEST_SECONDS: Final = 0.1
 # Columns that go first where there is no room, the last of them first.
-_DISPENSABLE: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
+_OPTIONAL_COLUMNS: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
 _READS: Final = ("GET", "QGET", "HEAD")
 _WRITES: Final = ("PUT", "POST", "DELETE")
 
@@ -47,7 +47,7 @@ class Row:
     bad: bool = False
 
 
-def rows(
+def build_rows(
     now: Sequence[Observation], before: Mapping[str, Observation] | None = None
 ) -> list[Row]:
     """
@@ -56,15 +56,19 @@ def rows(
     :param before: an earlier look at each, by id; None: there are no rates yet.
     """
     found = []
-    for each in sorted(now, key=lambda one: (one.member.shown, one.member.member_id)):
-        earlier = (before or {}).get(each.member.member_id)
-        cells = (printable(cell(each, now, earlier)) for cell in _COLUMNS.values())
-        is_bad = not each.answers or each.healthy is False
+    for observation in sorted(
+        now, key=lambda one: (one.member.shown, one.member.member_id)
+    ):
+        earlier = (before or {}).get(observation.member.member_id)
+        cells = (
+            printable(cell(observation, now, earlier)) for cell in _COLUMNS.values()
+        )
+        is_bad = not observation.answers or observation.healthy is False
         found.append(Row(tuple(cells), is_bad))
     return found
 
 
-def _state(observed: Observation) -> str:
+def _state_cell(observed: Observation) -> str:
     if not observed.answers:
         return "unreachable" if observed.member.started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
@@ -72,7 +76,7 @@ def _state(observed: Observation) -> str:
     return observed.state or NOTHING
 
 
-def _note(observed: Observation) -> str:
+def _note_cell(observed: Observation) -> str:
     if observed.healthy is False:
         return "unhealthy" if observed.leader else "unhealthy: no leader"
     if observed.metric("kvd_out_of_space"):
@@ -80,7 +84,7 @@ def _note(observed: Observation) -> str:
     return observed.trouble
 
 
-def _rate(
+def _rate_cell(
     observed: Observation, before: Observation | None, methods: Sequence[str]
 ) -> str:
     if before is None:
@@ -93,30 +97,34 @@ def _rate(
     return f"{(newer - older) / seconds:.1f}"
 
 
-def _number(value: int | None) -> str:
+def _number_cell(value: int | None) -> str:
     return NOTHING if value is None else str(value)
 
 
 # Each takes the look at the member, those at all members, and the earlier one at this member.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
-    "MEMBER": lambda seen, *_: seen.member.shown,
-    "STATE": lambda seen, *_: _state(seen),
-    "TERM": lambda seen, *_: _number(seen.term),
-    "APPLIED": lambda seen, *_: _number(seen.applied),
-    "LAG": lambda seen, now, _: _number(lag_of(seen, now)),
-    "READS/S": lambda seen, _, before: _rate(seen, before, _READS),
-    "WRITES/S": lambda seen, _, before: _rate(seen, before, _WRITES),
-    "WATCHES": lambda seen, *_: _number(seen.whole("etcd_debugging_store_watchers")),
-    "INDEX": lambda seen, *_: _number(seen.whole("kvd_store_index")),
-    "SNAPSHOT": lambda seen, *_: in_bytes(seen.metric("kvd_snapshot_bytes")),
-    "MEMORY": lambda seen, *_: in_bytes(seen.metric("process_resident_memory_bytes")),
-    "NOTE": lambda seen, *_: _note(seen),
+    "MEMBER": lambda observed, *_: observed.member.shown,
+    "STATE": lambda observed, *_: _state_cell(observed),
+    "TERM": lambda observed, *_: _number_cell(observed.term),
+    "APPLIED": lambda observed, *_: _number_cell(observed.applied),
+    "LAG": lambda observed, now, _: _number_cell(lag_of(observed, now)),
+    "READS/S": lambda observed, _, before: _rate_cell(observed, before, _READS),
+    "WRITES/S": lambda observed, _, before: _rate_cell(observed, before, _WRITES),
+    "WATCHES": lambda observed, *_: _number_cell(
+        observed.whole("etcd_debugging_store_watchers")
+    ),
+    "INDEX": lambda observed, *_: _number_cell(observed.whole("kvd_store_index")),
+    "SNAPSHOT": lambda observed, *_: in_bytes(observed.metric("kvd_snapshot_bytes")),
+    "MEMORY": lambda observed, *_: in_bytes(
+        observed.metric("process_resident_memory_bytes")
+    ),
+    "NOTE": lambda observed, *_: _note_cell(observed),
 }
 HEADINGS: Final = tuple(_COLUMNS)
 NOTE: Final = len(HEADINGS) - 1
 
 
-def fitting(found: Sequence[Row], width: int) -> list[int]:
+def columns_that_fit(found: Sequence[Row], width: int) -> list[int]:
     """
     The columns that fit beside each other, without the note.
 
@@ -124,24 +132,24 @@ def fitting(found: Sequence[Row], width: int) -> list[int]:
     """
     columns = list(range(NOTE))
     widths = [
-        max(len(HEADINGS[at]), *(len(row.cells[at]) for row in found), 0)
-        for at in columns
+        max(len(HEADINGS[column]), *(len(row.cells[column]) for row in found), 0)
+        for column in columns
     ]
-    for heading in reversed(_DISPENSABLE):
-        if sum(widths[at] + 1 for at in columns) - 1 <= width:
+    for heading in reversed(_OPTIONAL_COLUMNS):
+        if sum(widths[column] + 1 for column in columns) - 1 <= width:
             break
         columns.remove(HEADINGS.index(heading))
     return columns
 
 
-def notes(found: Sequence[Row]) -> list[str]:
+def format_notes(found: Sequence[Row]) -> list[str]:
     """The notes on members, a line each."""
     return [f"{row.cells[0]}: {row.cells[NOTE]}" for row in found if row.cells[NOTE]]
 
 
-def plain(found: Sequence[Row]) -> list[str]:
+def format_plain(found: Sequence[Row]) -> list[str]:
     """Format the columns as plain text, without terminal sequences."""
-    return aligned([HEADINGS, *(row.cells for row in found)])
+    return align_columns([HEADINGS, *(row.cells for row in found)])
 
 
 # -- the command ---------------------------------------------------------------------
@@ -154,16 +162,16 @@ def run(context: Context) -> None:
     """
     pause_seconds = context.seconds("interval")
     if pause_seconds < SHORTEST_SECONDS:
-        raise Failed(f"--interval must be at least {SHORTEST_SECONDS:g}s")
-    survey = MemberSurvey(context.connect(sync=False), Jobs(context))
-    tables = _tables(survey, lambda: time.sleep(pause_seconds))
-    if context.on("once") or not context.streams.out.isatty():
-        _once(context, tables)
+        raise CommandError(f"--interval must be at least {SHORTEST_SECONDS:g}s")
+    survey = MemberSurvey(context.connect(sync=False), JobPool(context))
+    tables = _poll_tables(survey, lambda: time.sleep(pause_seconds))
+    if context.is_set("once") or not context.streams.out.isatty():
+        _print_once(context, tables)
     else:
-        _again_and_again(context, tables)
+        _show_live(context, tables)
 
 
-def _tables(
+def _poll_tables(
     survey: MemberSurvey, pause: Callable[[], object]
 ) -> Iterator[Sequence[Row] | str]:
     """
@@ -174,24 +182,28 @@ def _tables(
     while True:
         try:
             now = survey.observe(survey.find())
-        except NoMemberList as problem:
+        except MemberListUnavailable as problem:
             yield str(problem)
         else:
-            yield rows(now, before)
-            before = {each.member.member_id: each for each in now if each.answers}
+            yield build_rows(now, before)
+            before = {
+                observation.member.member_id: observation
+                for observation in now
+                if observation.answers
+            }
         pause()
 
 
-def _once(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
+def _print_once(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
     """Observe the members twice, for the rates, and print the second table."""
     next(tables)
     found = next(tables)
     if isinstance(found, str):
-        raise Failed(found, BAD_CONNECTION)
-    context.say(*plain(found))
+        raise CommandError(found, BAD_CONNECTION)
+    context.print_lines(*format_plain(found))
 
 
-def _again_and_again(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
+def _show_live(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
     from rich.console import Console  # noqa: PLC0415 -- on a terminal only
     from rich.live import Live  # noqa: PLC0415
 
@@ -199,10 +211,10 @@ def _again_and_again(context: Context, tables: Iterator[Sequence[Row] | str]) ->
     live = Live(console=console, auto_refresh=False, screen=False)
     with suppress(KeyboardInterrupt), live:
         for found in tables:
-            live.update(_picture(found, console.width), refresh=True)
+            live.update(_render(found, console.width), refresh=True)
 
 
-def _picture(found: Sequence[Row] | str, width: int) -> Group | Text:
+def _render(found: Sequence[Row] | str, width: int) -> Group | Text:
     from rich.console import Group  # noqa: PLC0415 -- on a terminal only
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
@@ -210,11 +222,11 @@ def _picture(found: Sequence[Row] | str, width: int) -> Group | Text:
     if isinstance(found, str):
         return Text(found)
     table = Table(box=None, padding=(0, 1, 0, 0), pad_edge=False)
-    columns = fitting(found, width)
-    for at in columns:
-        is_text = HEADINGS[at] in {"MEMBER", "STATE"}
-        table.add_column(HEADINGS[at], justify="left" if is_text else "right")
+    columns = columns_that_fit(found, width)
+    for column in columns:
+        is_text = HEADINGS[column] in {"MEMBER", "STATE"}
+        table.add_column(HEADINGS[column], justify="left" if is_text else "right")
     for row in found:
         style = "red" if row.bad else "bold" if row.cells[1] == "leader" else ""
-        table.add_row(*(Text(row.cells[at], style=style) for at in columns))
-    return Group(table, *(Text(line, style="red") for line in notes(found)))
+        table.add_row(*(Text(row.cells[column], style=style) for column in columns))
+    return Group(table, *(Text(line, style="red") for line in format_notes(found)))

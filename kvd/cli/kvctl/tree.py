@@ -10,7 +10,7 @@ from kvd.cli.kvctl.node import Node
 _VALUE_CHARACTERS_MAX: Final = 60
 
 
-class Style(NamedTuple):
+class TreeStyle(NamedTuple):
     """The line pieces of a drawing, the first four equally wide."""
 
     branch: str
@@ -20,11 +20,11 @@ class Style(NamedTuple):
     more: str
 
 
-UTF8: Final = Style("├── ", "└── ", "│   ", "    ", "…")
-ASCII: Final = Style("|-- ", "`-- ", "|   ", "    ", "...")
+UTF8: Final = TreeStyle("├── ", "└── ", "│   ", "    ", "…")
+ASCII: Final = TreeStyle("|-- ", "`-- ", "|   ", "    ", "...")
 
 
-def style_for(environ: Mapping[str, str]) -> Style:
+def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
     """The style for a locale, found as POSIX does: line characters, or ASCII."""
     for name in ("LC_ALL", "LC_CTYPE", "LANG"):
         if environ.get(name):
@@ -34,39 +34,41 @@ def style_for(environ: Mapping[str, str]) -> Style:
     return ASCII
 
 
-def drawn(node: Node, style: Style, *, values: bool = False) -> Iterator[str]:
+def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator[str]:
     """
     Draw a node and everything below it, a line each.
 
     :param values: show them, too: their beginning, on one line.
     """
     yield _label(node.key or "/", node, style, values=values)
-    waiting = [(child, "", last) for child, last in _children(node)]
-    while waiting:
-        child, indent, last = waiting.pop()
+    stack = [(child, "", last) for child, last in _children_reversed(node)]
+    while stack:
+        child, indent, last = stack.pop()
         name = child.key.rpartition("/")[2]
         branch = style.last if last else style.branch
         yield indent + branch + _label(name, child, style, values=values)
         below = indent + (style.nothing if last else style.through)
-        waiting.extend((each, below, end) for each, end in _children(child))
+        stack.extend(
+            (grandchild, below, end) for grandchild, end in _children_reversed(child)
+        )
 
 
-def _children(node: Node) -> list[tuple[Node, bool]]:
+def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
     """The children of a node and whether each is the last, backwards."""
     nodes = node.nodes or ()
-    return [(child, place == 0) for place, child in enumerate(reversed(nodes))]
+    return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
 
 
-def _label(name: str, node: Node, style: Style, *, values: bool) -> str:
+def _label(name: str, node: Node, style: TreeStyle, *, values: bool) -> str:
     shown = printable(name)
     if node.is_dir:
         return shown if shown.endswith("/") else f"{shown}/"
     if not values:
         return shown
-    return f"{shown} = {beginning(node.value, style)}"
+    return f"{shown} = {truncate_value(node.value, style)}"
 
 
-def beginning(value: str, style: Style) -> str:
+def truncate_value(value: str, style: TreeStyle) -> str:
     """The beginning of a value, on one line."""
     shown = printable(value)
     if len(shown) <= _VALUE_CHARACTERS_MAX:

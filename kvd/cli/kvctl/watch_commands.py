@@ -8,26 +8,26 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvd.cli.kvctl.command import Context, Run
+from kvd.cli.kvctl.command import CommandHandler, Context
 from kvd.cli.kvctl.errors import (
     EMPTY_BODY,
-    BadAnswer,
     ClusterError,
-    Failed,
-    KeysRefused,
-    failed,
+    CommandError,
+    InvalidResponse,
+    KeysApiError,
+    etcdctl_error,
 )
-from kvd.cli.kvctl.keys import key_of
-from kvd.cli.kvctl.node import Response, response_of, show, target
+from kvd.cli.kvctl.keys import key_argument
+from kvd.cli.kvctl.node import KeysResponse, key_target, parse_response, print_response
 from kvd.cli.kvctl.wire import Request
 
 RUNNING_MAX: Final = 1000
 """Commands of one ``exec-watch`` that run at a time; then it waits for one to end."""
 
-Start = Callable[[Context, list[str], Response], "subprocess.Popen[bytes]"]
+Spawner = Callable[[Context, list[str], KeysResponse], "subprocess.Popen[bytes]"]
 
 
-def changes(context: Context, key: str) -> Iterator[Response]:
+def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
     """
     The changes of a key, or of everything below it, each requested by the index of the
     last.
@@ -40,32 +40,32 @@ def changes(context: Context, key: str) -> Iterator[Response]:
         query = {
             "wait": "true",
             "waitIndex": str(index),
-            "recursive": "true" if context.on("recursive") else "false",
+            "recursive": "true" if context.is_set("recursive") else "false",
         }
         try:
-            request = Request("GET", target(key, query), patient=True)
-            response = response_of(context.cluster.ask(request))
-        except BadAnswer as error:
+            request = Request("GET", key_target(key, query), long_poll=True)
+            response = parse_response(context.cluster.ask(request))
+        except InvalidResponse as error:
             if str(error) == EMPTY_BODY:
                 continue  # the member ended it without an event
-            raise failed(error) from None
-        except (ClusterError, KeysRefused) as error:
-            raise failed(error) from None
+            raise etcdctl_error(error) from None
+        except (ClusterError, KeysApiError) as error:
+            raise etcdctl_error(error) from None
         index = response.node.modified_index + 1
         yield response
 
 
 def _watch(context: Context) -> None:
-    key = key_of(context)
+    key = key_argument(context)
     with suppress(KeyboardInterrupt):  # which is how it ends
-        for response in changes(context, key):
+        for response in watch_changes(context, key):
             if response.node.is_dir:
                 continue
-            if context.on("recursive"):
-                context.say(f"[{response.action}] {response.node.key}")
-            show(context, response)
+            if context.is_set("recursive"):
+                context.print_lines(f"[{response.action}] {response.node.key}")
+            print_response(context, response)
             context.streams.out.flush()
-            if not context.on("forever"):
+            if not context.is_set("forever"):
                 break
 
 
@@ -75,18 +75,18 @@ def _exec_watch(context: Context) -> None:
     if words[1:2] == ["--"]:
         del words[1]
     if len(words) < 2:
-        raise Failed("Error:  key and command to exec required")
+        raise CommandError("Error:  key and command to exec required")
     with suppress(KeyboardInterrupt):  # which is how it ends
-        run_for_each(context, words[0], words[1:])
+        run_on_each_change(context, words[0], words[1:])
 
 
-def run_for_each(
+def run_on_each_change(
     context: Context,
     key: str,
     command: list[str],
     *,
     running_max: int = RUNNING_MAX,
-    start: Start | None = None,
+    start: Spawner | None = None,
 ) -> None:
     """
     Run a command for each change, without waiting for it to end.
@@ -97,18 +97,18 @@ def run_for_each(
     :raises Failed: there is no such command, or no further change.
     """
     running: list[subprocess.Popen[bytes]] = []
-    for response in changes(context, key):
+    for response in watch_changes(context, key):
         if response.node.is_dir:
             context.warn(f"Ignored dir {response.node.key} change")
             continue
-        running = [each for each in running if each.poll() is None]
+        running = [process for process in running if process.poll() is None]
         if len(running) >= running_max:
             running.pop(0).wait()
-        running.append((start or _started)(context, command, response))
+        running.append((start or _spawn_command)(context, command, response))
 
 
-def _started(
-    context: Context, command: list[str], response: Response
+def _spawn_command(
+    context: Context, command: list[str], response: KeysResponse
 ) -> subprocess.Popen[bytes]:
     """
     Start the command.
@@ -130,14 +130,14 @@ def _started(
             text = f'exec: "{command[0]}": executable file not found in $PATH'
         else:
             text = f"fork/exec {command[0]}: {os.strerror(error.errno or 0).lower()}"
-        raise Failed(text) from None
+        raise CommandError(text) from None
     except ValueError:
-        raise Failed(
+        raise CommandError(
             "cannot run the command: the key or value contains a NUL byte"
         ) from None
 
 
-RUN: Final[dict[str, Run]] = {
+HANDLERS: Final[dict[str, CommandHandler]] = {
     "watch": _watch,
     "exec-watch": _exec_watch,
 }

@@ -19,8 +19,8 @@ from typing import Final, NamedTuple
 
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.endpoint import Endpoint
-from kvd.cli.kvctl.errors import BadAnswer, DeadlineExceeded, EndpointFailed
-from kvd.cli.kvctl.tls import Files
+from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from kvd.cli.kvctl.tls import TlsFiles
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
@@ -31,7 +31,7 @@ PORT_MAX: Final = 65_535
 
 _READ_BYTES: Final = 1 << 20
 
-Tell = Callable[[str], object]
+DebugLog = Callable[[str], object]
 
 
 class Request(NamedTuple):
@@ -40,7 +40,7 @@ class Request(NamedTuple):
 
     :ivar target: path and query, escaped.
     :ivar body: None without one.
-    :ivar patient: its answer may come at any time; only its connection is waited for.
+    :ivar long_poll: its answer may come at any time; only its connection is waited for.
     :ivar streamed: true for an answer that goes on and on, if its status is 200.
     :ivar anonymous: true to send no credentials.
     """
@@ -49,18 +49,18 @@ class Request(NamedTuple):
     target: str
     body: bytes | None = None
     content_type: str = ""
-    patient: bool = False
+    long_poll: bool = False
     anonymous: bool = False
     streamed: bool = False
 
 
-class Answer(NamedTuple):
+class EndpointResponse(NamedTuple):
     """
     An endpoint's answer to a request.
 
     :ivar endpoint: its URL.
     :ivar headers: headers by their names in lower case.
-    :ivar lines: lines of a streamed body, which raise as :meth:`Wire.ask` does.
+    :ivar lines: lines of a streamed body, which raise as :meth:`HttpTransport.ask` does.
     """
 
     endpoint: str
@@ -70,7 +70,7 @@ class Answer(NamedTuple):
     lines: Iterable[bytes] = ()
 
 
-class Settings(NamedTuple):
+class TransportSettings(NamedTuple):
     """
     The settings of requests: time-outs, TLS, user and limits.
 
@@ -83,7 +83,7 @@ class Settings(NamedTuple):
     request_seconds: float
     dial_seconds: float
     body_bytes_max: int
-    files: Files = Files()
+    files: TlsFiles = TlsFiles()
     auth: tuple[str, str] | None = None
 
 
@@ -120,20 +120,20 @@ class Connection(HTTPConnection):
             raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
             super().connect()
-            self._keep_alive()
+            self._enable_keepalive()
         if self._tls is not None:
             self.sock = self._tls.wrap_socket(
                 self.sock, server_hostname=self._server_name
             )
         self._connected = self.sock
 
-    def limit(self, seconds: float | None) -> None:
+    def set_timeout(self, seconds: float | None) -> None:
         """Let each step from now on take so long at most; None: any time."""
         self.timeout = seconds
         if self._connected is not None:
             self._connected.settimeout(seconds)
 
-    def _keep_alive(self) -> None:
+    def _enable_keepalive(self) -> None:
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
             if hasattr(socket, name):
@@ -155,24 +155,24 @@ def error_text(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-class Wire:
+class HttpTransport:
     """
     Sends requests, from any thread, and keeps connections while they can be used again.
 
-    :param tell: called with each request as a command line of curl's, if given.
+    :param debug_log: called with each request as a command line of curl's, if given.
     :ivar authorization: the header of that name, of all requests that are not anonymous;
         empty without.
     """
 
     def __init__(
         self,
-        settings: Settings,
+        settings: TransportSettings,
         *,
-        tell: Tell | None = None,
+        debug_log: DebugLog | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._settings = settings
-        self._tell = tell
+        self._debug_log = debug_log
         self._clock = clock
         # Idle connections by URL; at most as many as there were requests at one time.
         self._idle: dict[str, list[Connection]] = {}
@@ -185,7 +185,7 @@ class Wire:
 
     def ask(
         self, endpoint: Endpoint, request: Request, deadline: float | None
-    ) -> Answer:
+    ) -> EndpointResponse:
         """
         Send a request once. A redirect is a failure: no member sends one.
 
@@ -194,27 +194,29 @@ class Wire:
         :raises BadAnswer: a longer one than is taken.
         :raises DeadlineExceeded:
         """
-        if self._tell is not None:
-            self._tell(curl(endpoint, request))
+        if self._debug_log is not None:
+            self._debug_log(curl_command(endpoint, request))
         now = self._clock()
         due = inf if deadline is None else deadline
         if due <= now:
             raise DeadlineExceeded
-        connection = self._connection(endpoint)
-        seconds = 0.0 if request.patient else self._settings.request_seconds
-        answered = min(due, now + (seconds or inf))
-        with self._failures(endpoint, connection, due) as progress:
+        connection = self._get_connection(endpoint)
+        seconds = 0.0 if request.long_poll else self._settings.request_seconds
+        headers_deadline = min(due, now + (seconds or inf))
+        with self._translate_errors(endpoint, connection, due) as progress:
             if connection.sock is None:
-                dialled = min(answered, now + self._settings.dial_seconds)
-                self._limit(connection, dialled)
+                connect_deadline = min(
+                    headers_deadline, now + self._settings.dial_seconds
+                )
+                self._apply_deadline(connection, connect_deadline)
                 connection.connect()
-            self._limit(connection, answered)
+            self._apply_deadline(connection, headers_deadline)
             progress["sent"] = True
-            response = self._response(connection, endpoint, request)
+            response = self._send_request(connection, endpoint, request)
             if request.streamed and response.status == 200:
-                lines = self._lines(endpoint, connection, response)
-                return Answer(endpoint.url, response.status, {}, b"", lines)
-            body = self._body(connection, response, due)
+                lines = self._stream_lines(endpoint, connection, response)
+                return EndpointResponse(endpoint.url, response.status, {}, b"", lines)
+            body = self._read_body(connection, response, due)
         if not response.will_close and response.isclosed():
             self._idle.setdefault(endpoint.url, []).append(connection)
         else:
@@ -227,10 +229,10 @@ class Wire:
                 f"redirected to {where}; kvctl does not follow redirects, so use that "
                 "endpoint",
             )
-        return Answer(endpoint.url, response.status, headers, body)
+        return EndpointResponse(endpoint.url, response.status, headers, body)
 
     @contextmanager
-    def _failures(
+    def _translate_errors(
         self, endpoint: Endpoint, connection: Connection, due: float
     ) -> Iterator[dict[str, bool]]:
         """
@@ -258,18 +260,18 @@ class Wire:
                 ) from None
             raise
 
-    def _lines(
+    def _stream_lines(
         self, endpoint: Endpoint, connection: Connection, response: HTTPResponse
     ) -> Iterator[bytes]:
         """The lines of a body that may never end, each as soon as it is there."""
-        most = self._settings.body_bytes_max
-        connection.limit(None)
+        bytes_max = self._settings.body_bytes_max
+        connection.set_timeout(None)
         try:
             while True:
-                with self._failures(endpoint, connection, inf):
-                    line = response.readline(most + 1)
-                    if len(line) > most:
-                        raise _too_long(most)
+                with self._translate_errors(endpoint, connection, inf):
+                    line = response.readline(bytes_max + 1)
+                    if len(line) > bytes_max:
+                        raise _too_large_error(bytes_max)
                     if not line.endswith(b"\n"):
                         raise HTTPException("the server closed the response stream")
                 yield line
@@ -282,13 +284,13 @@ class Wire:
             while connections:
                 connections.pop().close()
 
-    def _connection(self, endpoint: Endpoint) -> Connection:
+    def _get_connection(self, endpoint: Endpoint) -> Connection:
         with suppress(LookupError):  # there is none
-            kept = self._idle[endpoint.url].pop()
+            idle = self._idle[endpoint.url].pop()
             # Readable means that it was closed, or that unexpected bytes have come.
-            if not select.select([kept.sock], [], [], 0)[0]:
-                return kept
-            kept.close()
+            if not select.select([idle.sock], [], [], 0)[0]:
+                return idle
+            idle.close()
         return self.new_connection(endpoint)
 
     def new_connection(self, endpoint: Endpoint) -> Connection:
@@ -301,7 +303,7 @@ class Wire:
             self._settings.files.server_name or endpoint.host,
         )
 
-    def _limit(self, connection: Connection, due: float) -> None:
+    def _apply_deadline(self, connection: Connection, due: float) -> None:
         """
         Let each step on a connection last until this time at most.
 
@@ -310,9 +312,9 @@ class Wire:
         seconds = due - self._clock()
         if seconds <= 0:
             raise TimeoutError
-        connection.limit(None if seconds == inf else seconds)
+        connection.set_timeout(None if seconds == inf else seconds)
 
-    def _response(
+    def _send_request(
         self, connection: Connection, endpoint: Endpoint, request: Request
     ) -> HTTPResponse:
         headers = {"User-Agent": "kvctl"}
@@ -334,7 +336,7 @@ class Wire:
             raise
         return connection.getresponse()
 
-    def _body(
+    def _read_body(
         self, connection: Connection, response: HTTPResponse, deadline: float
     ) -> bytes:
         """
@@ -343,13 +345,13 @@ class Wire:
         :raises BadAnswer: it has more than ``body_bytes_max``.
         :raises HTTPException: or OSError: it was cut off.
         """
-        most = self._settings.body_bytes_max
+        bytes_max = self._settings.body_bytes_max
         body = bytearray()
         while response.length != 0 and not response.isclosed():
-            self._limit(connection, deadline)
+            self._apply_deadline(connection, deadline)
             body += response.read1(_READ_BYTES)
-            if len(body) > most:
-                raise _too_long(most)
+            if len(body) > bytes_max:
+                raise _too_large_error(bytes_max)
         if response.length:
             raise HTTPException(
                 "the connection closed before the response was complete"
@@ -358,13 +360,13 @@ class Wire:
         return bytes(body)
 
 
-def _too_long(most: int) -> BadAnswer:
-    return BadAnswer(
-        f"client: the response is larger than {most} bytes; raise --response-bytes-max"
+def _too_large_error(bytes_max: int) -> InvalidResponse:
+    return InvalidResponse(
+        f"client: the response is larger than {bytes_max} bytes; raise --response-bytes-max"
     )
 
 
-def curl(endpoint: Endpoint, request: Request) -> str:
+def curl_command(endpoint: Endpoint, request: Request) -> str:
     """The request as the curl command line that ``--debug`` prints."""
     line = f"curl -X {request.method} {endpoint.url.rstrip('/')}{request.target}"
     # The body of a login holds a password.

@@ -30,7 +30,7 @@ class Program:
     make: Callable[[], IService]
 
 
-def program_of(
+def load_program(
     words: Sequence[str], *, makers: Iterable[IServiceMaker], parent: object
 ) -> Program:
     """
@@ -45,7 +45,7 @@ def program_of(
         raise usage.UsageError("specify the twistd plugin or .tac file to run after --")
     name, *arguments = words
     if name.endswith(_FILES):
-        return _file(name, arguments)
+        return _load_application_file(name, arguments)
     by_name = {maker.tapname: maker for maker in makers}
     maker = by_name.get(name)
     if maker is None:
@@ -62,7 +62,7 @@ def program_of(
     return Program(name, lambda: cast(IService, maker.makeService(options)))
 
 
-def _file(name: str, arguments: Sequence[str]) -> Program:
+def _load_application_file(name: str, arguments: Sequence[str]) -> Program:
     """
     The program of an application file, which is read at each run, and now to see
     whether that is possible.

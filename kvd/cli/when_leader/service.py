@@ -28,11 +28,11 @@ from kvd.client.recipes import Election, Held
 from kvd.client.v3 import Client as V3Client
 
 TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
-AGAIN_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 5.0
 """Pause after a failed start, or a failure that will not end with the present leader."""
 
 # Number of checks that this process still leads, within the time that the guard gives it.
-_LOOKS: Final = 8
+_CHECKS_PER_TIMEOUT: Final = 8
 
 
 @attrs.frozen(kw_only=True)
@@ -65,11 +65,11 @@ class Settings:
         The client's limits, so short that several members can be tried before the
         leadership is lost.
         """
-        usual = Limits()
+        defaults = Limits()
         return attrs.evolve(
-            usual,
-            connect_seconds=min(usual.connect_seconds, self.ttl / 10),
-            request_seconds=min(usual.request_seconds, self.ttl / 6),
+            defaults,
+            connect_seconds=min(defaults.connect_seconds, self.ttl / 10),
+            request_seconds=min(defaults.request_seconds, self.ttl / 6),
         )
 
 
@@ -82,15 +82,15 @@ class Alarm:
     """
 
     def __init__(self) -> None:
-        self._heard = False
+        self._is_signal_configured = False
 
     def arm(self, seconds: float) -> None:
         """
         End the process after so many seconds; replaces the time that was set before.
         """
-        if not self._heard:
+        if not self._is_signal_configured:
             # A process inherits what its parent ignores or blocks.
-            self._heard = True
+            self._is_signal_configured = True
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             if os.getpid() == 1:  # to which the kernel applies no default action
                 exit_on(signal.SIGALRM)
@@ -184,7 +184,7 @@ class WhenLeader(MultiService):
                     await self._lead(held)
             except Exception:  # noqa: BLE001 -- our bug: campaign again all the same
                 self._log.failure("unexpected error in the election; campaigning again")
-                await self._later()
+                await self._wait_before_retry()
 
     async def _campaign(self) -> Held | None:
         """Campaign until this process leads; None: it was stopped meanwhile."""
@@ -202,8 +202,8 @@ class WhenLeader(MultiService):
                 # The process may end next, and others would wait until the key runs out.
                 await self._election.withdrawn()
             except ClientError as problem:
-                self._say(str(problem))
-                await self._later()
+                self._log_problem_once(str(problem))
+                await self._wait_before_retry()
             else:
                 return held
         return None
@@ -217,34 +217,34 @@ class WhenLeader(MultiService):
             await held.release()
             return
         lost = held.when_lost()
-        looking = self._look(held)
+        checks = self._start_leadership_checks(held)
         # Nothing but a cancellation comes out of it, and there is no finally, which the
         # garbage collector may run, too.
-        began = self._start(held.token)
-        if began:
+        started = self._start(held.token)
+        if started:
             with suppress(CancelledError):
                 why = await self._wait(lost)
                 self._log.warn("lost leadership: {why}", why=why)
         for service in list(self.services):
-            await self._stopped(service)
-        looking.stop()
+            await self._stop_child(service)
+        checks.stop()
         self._guard.disarm()
         await held.release()
         self._log.info("resigned leadership")
-        if not began:
-            await self._later()
+        if not started:
+            await self._wait_before_retry()
 
-    def _look(self, held: Held) -> Timers:
+    def _start_leadership_checks(self, held: Held) -> Timers:
         """Arm the guard at short intervals, as long as this process leads."""
         seconds = self._settings.margin_seconds * 3 / 4
 
-        def look() -> None:
+        def check() -> None:
             if held.is_held:
                 self._guard.arm(seconds)
 
-        looking = Timers(self._reactor, partial(self._log.failure, "looking"))
-        looking.every(seconds / _LOOKS, look, now=True)
-        return looking
+        checks = Timers(self._reactor, partial(self._log.failure, "looking"))
+        checks.every(seconds / _CHECKS_PER_TIMEOUT, check, now=True)
+        return checks
 
     def _start(self, token: int) -> bool:
         """
@@ -271,7 +271,7 @@ class WhenLeader(MultiService):
             return True
         return False
 
-    async def _stopped(self, service: IService) -> None:
+    async def _stop_child(self, service: IService) -> None:
         name = self._program.name
         self._log.info("stopping {name}", name=name)
         try:
@@ -282,25 +282,25 @@ class WhenLeader(MultiService):
 
     # -- waiting ------------------------------------------------------------------------
 
-    async def _wait(self, what: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
+    async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
         """
         Wait for a Deferred, which stopping this service cancels.
 
         :raises CancelledError: it is to stop.
         """
         if self._stopping:
-            what.cancel()
-        self._waiting = what
+            deferred.cancel()
+        self._waiting = deferred
         try:
-            return await what
+            return await deferred
         finally:
             self._waiting = None
 
-    async def _later(self) -> None:
+    async def _wait_before_retry(self) -> None:
         with suppress(CancelledError):
-            await self._wait(deferLater(self._reactor, AGAIN_SECONDS))
+            await self._wait(deferLater(self._reactor, RETRY_SECONDS))
 
-    def _say(self, problem: str) -> None:
+    def _log_problem_once(self, problem: str) -> None:
         """Log a problem, once as long as it is the same."""
         if problem != self._problem:
             self._problem = problem

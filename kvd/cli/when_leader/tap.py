@@ -12,7 +12,7 @@ from twisted.plugin import getPlugins
 from twisted.python import usage
 
 from kvd.base.process.clock import use_monotonic_clock
-from kvd.cli.when_leader.program import Program, program_of
+from kvd.cli.when_leader.program import Program, load_program
 from kvd.cli.when_leader.service import Settings
 from kvd.client import TLS, Client
 from kvd.client.endpoints import Endpoints
@@ -93,13 +93,13 @@ class Options(usage.Options):
         try:
             super().parseOptions(options)  # type: ignore[no-untyped-call]  # Twisted's
             self.settings = self._settings()
-            self.program = program_of(
+            self.program = load_program(
                 self._words, makers=getPlugins(IServiceMaker), parent=self.parent
             )
         except OSError as problem:
-            _end(f"{problem.filename}: {problem.strerror}")
+            _exit_with_error(f"{problem.filename}: {problem.strerror}")
         except (usage.UsageError, ValueError) as problem:
-            _end(str(problem))
+            _exit_with_error(str(problem))
 
     def _settings(self) -> Settings:
         """:raises usage.UsageError: or OSError, or ValueError."""
@@ -118,7 +118,7 @@ class Options(usage.Options):
         if self["api"] not in _CLIENTS:
             raise usage.UsageError(f"--api must be 2 or 3, not {self['api']!r}")
         settings = Settings(
-            endpoints=tuple(each for each in self["endpoints"].split(",") if each),
+            endpoints=tuple(url for url in self["endpoints"].split(",") if url),
             election=election,
             api=self["api"],
             name=self["name"] or "",
@@ -195,6 +195,6 @@ def makeService(options: Options) -> IService:
     )
 
 
-def _end(problem: str) -> NoReturn:
+def _exit_with_error(problem: str) -> NoReturn:
     sys.stderr.write(f"{_PROGRAM}: {problem}\n")
     raise SystemExit(_EXIT_BAD_USAGE)

@@ -9,13 +9,13 @@ from typing import NamedTuple
 
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.documents import refused
-from kvd.cli.kvctl.endpoint import endpoint_of
-from kvd.cli.kvctl.errors import ClusterError, Failed
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, parse, reordered
+from kvd.cli.kvctl.documents import to_command_error
+from kvd.cli.kvctl.endpoint import parse_endpoint
+from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.flags import GLOBAL_FLAGS, move_flags_to_front, parse
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
-from kvd.cli.kvctl.wire import Answer
+from kvd.cli.kvctl.wire import EndpointResponse
 
 URL = "http://m1:2379"
 
@@ -61,12 +61,12 @@ class Wire:
         status, document = answer if isinstance(answer, tuple) else (200, answer)
         if not isinstance(document, bytes):
             document = json.dumps(document).encode()
-        return Answer(endpoint.url, status, {}, document)
+        return EndpointResponse(endpoint.url, status, {}, document)
 
 
 def _connect(context, _sync):
     """Return a cluster of one endpoint behind ``context.wire``, which tests replace."""
-    return Cluster([endpoint_of(URL)], context.wire, total_seconds=5.0, shuffle=list)
+    return Cluster([parse_endpoint(URL)], context.wire, total_seconds=5.0, shuffle=list)
 
 
 def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
@@ -74,9 +74,9 @@ def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
     path, words = [PROGRAM], shlex.split(line)
     while path[-1].subcommands:
         word = words.pop(0)
-        path.extend(each for each in path[-1].subcommands if each.named(word))
-    values = {flag.name: flag.unset for flag in GLOBAL_FLAGS} | {"api": "2"}
-    given, args = parse(path[-1].flags, reordered(path[-1].flags, words))
+        path.extend(each for each in path[-1].subcommands if each.is_named(word))
+    values = {flag.name: flag.default_value for flag in GLOBAL_FLAGS} | {"api": "2"}
+    given, args = parse(path[-1].flags, move_flags_to_front(path[-1].flags, words))
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
     context = Context(path, args, values | given, streams, {}, _connect)
     context.wire = Wire(answers)
@@ -88,8 +88,8 @@ def ended(context: Context, run=None, **others) -> Ended:
     run = run or context.path[-1].run
     try:
         status, said, hint = run(context, **others) or 0, "", ""
-    except (Failed, ClusterError) as error:
-        failure = error if isinstance(error, Failed) else refused(error)
+    except (CommandError, ClusterError) as error:
+        failure = error if isinstance(error, CommandError) else to_command_error(error)
         status, said, hint = failure.status, f"{failure.text}\n", failure.hint
     out, err = (each.getvalue() for each in context.streams[1:])
     assert not context.wire.answers, "nobody asked for the rest"

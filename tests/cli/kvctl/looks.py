@@ -7,7 +7,7 @@ from functools import partial
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberSurvey
-from kvd.cli.kvctl.wire import Answer
+from kvd.cli.kvctl.wire import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.member_figures import Observation
 
@@ -54,7 +54,7 @@ def _name(text):
 
 def said(document, status=200, **headers):
     body = document if isinstance(document, bytes) else json.dumps(document).encode()
-    return Answer("", status, headers, body)
+    return EndpointResponse("", status, headers, body)
 
 
 class Cluster:
@@ -64,7 +64,7 @@ class Cluster:
         self.answers = answers
         self.endpoints = endpoints
 
-    def ask_endpoint(self, url, target, body=None):
+    def query_endpoint(self, url, target, body=None):
         answer = self.answers.get((url, target))
         if answer is None:
             raise EndpointFailed(url, f"{url}{target}: connection refused")

@@ -7,15 +7,15 @@ import json
 import pytest
 
 from kvd.cli.kvctl.cluster import ENDPOINTS_MAX, Cluster
-from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import (
-    AllFailed,
-    BadAnswer,
+    AllEndpointsFailed,
     DeadlineExceeded,
     EndpointFailed,
+    InvalidResponse,
     NoEndpoints,
 )
-from kvd.cli.kvctl.wire import Answer, Request
+from kvd.cli.kvctl.wire import EndpointResponse, Request
 
 TOTAL_SECONDS = 5.0
 A, B, C = (f"http://{name}:2379" for name in "abc")
@@ -42,9 +42,9 @@ class Wire:
         if isinstance(said, Exception):
             raise said
         if isinstance(said, int):
-            return Answer(endpoint.url, said, {}, b"")
+            return EndpointResponse(endpoint.url, said, {}, b"")
         status, document = said if isinstance(said, tuple) else (200, said)
-        return Answer(endpoint.url, status, {}, json.dumps(document).encode())
+        return EndpointResponse(endpoint.url, status, {}, json.dumps(document).encode())
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def down(url):
 
 def cluster(wire, *urls, now=100.0):
     return Cluster(
-        [endpoint_of(url) for url in urls],
+        [parse_endpoint(url) for url in urls],
         wire,
         total_seconds=TOTAL_SECONDS,
         shuffle=lambda given: given,
@@ -91,7 +91,7 @@ def test_a_status_below_500_is_an_answer(wire):
 
 def test_when_all_fail_each_one_is_heard(wire):
     wire.says = {A: down(A), B: 502, C: 500}
-    with pytest.raises(AllFailed) as caught:
+    with pytest.raises(AllEndpointsFailed) as caught:
         cluster(wire, A, B, C).ask(Request("GET", "/x"))
     assert caught.value.detail == (
         f"error #0: {A}: dial {A}\n"
@@ -122,7 +122,7 @@ def test_what_was_never_sent_goes_to_the_next_endpoint(wire):
 
 def test_an_error_of_the_v3_api_is_told_in_its_own_words(wire):
     wire.says = {A: (503, {"message": "etcdserver: request timed out", "code": 14})}
-    with pytest.raises(AllFailed, match="etcdserver: request timed out"):
+    with pytest.raises(AllEndpointsFailed, match="etcdserver: request timed out"):
         cluster(wire, A).ask(Request("POST", "/v3/kv/range"))
 
 
@@ -138,7 +138,7 @@ def test_each_command_has_all_its_time_a_watch_any_and_several_requests_share_th
 ):
     asking = cluster(wire, A)
     asking.ask(Request("GET", "/x"))
-    asking.ask(Request("GET", "/x", patient=True))
+    asking.ask(Request("GET", "/x", long_poll=True))
     asking.ask(Request("GET", "/x"), deadline=102.0)
     assert asking.deadline() == 100.0 + TOTAL_SECONDS
     assert wire.deadlines == [100.0 + TOTAL_SECONDS, None, 102.0]
@@ -196,7 +196,7 @@ def test_members_without_client_urls_leave_no_endpoint(wire, document):
 def test_what_is_no_list_of_members_changes_nothing(wire, said):
     wire.says = {A: said}
     asking = cluster(wire, A)
-    with pytest.raises(BadAnswer):
+    with pytest.raises(InvalidResponse):
         asking.sync()
     assert asking.endpoints == (A,)
 
@@ -213,13 +213,13 @@ def test_no_more_endpoints_are_taken_than_there_may_be(wire):
 def test_one_endpoint_can_be_asked_beside_the_cluster(wire):
     wire.says = {B: 500}
     asking = cluster(wire, A)
-    assert asking.ask_endpoint(B, "/health").status == 500
+    assert asking.query_endpoint(B, "/health").status == 500
     assert wire.deadlines == [100.0 + TOTAL_SECONDS]
-    asking.ask_endpoint(B, "/v3/cluster/member/list", b"{}")
+    asking.query_endpoint(B, "/v3/cluster/member/list", b"{}")
     # Whoever answers at an advertised URL gets no password.
     assert [(each.method, each.anonymous) for each in wire.requests] == [
         ("GET", True),
         ("POST", True),
     ]
     with pytest.raises(EndpointFailed):
-        asking.ask_endpoint("http://a b", "/health")
+        asking.query_endpoint("http://a b", "/health")

@@ -109,7 +109,7 @@ def test_every_command_and_flag_of_the_table_is_a_candidate():
         command, words = waiting.pop()
         found = typed("completion", "candidates", "--", *words, "-").out
         for flag in command.flags:
-            for name in flag.typed:
+            for name in flag.dashed_names:
                 assert f"{name}\t{flag.help}\n" in found
         found = typed("completion", "candidates", "--", *words, "").out
         for each in command.subcommands:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.errors import BadAnswer
+from kvd.cli.kvctl.errors import InvalidResponse
 
 
 @pytest.mark.parametrize(
@@ -20,17 +20,17 @@ from kvd.cli.kvctl.errors import BadAnswer
     ],
 )
 def test_what_is_no_object_is_told(body, problem):
-    with pytest.raises(BadAnswer) as bad:
-        documents.read(body)
+    with pytest.raises(InvalidResponse) as bad:
+        documents.parse_object(body)
     assert str(bad.value) == problem
 
 
 def test_lists_within_lists_without_end_are_told():
     """Python 3.14 reads them; before, they were too deep."""
-    with pytest.raises(BadAnswer, match=r"^the response is not valid JSON"):
-        documents.read(b"[" * 30_000 + b"]" * 30_000)
+    with pytest.raises(InvalidResponse, match=r"^the response is not valid JSON"):
+        documents.parse_object(b"[" * 30_000 + b"]" * 30_000)
 
 
 def test_bytes_that_are_no_text_do_no_harm():
-    assert documents.read(b'{"user":"\xff"}') == {"user": "\udcff"}
-    assert documents.read(b"null") == {}
+    assert documents.parse_object(b'{"user":"\xff"}') == {"user": "\udcff"}
+    assert documents.parse_object(b"null") == {}

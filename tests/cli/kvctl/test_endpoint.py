@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.endpoint import endpoint_of, target_of
+from kvd.cli.kvctl.endpoint import escape_path, parse_endpoint
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ from kvd.cli.kvctl.endpoint import endpoint_of, target_of
     ],
 )
 def test_an_endpoint_is_a_scheme_a_host_and_a_port(text, url, place):
-    endpoint = endpoint_of(text)
+    endpoint = parse_endpoint(text)
     assert endpoint.url == url
     assert (endpoint.scheme, endpoint.host, endpoint.port) == place
 
@@ -47,21 +47,21 @@ _USER = "an endpoint URL must not contain credentials; use --username"
 )
 def test_what_is_none_is_refused(text, problem):
     with pytest.raises(ValueError) as caught:
-        endpoint_of(text)
+        parse_endpoint(text)
     assert str(caught.value) == problem
 
 
 def test_an_endpoint_may_have_a_path_before_the_api():
-    assert endpoint_of("http://h:1/etcd/").prefix == "/etcd"
-    assert endpoint_of("http://h:1/").prefix == ""
+    assert parse_endpoint("http://h:1/etcd/").prefix == "/etcd"
+    assert parse_endpoint("http://h:1/").prefix == ""
 
 
 def test_a_socket_in_the_file_system_is_named_in_etcds_way_or_by_its_path():
-    assert endpoint_of("unix://localhost:2379").socket_path == "localhost:2379"
-    absolute = endpoint_of("unix:///run/kvd.sock")
+    assert parse_endpoint("unix://localhost:2379").socket_path == "localhost:2379"
+    absolute = parse_endpoint("unix:///run/kvd.sock")
     assert absolute.socket_path == "/run/kvd.sock"
     assert absolute.prefix == ""
-    assert endpoint_of("http://h:1").socket_path == ""
+    assert parse_endpoint("http://h:1").socket_path == ""
 
 
 @pytest.mark.parametrize(
@@ -77,4 +77,4 @@ def test_a_socket_in_the_file_system_is_named_in_etcds_way_or_by_its_path():
     ],
 )
 def test_a_path_is_cleaned_and_escaped_as_go_does(path, target):
-    assert target_of(path) == target
+    assert escape_path(path) == target

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.flags import GLOBAL_FLAGS, flags_of, parse, reordered
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.flags import (
+    GLOBAL_FLAGS,
+    move_flags_to_front,
+    parse,
+    parse_flag_declarations,
+)
 
-FLAGS = flags_of(
+FLAGS = parse_flag_declarations(
     """\
 --recursive, -r         list subdirectories, too
 --output, -o format=simple  output format
@@ -86,7 +91,7 @@ def test_flags_end_at_the_first_word_that_is_none(line, name, value, words):
     ],
 )
 def test_what_cannot_be_read_is_told(line, problem):
-    with pytest.raises(Failed) as caught:
+    with pytest.raises(CommandError) as caught:
         read(line)
     assert str(caught.value) == problem
 
@@ -108,7 +113,7 @@ def test_what_cannot_be_read_is_told(line, problem):
     ],
 )
 def test_a_commands_flags_are_moved_before_its_arguments(line, moved):
-    assert reordered(FLAGS, line.split()) == moved.split()
+    assert move_flags_to_front(FLAGS, line.split()) == moved.split()
 
 
 @pytest.mark.parametrize(
@@ -121,7 +126,7 @@ def test_a_commands_flags_are_moved_before_its_arguments(line, moved):
     ],
 )
 def test_flags_of_the_v3_commands_are_moved_as_etcdctl_3_takes_them(line, moved):
-    assert reordered(FLAGS, line.split(), strictly=True) == moved.split()
+    assert move_flags_to_front(FLAGS, line.split(), strictly=True) == moved.split()
 
 
 def test_deprecated_flag_name_sets_the_renamed_flag():

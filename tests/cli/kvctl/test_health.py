@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.cli.kvctl.errors import BadAnswer, DeadlineExceeded, EndpointFailed
-from kvd.cli.kvctl.members import check_health, says_healthy, verdict
+from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from kvd.cli.kvctl.members import check_health, health_summary, parse_health
 from tests.cli.kvctl.answering import context_of, ended, run
 
 WELL = {"health": "true"}
@@ -28,7 +28,7 @@ REFUSED = EndpointFailed("http://a:1", "connection refused")
     ],
 )
 def test_the_verdict(healthy, of, said):
-    assert verdict(healthy, of=of) == f"cluster is {said}"
+    assert health_summary(healthy, total=of) == f"cluster is {said}"
 
 
 @pytest.mark.parametrize(
@@ -44,13 +44,13 @@ def test_the_verdict(healthy, of, said):
     ],
 )
 def test_what_an_answer_says(body, healthy):
-    assert says_healthy(body) is healthy
+    assert parse_health(body) is healthy
 
 
 @pytest.mark.parametrize("body", [b"", b"yes", b"[]", b'{"health":1}', b"[" * 99_999])
 def test_an_answer_that_says_neither_is_none(body):
-    with pytest.raises(BadAnswer):
-        says_healthy(body)
+    with pytest.raises(InvalidResponse):
+        parse_health(body)
 
 
 def test_all_are_well():

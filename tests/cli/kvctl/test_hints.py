@@ -7,8 +7,8 @@ import io
 import pytest
 
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.errors import EndpointFailed, of_failures
-from kvd.cli.kvctl.program import of_word
+from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
+from kvd.cli.kvctl.program import suggest_command
 from kvd.cli.kvctl.streams import Streams
 
 
@@ -57,9 +57,9 @@ def test_without_endpoints_the_hint_names_the_flag():
         EndpointFailed("http://127.0.0.1:2379", "connection refused"),
         EndpointFailed("http://127.0.0.1:4001", "connection refused"),
     ]
-    assert "--endpoints or KVCTL_ENDPOINTS" in of_failures(failures)
+    assert "--endpoints or KVCTL_ENDPOINTS" in format_failure_hints(failures)
     failures.append(EndpointFailed("http://m1:2379", "connection refused"))
-    assert "KVCTL_ENDPOINTS" not in of_failures(failures)
+    assert "KVCTL_ENDPOINTS" not in format_failure_hints(failures)
 
 
 @pytest.mark.parametrize(
@@ -76,11 +76,11 @@ def test_without_endpoints_the_hint_names_the_flag():
     ],
 )
 def test_each_failure_has_its_meaning(words, hint):
-    assert hint in of_failures([EndpointFailed("http://m1", words)])
+    assert hint in format_failure_hints([EndpointFailed("http://m1", words)])
 
 
 def test_an_unknown_failure_is_shown_as_it_is():
-    assert of_failures([EndpointFailed("http://m1", "client: odd")]) == (
+    assert format_failure_hints([EndpointFailed("http://m1", "client: odd")]) == (
         "kvctl tried these endpoints:\n  http://m1: odd"
     )
 
@@ -102,4 +102,4 @@ def test_a_command_that_is_mistyped_is_guessed(words, unknown, hint):
 
 
 def test_nothing_like_it_is_no_guess():
-    assert of_word("xyzzy", ["get", "set"]) == ""
+    assert suggest_command("xyzzy", ["get", "set"]) == ""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import AllFailed, EndpointFailed
-from kvd.cli.kvctl.node import Node, Response, response_json
-from kvd.cli.kvctl.watch_commands import run_for_each
+from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
+from kvd.cli.kvctl.node import KeysResponse, Node, response_json
+from kvd.cli.kvctl.watch_commands import run_on_each_change
 from tests.cli.kvctl.answering import URL, context_of, ended, run
 
 FILE = {
@@ -81,7 +81,7 @@ def test_a_refusal_is_shown_with_code_cause_and_index():
 
 
 def test_without_an_answer_all_endpoints_are_named():
-    done = run("get /a", AllFailed([EndpointFailed(URL, "EOF")]))
+    done = run("get /a", AllEndpointsFailed([EndpointFailed(URL, "EOF")]))
     assert done.status == 4
     unavailable = "client: etcd cluster is unavailable or misconfigured"
     assert done.err == (
@@ -177,7 +177,7 @@ def test_a_watch_ends_with_what_it_has_missed():
     ],
 )
 def test_json_is_written_as_go_writes_it(text, shown):
-    response = Response(
+    response = KeysResponse(
         "get", Node("/a", is_dir=False, value=text, nodes=None), None, 0
     )
     assert f'"value":{shown},' in response_json(response)
@@ -218,7 +218,7 @@ def test_no_more_commands_run_at_a_time_than_may_and_the_oldest_is_waited_for():
 
     context = context_of("exec-watch /a true", *[FILE] * 4, KeyboardInterrupt())
     with pytest.raises(KeyboardInterrupt):
-        run_for_each(context, "/a", ["true"], running_max=2, start=start)
+        run_on_each_change(context, "/a", ["true"], running_max=2, start=start)
     assert len(started) == 4
     assert waited == started[:2]
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvd.cli.kvctl.errors import BadAnswer
-from kvd.cli.kvctl.member_list import members_of
+from kvd.cli.kvctl.errors import InvalidResponse
+from kvd.cli.kvctl.member_list import parse_members
 from kvd.frontend.checks.member import Member
 from tests.cli.kvctl.looks import said
 
@@ -12,7 +12,7 @@ def test_a_member_that_never_started_has_an_id_only():
     body = (
         b'{"members":[{"id":"a1","name":"","peerURLs":["http://p"],"clientURLs":[]}]}\n'
     )
-    (found,) = members_of(said(body))
+    (found,) = parse_members(said(body))
     assert found == Member("a1", peer_urls=("http://p",))
     assert (found.started, found.shown) == (False, "a1")
 
@@ -22,10 +22,10 @@ def test_a_member_that_never_started_has_an_id_only():
     [b"[]", b'{"members":5}', b'{"members":[5]}', b'{"members":[{"id":5}]}', b"x"],
 )
 def test_what_is_no_list_is_a_bad_answer(body):
-    with pytest.raises(BadAnswer):
-        members_of(said(body))
+    with pytest.raises(InvalidResponse):
+        parse_members(said(body))
 
 
 def test_another_status_is_a_bad_answer():
-    with pytest.raises(BadAnswer, match="unexpected status code 404"):
-        members_of(said(b"{}", 404))
+    with pytest.raises(InvalidResponse, match="unexpected status code 404"):
+        parse_members(said(b"{}", 404))

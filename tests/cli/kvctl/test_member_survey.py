@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.member_survey import NoMemberList
+from kvd.cli.kvctl.member_survey import MemberListUnavailable
 from tests.cli.kvctl.looks import said, survey
 
 M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
@@ -99,9 +99,9 @@ def test_ids_that_are_no_numbers_tell_of_no_learner():
 
 
 def test_without_an_answer_each_endpoints_error_is_shown():
-    with pytest.raises(NoMemberList) as raised:
+    with pytest.raises(MemberListUnavailable) as raised:
         survey({(M2, "/v2/members"): said(b"", 404)}, M1, M2, M3).find()
-    assert raised.value.troubles == {
+    assert raised.value.errors == {
         M1: f"{M1}/v2/members: connection refused",
         M2: f"{M2}/v3/cluster/member/list: connection refused",
         M3: f"{M3}/v2/members: connection refused",
@@ -110,5 +110,5 @@ def test_without_an_answer_each_endpoints_error_is_shown():
 
 def test_what_is_no_list_of_members_is_trouble():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
-        with pytest.raises(NoMemberList):
+        with pytest.raises(MemberListUnavailable):
             survey({(M1, "/v2/members"): said(body)}, M1).find()

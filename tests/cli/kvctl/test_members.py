@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.cli.kvctl.members import environment
+from kvd.cli.kvctl.members import new_member_environment
 from kvd.frontend.checks.member import Member
 from tests.cli.kvctl.answering import run
 
@@ -83,7 +83,7 @@ def test_what_a_new_member_is_started_with_names_all_urls_of_all():
         Member("a1", "one", ("http://a:1", "http://a:2")),
         Member("b2", "", ("http://b:1",)),
     ]
-    assert environment('t"o', listed[1], listed) == [
+    assert new_member_environment('t"o', listed[1], listed) == [
         'ETCD_NAME="t\\"o"',
         'ETCD_INITIAL_CLUSTER="one=http://a:1,one=http://a:2,t\\"o=http://b:1"',
         'ETCD_INITIAL_CLUSTER_STATE="existing"',

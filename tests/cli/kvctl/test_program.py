@@ -9,9 +9,9 @@ import pytest
 
 import kvd
 from kvd.cli.kvctl import program
-from kvd.cli.kvctl.command import help_of
+from kvd.cli.kvctl.command import format_help
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS
-from kvd.cli.kvctl.streams import ERRORS, Streams
+from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
 from kvd.cli.kvctl.table import PROGRAM
 from tests.certificates import make_certificates
 
@@ -146,7 +146,7 @@ def test_a_socket_that_is_not_there_is_said_so_with_etcdctls_statuses(kvctl):
 )
 def test_every_command_has_help_with_all_its_flags(kvctl, path):
     words = [each.name for each in path[1:]]
-    shown = help_of(path)
+    shown = format_help(path)
     if path[-1].name != "help":
         assert kvctl(*words, "--help") == (0, shown, "")
     assert kvctl(*words[:-1], "help", words[-1]) == (0, shown, "")
@@ -157,7 +157,7 @@ def test_every_command_has_help_with_all_its_flags(kvctl, path):
 
 
 def test_help_lists_all_commands_and_global_flags(kvctl):
-    shown = help_of([PROGRAM])
+    shown = format_help([PROGRAM])
     assert kvctl() == kvctl("help") == kvctl("-h") == (0, shown, "")
     for each in PROGRAM.subcommands:
         assert f"\n  {each.name}" in shown
@@ -175,7 +175,7 @@ def test_a_usage_error_is_followed_by_help_and_said_on_both_streams(kvctl):
 
 
 def test_values_and_their_bytes_go_through_the_streams_as_they_are():
-    out = io.TextIOWrapper(io.BytesIO(), "utf-8", ERRORS)
+    out = io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER)
     out.write("é \udcff\ud800\U0001d11e\n")
     out.flush()
     assert out.buffer.getvalue() == b"\xc3\xa9 \xff\xef\xbf\xbd\xf0\x9d\x84\x9e\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 
-from kvd.cli.kvctl.progress import bar
+from kvd.cli.kvctl.progress import progress_bar
 from tests.cli.kvctl.answering import context_of
 
 
@@ -16,7 +16,7 @@ class Terminal(io.StringIO):
 def shown(err, total):
     context = context_of("export -")
     context.streams = context.streams._replace(err=err)
-    with bar(context, "export", total) as advance:
+    with progress_bar(context, "export", total) as advance:
         advance(1)
         advance(2)
     return err.getvalue()
@@ -38,7 +38,7 @@ def test_lines_that_are_written_meanwhile_stay_above_it():
     context = context_of("export -")
     err = Terminal()
     streams = context.streams = context.streams._replace(err=err)
-    with bar(context, "export", 2) as advance:
+    with progress_bar(context, "export", 2) as advance:
         advance(1, 3, "v2 /[/a]")
         context.warn("waiting")
     assert context.streams is streams

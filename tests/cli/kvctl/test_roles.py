@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.accounts import checked_path
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 from tests.cli.kvctl.answering import run
 
 NONE = {"kv": {"read": None, "write": None}}
@@ -121,7 +121,7 @@ def test_a_refusal_to_change_a_role_is_told(answers):
     ],
 )
 def test_a_path_must_be_given_as_the_server_would_have_it(path, right):
-    with pytest.raises(Failed) as failed:
+    with pytest.raises(CommandError) as failed:
         checked_path(path)
     assert str(failed.value) == f"Not canonical path; please use `--path={right}`"
     assert checked_path(right) == right

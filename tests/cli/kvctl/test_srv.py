@@ -7,7 +7,7 @@ from dns.name import from_text
 from dns.rdata import from_text as record_of
 from dns.resolver import NXDOMAIN, Resolver
 
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.srv import TARGETS_MAX, client_urls
 
 
@@ -58,7 +58,7 @@ def test_a_service_has_records_of_its_own(records):
 
 
 def test_records_of_neither_kind_are_an_error_that_names_both(records):
-    with pytest.raises(Failed) as caught:
+    with pytest.raises(CommandError) as caught:
         found(records)
     assert caught.value.status == 1
     both = (
@@ -70,7 +70,7 @@ def test_records_of_neither_kind_are_an_error_that_names_both(records):
 
 def test_a_target_that_is_the_root_says_that_there_is_none(records):
     records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
-    with pytest.raises(Failed, match="dns lookup errors"):
+    with pytest.raises(CommandError, match="dns lookup errors"):
         found(records)
 
 
@@ -82,5 +82,5 @@ def test_no_more_targets_are_taken_than_there_may_be(records):
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
 def test_a_domain_that_cannot_be_is_refused(domain):
-    with pytest.raises(Failed, match="dns lookup errors"):
+    with pytest.raises(CommandError, match="dns lookup errors"):
         client_urls(domain)

@@ -7,8 +7,8 @@ from http.client import BadStatusLine, RemoteDisconnected
 
 import pytest
 
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.tls import Files
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.wire import error_text
 from tests.certificates import make_certificates
 
@@ -22,18 +22,18 @@ def folder(tmp_path_factory):
 
 
 def files(folder, *names):
-    return Files(*(str(folder / name) if name else "" for name in names))
+    return TlsFiles(*(str(folder / name) if name else "" for name in names))
 
 
 def problem(given):
-    with pytest.raises(Failed) as caught:
+    with pytest.raises(CommandError) as caught:
         given.check()
     assert caught.value.status == 1
     return caught.value.text
 
 
 def test_files_that_fit_are_taken_and_none_are_needed(folder):
-    Files().check()
+    TlsFiles().check()
     files(folder, "ca.pem").check()
     files(folder, "ca.pem", "client-anna.pem", "client-anna.key").check()
 
@@ -41,7 +41,7 @@ def test_files_that_fit_are_taken_and_none_are_needed(folder):
 def test_a_certificate_without_a_key_is_refused(folder):
     cert = str(folder / "client-anna.pem")
     text = f"KeyFile and CertFile must both be present[key: , cert: {cert}]"
-    assert problem(Files(certificate=cert)) == text
+    assert problem(TlsFiles(certificate=cert)) == text
 
 
 @pytest.mark.parametrize(

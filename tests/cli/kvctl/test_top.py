@@ -8,8 +8,14 @@ from contextlib import suppress
 import pytest
 
 from kvd.cli.kvctl import top
-from kvd.cli.kvctl.member_survey import NoMemberList
-from kvd.cli.kvctl.top import HEADINGS, fitting, notes, plain, rows
+from kvd.cli.kvctl.member_survey import MemberListUnavailable
+from kvd.cli.kvctl.top import (
+    HEADINGS,
+    build_rows,
+    columns_that_fit,
+    format_notes,
+    format_plain,
+)
 from kvd.frontend.checks.member_figures import in_bytes, lag_of
 from tests.cli.kvctl.conftest import typed
 from tests.cli.kvctl.looks import member, missing, seen
@@ -30,7 +36,9 @@ class Looking:
     def find(self):
         if self.looks[0] is None:
             self.looks.pop(0)
-            raise NoMemberList({"http://m1": "refused", "http://m2": "timed out"})
+            raise MemberListUnavailable(
+                {"http://m1": "refused", "http://m2": "timed out"}
+            )
         return self.looks.pop(0)
 
     def observe(self, found):
@@ -39,7 +47,7 @@ class Looking:
 
 def tables(*looks):
     pauses = []
-    made = top._tables(Looking(*looks), lambda: pauses.append(1))
+    made = top._poll_tables(Looking(*looks), lambda: pauses.append(1))
     return [next(made) for _ in looks], pauses
 
 
@@ -53,7 +61,7 @@ def test_rates_are_those_since_the_look_before():
 
 def test_a_member_that_was_away_has_no_rate_but_its_row():
     found, pauses = tables([seen()], [missing("m1")], [seen()])
-    assert [rows[0].cells[5] for rows in found] == ["-", "-", "-"]
+    assert [build_rows[0].cells[5] for build_rows in found] == ["-", "-", "-"]
     assert len(pauses) == 2
 
 
@@ -79,12 +87,12 @@ class Context:
 
 def test_on_a_terminal_the_table_is_drawn_anew_until_it_is_interrupted():
     def shown():
-        yield top.rows([seen("m1", state="leader"), missing("m2", "[red]x")])
+        yield top.build_rows([seen("m1", state="leader"), missing("m2", "[red]x")])
         yield "nobody"
         raise KeyboardInterrupt
 
     context = Context()
-    top._again_and_again(context, shown())
+    top._show_live(context, shown())
     out = context.out.getvalue()
     assert "unreachable" in out
     assert "[red]x" in out  # what a server says is no markup
@@ -123,7 +131,7 @@ def test_a_member_of_kvd_fills_every_column():
         "kvd_snapshot_bytes": 2048,
         "process_resident_memory_bytes": 50 << 20,
     }
-    (row,) = rows([seen(metrics=metrics, at=7.0, state="leader")], before)
+    (row,) = build_rows([seen(metrics=metrics, at=7.0, state="leader")], before)
     assert cells(row) == {
         "member": "m1",
         "state": "leader",
@@ -143,7 +151,7 @@ def test_a_member_of_kvd_fills_every_column():
 
 def test_what_a_server_does_not_tell_is_a_dash():
     bare = seen(state=None, term=None, applied=None, commit=None, version="")
-    row = cells(rows([bare])[0])
+    row = cells(build_rows([bare])[0])
     assert {name for name, cell in row.items() if cell == "-"} == {*NAMES} - {
         "member",
         "note",
@@ -151,20 +159,20 @@ def test_what_a_server_does_not_tell_is_a_dash():
 
 
 def test_one_look_has_no_rates():
-    row = cells(rows([seen(metrics={GETS: 5})])[0])
+    row = cells(build_rows([seen(metrics={GETS: 5})])[0])
     assert (row["reads/s"], row["writes/s"]) == ("-", "-")
 
 
 @pytest.mark.parametrize(("older", "at"), [(9, 1.0), (1, 0.0)])
 def test_no_rate_is_made_up_after_a_restart_or_without_time(older, at):
     before = {"am1": seen(metrics={GETS: older})}
-    row = cells(rows([seen(metrics={GETS: 5}, at=at)], before)[0])
+    row = cells(build_rows([seen(metrics={GETS: 5}, at=at)], before)[0])
     assert row["reads/s"] == "-"
 
 
 def test_a_member_that_cannot_be_asked_is_a_row_that_says_so():
     leader = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am3}": 12})
-    found = rows([missing(trouble="connection refused"), leader])
+    found = build_rows([missing(trouble="connection refused"), leader])
     assert [row.bad for row in found] == [False, True]
     lost = cells(found[1])
     assert (lost["member"], lost["state"]) == ("m3", "unreachable")
@@ -173,12 +181,14 @@ def test_a_member_that_cannot_be_asked_is_a_row_that_says_so():
 
 
 def test_one_that_was_never_started_has_its_id_for_a_name():
-    (row,) = rows([missing(member=member("", member_id="beef"), trouble="not yet")])
+    (row,) = build_rows(
+        [missing(member=member("", member_id="beef"), trouble="not yet")]
+    )
     assert row.cells[:2] == ("beef", "unstarted")
 
 
 def test_rows_are_in_the_order_of_names():
-    found = rows([seen("m3"), seen("m1"), missing("m2")])
+    found = build_rows([seen("m3"), seen("m1"), missing("m2")])
     assert [row.cells[0] for row in found] == ["m1", "m2", "m3"]
 
 
@@ -192,11 +202,11 @@ def test_rows_are_in_the_order_of_names():
     ],
 )
 def test_a_note_says_what_is_wrong(look, note):
-    assert cells(rows([seen(**look)])[0])["note"] == note
+    assert cells(build_rows([seen(**look)])[0])["note"] == note
 
 
 def test_a_learner_is_called_so():
-    row = rows([seen(metrics={"etcd_server_is_learner": 1})])[0]
+    row = build_rows([seen(metrics={"etcd_server_is_learner": 1})])[0]
     assert cells(row)["state"] == "learner"
 
 
@@ -218,7 +228,7 @@ def test_a_member_ahead_of_an_older_look_does_not_lag_by_less_than_nothing():
 
 
 def test_the_plain_table_stands_in_columns():
-    lines = plain(rows([seen("m1"), missing("long-name", trouble="gone")]))
+    lines = format_plain(build_rows([seen("m1"), missing("long-name", trouble="gone")]))
     assert len(lines) == 3
     assert (
         len(
@@ -249,8 +259,8 @@ def test_bytes_have_a_unit(value, shown):
 
 
 def headings(width):
-    found = rows([seen("m1", state="leader"), missing("m2")])
-    return [HEADINGS[at] for at in fitting(found, width)]
+    found = build_rows([seen("m1", state="leader"), missing("m2")])
+    return [HEADINGS[at] for at in columns_that_fit(found, width)]
 
 
 def test_columns_go_where_there_is_no_room_for_them():
@@ -261,15 +271,15 @@ def test_columns_go_where_there_is_no_room_for_them():
     assert headings(whole - 1) == [each for each in HEADINGS[:-1] if each != "SNAPSHOT"]
     narrow = headings(1)
     assert narrow == ["MEMBER", "STATE", "LAG", "READS/S", "WRITES/S"]
-    assert fitting([], 200) == list(range(len(HEADINGS) - 1))
+    assert columns_that_fit([], 200) == list(range(len(HEADINGS) - 1))
 
 
 def test_notes_stand_by_themselves():
-    assert notes(rows([seen("m1"), missing("m2", "gone")])) == ["m2: gone"]
+    assert format_notes(build_rows([seen("m1"), missing("m2", "gone")])) == ["m2: gone"]
 
 
 def test_what_a_member_says_does_not_reach_the_terminal_as_it_is():
     hostile = "\x1b[31m\x07\n"
-    found = rows([seen(hostile, state=hostile), missing("m2", trouble=hostile)])
+    found = build_rows([seen(hostile, state=hostile), missing("m2", trouble=hostile)])
     assert all(cell.isprintable() for row in found for cell in row.cells)
-    assert all(line.isprintable() for line in notes(found))
+    assert all(line.isprintable() for line in format_notes(found))

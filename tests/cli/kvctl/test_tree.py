@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.tree import ASCII, UTF8, drawn, printable, style_for
+from kvd.cli.kvctl.tree import ASCII, UTF8, draw_tree, printable, style_for_locale
 from tests.cli.kvctl.nodes import folder, leaf, root
 
 TREE = root(
@@ -15,7 +15,7 @@ TREE = root(
 
 
 def test_each_key_hangs_on_its_directory():
-    assert list(drawn(TREE, ASCII)) == [
+    assert list(draw_tree(TREE, ASCII)) == [
         "/",
         "|-- a/",
         "|   |-- b/",
@@ -27,29 +27,29 @@ def test_each_key_hangs_on_its_directory():
 
 
 def test_lines_are_drawn_where_they_can_be_shown():
-    assert list(drawn(TREE, UTF8))[3:5] == ["│   │   └── c", "│   └── d"]
+    assert list(draw_tree(TREE, UTF8))[3:5] == ["│   │   └── c", "│   └── d"]
 
 
 def test_values_are_shown_by_their_beginning_on_one_line():
-    lines = list(drawn(TREE, UTF8, values=True))
+    lines = list(draw_tree(TREE, UTF8, values=True))
     assert lines[3:5] == ["│   │   └── c = 1", "│   └── d = two\\nlines"]
     assert lines[-1] == f"└── f = {'x' * 60}…"
 
 
 def test_a_key_is_its_own_tree():
-    assert list(drawn(leaf("/a/b"), ASCII)) == ["/a/b"]
-    assert list(drawn(leaf("/a/b", ""), ASCII, values=True)) == ["/a/b = "]
+    assert list(draw_tree(leaf("/a/b"), ASCII)) == ["/a/b"]
+    assert list(draw_tree(leaf("/a/b", ""), ASCII, values=True)) == ["/a/b = "]
 
 
 def test_no_name_reaches_the_terminal_as_a_command():
-    assert list(drawn(folder("/", leaf("/\x1b[2Jä")), ASCII))[1] == "`-- \\x1b[2Jä"
+    assert list(draw_tree(folder("/", leaf("/\x1b[2Jä")), ASCII))[1] == "`-- \\x1b[2Jä"
 
 
 def test_a_deep_tree_needs_no_stack():
     node = leaf("/x")
     for _ in range(5000):
         node = folder("/x", node)
-    assert len(list(drawn(node, ASCII))) == 5001
+    assert len(list(draw_tree(node, ASCII))) == 5001
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_a_deep_tree_needs_no_stack():
     ],
 )
 def test_the_locale_decides_the_style(environ, style):
-    assert style_for(environ) is style
+    assert style_for_locale(environ) is style
 
 
 def test_what_is_printable_stays():

@@ -13,7 +13,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.cli.when_leader.program import Program
 from kvd.cli.when_leader.service import (
-    AGAIN_SECONDS,
+    RETRY_SECONDS,
     TOKEN_VARIABLE,
     Settings,
     WhenLeader,
@@ -300,7 +300,7 @@ def test_a_service_that_cannot_start_leaves_the_lead_to_others(world):
     assert list(first.service) == []
     second = Candidate(world, "b").start()
     assert len(second.running) == 1
-    world.run(AGAIN_SECONDS)
+    world.run(RETRY_SECONDS)
     assert len(world.keys()) == 2, "it stands again"
 
 
@@ -311,7 +311,7 @@ def test_what_a_service_raises_is_logged(world, logged_failures):
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     first.start_problem = None
-    world.run(AGAIN_SECONDS + 1)
+    world.run(RETRY_SECONDS + 1)
     (_,) = first.running
     first.stop_problem = ZeroDivisionError()
     stopped = first.service.stopService()
@@ -332,7 +332,7 @@ def test_a_program_that_leaves_instead_of_starting_leaves_the_lead_to_others(wor
     assert len(second.running) == 1
     first.start_problem = None
     second.service.stopService()
-    world.run(AGAIN_SECONDS + 1)
+    world.run(RETRY_SECONDS + 1)
     assert len(first.running) == 1, "it stood again"
 
 
@@ -343,7 +343,7 @@ def test_a_bug_ends_a_candidacy_and_not_all_that_follow(world, logged_failures):
     assert [each.type for each in logged_failures] == [TypeError]
     logged_failures.clear()
     first.service._election.leader = leader
-    world.run(AGAIN_SECONDS + 1)
+    world.run(RETRY_SECONDS + 1)
     assert len(first.running) == 1
 
 
@@ -355,7 +355,7 @@ def test_what_waiting_does_not_help_against_is_said_once(world):
     first.service._client = asks_as
     first.service._election._client = asks_as
     first.start()
-    world.run(4 * AGAIN_SECONDS)
+    world.run(4 * RETRY_SECONDS)
     assert len(world.said("cannot campaign for leadership: ")) == 1
     assert "nsufficient" in world.said("cannot campaign for leadership: ")[0]
     stopped = first.service.stopService()
@@ -370,7 +370,7 @@ def test_a_cluster_that_does_not_answer_is_told_of_once(world):
     (line,) = world.said("cannot campaign for leadership: ")
     assert "http://localhost:80: no response within" in line
     world.cut = False
-    world.run(AGAIN_SECONDS + 1)
+    world.run(RETRY_SECONDS + 1)
     assert len(first.running) == 1
 
 

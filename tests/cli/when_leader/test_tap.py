@@ -13,7 +13,7 @@ from twisted.plugin import getPlugins
 from twisted.python import usage
 from twisted.scripts.twistd import ServerOptions
 
-from kvd.cli.when_leader.program import program_of
+from kvd.cli.when_leader.program import load_program
 from kvd.cli.when_leader.service import Alarm, Settings
 from kvd.cli.when_leader.tap import Options
 from kvd.client import TLS
@@ -218,7 +218,7 @@ class Maker:
 
 def test_a_plugins_options_see_twistds():
     parent = {"reactor": "epoll"}
-    program = program_of(["curious", "--x", "2"], makers=[Maker()], parent=parent)
+    program = load_program(["curious", "--x", "2"], makers=[Maker()], parent=parent)
     assert program.make() == {"x": "2", "reactor": "epoll"}
 
 

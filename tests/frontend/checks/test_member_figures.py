@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import BadAnswer
-from kvd.cli.kvctl.member_survey import FoundCluster
+from kvd.cli.kvctl.errors import InvalidResponse
+from kvd.cli.kvctl.member_survey import DiscoveredCluster
 from kvd.frontend.checks.member_figures import metrics_of, unreachable
 from tests.cli.kvctl.looks import member, said, survey
 
@@ -48,7 +48,7 @@ def observed(changes=None, without=()):
     for target in without:
         del answers[URL, target]
     who = member("m1")
-    found = FoundCluster([who], {who.member_id: URL}, {})
+    found = DiscoveredCluster([who], {who.member_id: URL}, {})
     (seen,) = survey(answers).observe(found)
     return seen
 
@@ -137,11 +137,11 @@ def test_text_that_is_no_metrics_is_none():
 
 
 def test_an_endpoint_says_which_member_it_is():
-    assert survey(ANSWERS)._identified(URL) == "a1"
+    assert survey(ANSWERS)._fetch_member_id(URL) == "a1"
     for other in (said({}), said({"raft.status": {"id": 5}}), said(b"", 500)):
         answers = {(URL, "/debug/vars"): other}
-        with pytest.raises(BadAnswer):
-            survey(answers)._identified(URL)
+        with pytest.raises(InvalidResponse):
+            survey(answers)._fetch_member_id(URL)
 
 
 @pytest.mark.parametrize(

@@ -10,12 +10,12 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlencode
 
-from kvd.cli.kvctl.bench.load import Load, Result
-from kvd.cli.kvctl.bench.report import as_text, figures_of
-from kvd.cli.kvctl.endpoint import endpoint_of
-from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, Failed
-from kvd.cli.kvctl.node import written
-from kvd.cli.kvctl.progress import bar
+from kvd.cli.kvctl.bench.load import LoadGenerator, LoadResult
+from kvd.cli.kvctl.bench.report import build_report, format_report
+from kvd.cli.kvctl.endpoint import parse_endpoint
+from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError
+from kvd.cli.kvctl.node import encode_json
+from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.wire import Request
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ BOUNDS: Final = {
     "total": (1, 1_000_000_000),
 }
 SECONDS_MAX: Final = 86_400.0
-_FILLINGS_MAX: Final = 3
-_REMOVALS_MAX: Final = 10
-_LATE_SECONDS: Final = 0.2
+_PRELOAD_ATTEMPTS_MAX: Final = 3
+_CLEANUP_ATTEMPTS_MAX: Final = 10
+_LATE_WRITE_SECONDS: Final = 0.2
 _WARNING: Final = (
     "kvctl: this benchmark saturates the cluster and slows down its other clients"
 )
@@ -43,7 +43,7 @@ def run(context: Context) -> int:
     Run the benchmark: 0, or 4 if a request failed; interrupted, it reports what it
     measured so far.
     """
-    kind, seconds = _checked(context)
+    kind, seconds = _validate_flags(context)
     cluster = context.cluster
     setting = {
         "kind": kind,
@@ -56,27 +56,27 @@ def run(context: Context) -> int:
     context.warn(
         f"{_WARNING}; it writes keys under {prefix} and removes them when it finishes"
     )
-    result = Result()
+    result = LoadResult()
     interrupted = False
     try:
-        _measure(context, kind, prefix, seconds, result)
+        _run_benchmark(context, kind, prefix, seconds, result)
     except KeyboardInterrupt:
         if not result.done:
             raise
         interrupted = True
     finally:
-        remove(context, prefix)
-    figures = figures_of(setting, result)
+        remove_keys(context, prefix)
+    stats = build_report(setting, result)
     if context.output == "json":
-        context.say(written(figures))
+        context.print_lines(encode_json(stats))
     else:
-        context.say(*as_text(figures))
+        context.print_lines(*format_report(stats))
     if interrupted:
         raise KeyboardInterrupt
     return SERVER_ERROR if result.errors else 0
 
 
-def _checked(context: Context) -> tuple[str, float]:
+def _validate_flags(context: Context) -> tuple[str, float]:
     """
     Check the flags; returns the workload and its seconds, 0 for no such end.
 
@@ -84,18 +84,20 @@ def _checked(context: Context) -> tuple[str, float]:
     """
     word = context.args[0] if context.args else "put"
     if word not in WORKLOADS or len(context.args) > 1:
-        raise Failed(f"bench: expected one of {', '.join(WORKLOADS)}")
+        raise CommandError(f"bench: expected one of {', '.join(WORKLOADS)}")
     for name, (least, most) in BOUNDS.items():
         if not least <= context.number(name) <= most:
-            raise Failed(f"bench: --{name} must be between {least} and {most}")
+            raise CommandError(f"bench: --{name} must be between {least} and {most}")
     seconds = context.seconds("seconds")
     if not 0 <= seconds <= SECONDS_MAX:
-        raise Failed(f"bench: --seconds must be between 0s and {SECONDS_MAX:.0f}s")
+        raise CommandError(
+            f"bench: --seconds must be between 0s and {SECONDS_MAX:.0f}s"
+        )
     return word, seconds
 
 
-def _measure(
-    context: Context, kind: str, prefix: str, seconds: float, result: Result
+def _run_benchmark(
+    context: Context, kind: str, prefix: str, seconds: float, result: LoadResult
 ) -> None:
     """
     Write the keys, and then measure.
@@ -103,26 +105,26 @@ def _measure(
     :param seconds: duration of the measurement; 0: it is a number of requests.
     """
     keys = context.number("keys")
-    writes = writes_of(prefix, keys=keys, size=context.number("size"))
-    for _ in range(_FILLINGS_MAX):
-        filling = Result()
-        _send(context, "writing the keys", keys, iter(writes), filling)
-        if not filling.errors:
+    writes = build_writes(prefix, keys=keys, size=context.number("size"))
+    for _ in range(_PRELOAD_ATTEMPTS_MAX):
+        preload = LoadResult()
+        _run_load(context, "writing the keys", keys, iter(writes), preload)
+        if not preload.errors:
             break
-        for why, count in filling.errors.most_common():
-            context.warn(f"kvctl: {count} keys could not be written: {why}")
+        for reason, count in preload.errors.most_common():
+            context.warn(f"kvctl: {count} keys could not be written: {reason}")
     # Which key comes next is no secret.
-    requests = requests_of(kind, writes, Random())  # noqa: S311
+    requests = generate_requests(kind, writes, Random())  # noqa: S311
     if seconds:
         end_seconds = time.monotonic() + seconds
         requests = takewhile(lambda _: time.monotonic() < end_seconds, requests)
     else:
         requests = islice(requests, context.number("total"))
     total = seconds or context.number("total")
-    _send(context, kind, total, requests, result, timed=seconds > 0)
+    _run_load(context, kind, total, requests, result, timed=seconds > 0)
 
 
-def writes_of(prefix: str, *, keys: int, size: int) -> list[Request]:
+def build_writes(prefix: str, *, keys: int, size: int) -> list[Request]:
     """
     Make the writes that create the keys, before anything is measured.
 
@@ -136,7 +138,7 @@ def writes_of(prefix: str, *, keys: int, size: int) -> list[Request]:
     ]
 
 
-def requests_of(
+def generate_requests(
     workload: str, writes: Sequence[Request], random: Random
 ) -> Iterator[Request]:
     """
@@ -152,12 +154,12 @@ def requests_of(
         yield write if is_write else Request("GET", f"{write.target}{query}")
 
 
-def _send(
+def _run_load(
     context: Context,
     what: str,
     total: float,
     requests: Iterator[Request],
-    result: Result,
+    result: LoadResult,
     *,
     timed: bool = False,
 ) -> None:
@@ -167,19 +169,19 @@ def _send(
     :param timed: whether the total is a time in seconds.
     """
     cluster = context.cluster
-    load = Load(
+    load = LoadGenerator(
         cluster.wire,
-        [endpoint_of(url) for url in cluster.endpoints],
+        [parse_endpoint(url) for url in cluster.endpoints],
         context.number("clients"),
         context.seconds("total-timeout"),
         requests,
         result,
     )
-    with bar(context, what, total) as advance:
+    with progress_bar(context, what, total) as advance:
         load.run(lambda seconds: advance(seconds if timed else result.done))
 
 
-def remove(
+def remove_keys(
     context: Context, prefix: str, pause: Callable[[float], object] = time.sleep
 ) -> None:
     """
@@ -188,18 +190,20 @@ def remove(
     Keys that cannot be removed are named, so that the operator can do it.
     """
     cluster, target = context.cluster, f"/v2/keys{quote(prefix)}"
-    why = "writes still in flight keep recreating it"
-    for _ in range(_REMOVALS_MAX):
+    reason = "writes still in flight keep recreating it"
+    for _ in range(_CLEANUP_ATTEMPTS_MAX):
         try:
-            answer = cluster.ask(Request("DELETE", f"{target}?recursive=true&dir=true"))
-            if answer.status not in {200, 404}:
-                why = answer.body.decode("utf-8", "replace").strip()
+            response = cluster.ask(
+                Request("DELETE", f"{target}?recursive=true&dir=true")
+            )
+            if response.status not in {200, 404}:
+                reason = response.body.decode("utf-8", "replace").strip()
                 break
-            pause(_LATE_SECONDS)
+            pause(_LATE_WRITE_SECONDS)
             if cluster.ask(Request("GET", f"{target}?quorum=true")).status == 404:
                 return
         except ClusterError as error:
-            why = str(error).strip()
+            reason = str(error).strip()
             break
-    context.warn(f"kvctl: {prefix} could not be removed: {why}")
+    context.warn(f"kvctl: {prefix} could not be removed: {reason}")
     context.warn(f"kvctl: remove it with: kvctl rm --recursive {prefix}")

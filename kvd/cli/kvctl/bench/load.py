@@ -17,17 +17,17 @@ import attrs
 from httptools import HttpParserError, HttpResponseParser
 
 from kvd.cli.kvctl.endpoint import Endpoint
-from kvd.cli.kvctl.wire import Request, Wire, error_text
+from kvd.cli.kvctl.wire import HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1  # after a request that failed
-_TELL_SECONDS: Final = 0.2
-_LAST_ANSWERS_SECONDS: Final = 5.0
+_PROGRESS_INTERVAL_SECONDS: Final = 0.2
+_DRAIN_SECONDS: Final = 5.0
 _READ_BYTES: Final = 1 << 16
 
 
 @attrs.define
-class Result:
+class LoadResult:
     """
     The latencies and errors of a load.
 
@@ -35,20 +35,20 @@ class Result:
         digits: any number of them takes the memory of some thousands.
     :ivar errors: number of errors of each kind, by their words; ``ERRORS_MAX`` different
         ones, the rest together.
-    :ivar taken_seconds: duration of the load, once it is over.
+    :ivar elapsed_seconds: duration of the load, once it is over.
     """
 
     latencies: Counter[float] = attrs.field(factory=Counter)
     errors: Counter[str] = attrs.field(factory=Counter)
-    taken_seconds: float = 0.0
+    elapsed_seconds: float = 0.0
 
-    def answered(self, status: int, seconds: float) -> None:
+    def record_response(self, status: int, seconds: float) -> None:
         if status in {200, 201}:
             self.latencies[float(f"{seconds:.3g}")] += 1
         else:
-            self.failed(f"status {status}")
+            self.record_error(f"status {status}")
 
-    def failed(self, why: str) -> None:
+    def record_error(self, why: str) -> None:
         known = why in self.errors or len(self.errors) < ERRORS_MAX
         self.errors[why if known else "other errors"] += 1
 
@@ -58,7 +58,7 @@ class Result:
         return self.latencies.total() + self.errors.total()
 
 
-class _Answer:
+class _ParserCallbacks:
     """Notes for the parser that an answer has come to its end."""
 
     is_complete = False
@@ -68,7 +68,7 @@ class _Answer:
 
 
 @attrs.define(eq=False)
-class Load:
+class LoadGenerator:
     """
     A number of clients, spread over the endpoints, which send requests until these end.
 
@@ -80,75 +80,75 @@ class Load:
     :param result: grows meanwhile.
     """
 
-    _wire: Wire
+    _wire: HttpTransport
     _endpoints: Sequence[Endpoint]
     _clients: int
-    _answer_seconds: float
+    _timeout_seconds: float
     _requests: Iterator[Request]
-    _result: Result
+    _result: LoadResult
     _lock: Lock = attrs.field(factory=Lock, init=False)
 
-    def run(self, tell: Callable[[float], object]) -> None:
+    def run(self, on_progress: Callable[[float], object]) -> None:
         """
         Send the requests; returns when all are answered. Interrupted, it sends no more, and
         waits a while for those under way: they could write after the keys are removed.
 
-        :param tell: called now and then, with the seconds since the beginning.
+        :param on_progress: called now and then, with the seconds since the beginning.
         """
-        begun_seconds = time.monotonic()
+        start_seconds = time.monotonic()
         with ThreadPool(self._clients) as pool:
             working = None
             try:
-                working = pool.map_async(self._client, range(self._clients), 1)
+                working = pool.map_async(self._run_client, range(self._clients), 1)
                 while not working.ready():
-                    tell(time.monotonic() - begun_seconds)
-                    working.wait(_TELL_SECONDS)
+                    on_progress(time.monotonic() - start_seconds)
+                    working.wait(_PROGRESS_INTERVAL_SECONDS)
             finally:
                 self._requests = iter(())
-                self._result.taken_seconds = time.monotonic() - begun_seconds
+                self._result.elapsed_seconds = time.monotonic() - start_seconds
                 if working is not None:
-                    working.wait(_LAST_ANSWERS_SECONDS)
+                    working.wait(_DRAIN_SECONDS)
             working.get()
 
-    def _client(self, number: int) -> None:
+    def _run_client(self, number: int) -> None:
         first = number % len(self._endpoints)
         for endpoint in islice(cycle(self._endpoints), first, None):
-            request = self._next()
+            request = self._next_request()
             if request is None:
                 return
-            head = head_of(endpoint, self._wire.authorization)
+            headers = encode_common_headers(endpoint, self._wire.authorization)
             try:
                 with closing(self._wire.new_connection(endpoint)) as connection:
-                    connection.limit(self._answer_seconds or None)
+                    connection.set_timeout(self._timeout_seconds or None)
                     connection.connect()
                     while request is not None:
-                        data = rendered(request, head)
-                        begun_seconds = time.monotonic()
-                        status = status_of(connection.sock, data)
-                        seconds = time.monotonic() - begun_seconds
+                        data = encode_request(request, headers)
+                        start_seconds = time.monotonic()
+                        status = send_and_read_status(connection.sock, data)
+                        seconds = time.monotonic() - start_seconds
                         with self._lock:
-                            self._result.answered(status, seconds)
-                        request = self._next()
+                            self._result.record_response(status, seconds)
+                        request = self._next_request()
             except (OSError, HttpParserError) as error:
                 with self._lock:
-                    self._result.failed(error_text(error))
+                    self._result.record_error(error_text(error))
                 time.sleep(PAUSE_SECONDS)
 
-    def _next(self) -> Request | None:
+    def _next_request(self) -> Request | None:
         with self._lock:
             return next(self._requests, None)
 
 
-def status_of(connection: socket, request: bytes) -> int:
+def send_and_read_status(connection: socket, request: bytes) -> int:
     """
     Send a request; return the status of its answer, once that is complete.
 
     :raises OSError: or HttpParserError: there is none.
     """
     connection.sendall(request)
-    answer = _Answer()
-    parser = HttpResponseParser(answer)
-    while not answer.is_complete:
+    callbacks = _ParserCallbacks()
+    parser = HttpResponseParser(callbacks)
+    while not callbacks.is_complete:
         data = connection.recv(_READ_BYTES)
         if not data:
             raise ConnectionError("the connection was closed")
@@ -156,21 +156,22 @@ def status_of(connection: socket, request: bytes) -> int:
     return parser.get_status_code()
 
 
-def head_of(endpoint: Endpoint, authorization: str) -> bytes:
+def encode_common_headers(endpoint: Endpoint, authorization: str) -> bytes:
     """The headers that all requests to an endpoint have."""
     host = urlsplit(endpoint.url).netloc or "localhost"
-    head = f"Host: {host}\r\nUser-Agent: kvctl\r\n"
+    headers = f"Host: {host}\r\nUser-Agent: kvctl\r\n"
     if authorization:
-        head += f"Authorization: {authorization}\r\n"
-    return head.encode("ascii")
+        headers += f"Authorization: {authorization}\r\n"
+    return headers.encode("ascii")
 
 
-def rendered(request: Request, head: bytes) -> bytes:
+def encode_request(request: Request, headers: bytes) -> bytes:
     """Encode a request; a body is a form."""
     first = f"{request.method} {request.target} HTTP/1.1\r\n".encode("ascii")
     if not request.body:
-        return b"%b%b\r\n" % (first, head)
+        return b"%b%b\r\n" % (first, headers)
     return (
         b"%b%bContent-Type: application/x-www-form-urlencoded\r\n"
-        b"Content-Length: %d\r\n\r\n%b" % (first, head, len(request.body), request.body)
+        b"Content-Length: %d\r\n\r\n%b"
+        % (first, headers, len(request.body), request.body)
     )

@@ -7,21 +7,21 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvd.cli.kvctl.bench.load import Result
+from kvd.cli.kvctl.bench.load import LoadResult
 
-PERCENTS: Final = (50.0, 90.0, 99.0, 99.9)
+PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 
 
-def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
+def build_report(setting: Mapping[str, object], result: LoadResult) -> dict[str, Any]:
     """
     The report as ``--output json`` prints it.
 
     :param setting: settings of the benchmark: ``kind``, ``clients``, ``keys``, ``sizeBytes`` and
         ``endpoints``.
     """
-    latencies, seconds = result.latencies, result.taken_seconds
+    latencies, seconds = result.latencies, result.elapsed_seconds
     count = latencies.total()
-    sum_seconds = sum(each * times for each, times in latencies.items())
+    sum_seconds = sum(latency * times for latency, times in latencies.items())
     slowest = max(latencies, default=0.0)
     return {
         **setting,
@@ -31,7 +31,7 @@ def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
         "rate": count / seconds if seconds else 0.0,
         "latencySeconds": {
             "average": sum_seconds / max(1, count),
-            **{f"{p:g}%": percentile_of(latencies, p) for p in PERCENTS},
+            **{f"{p:g}%": percentile(latencies, p) for p in PERCENTILES},
             "max": slowest,
             "longest": slowest,  # deprecated name of "max"
         },
@@ -39,30 +39,30 @@ def figures_of(setting: Mapping[str, object], result: Result) -> dict[str, Any]:
     }
 
 
-def as_text(figures: Mapping[str, Any]) -> list[str]:
+def format_report(stats: Mapping[str, Any]) -> list[str]:
     """The report as lines of text."""
-    head = (
+    title = (
         "{kind}: {clients} clients, {keys} keys, {sizeBytes}-byte values, "
         "{endpoints} endpoints"
     )
     lines = [
-        head.format(**figures),
-        f"completed   {figures['completed']} requests in {figures['seconds']:.2f} s",
-        f"throughput  {figures['rate']:.1f} requests/s",
+        title.format(**stats),
+        f"completed   {stats['completed']} requests in {stats['seconds']:.2f} s",
+        f"throughput  {stats['rate']:.1f} requests/s",
     ]
-    if figures["completed"]:
+    if stats["completed"]:
         shown = (
             f"{name} {seconds * 1000:.2f} ms"
-            for name, seconds in figures["latencySeconds"].items()
+            for name, seconds in stats["latencySeconds"].items()
             if name != "longest"
         )
         lines.append(f"latency     {', '.join(shown)}")
-    errors = figures["errors"]
+    errors = stats["errors"]
     lines.append(f"errors      {sum(errors.values())}")
     return [*lines, *(f"  {count} x {why}" for why, count in errors.items())]
 
 
-def percentile_of(latencies: Counter[float], percent: float) -> float:
+def percentile(latencies: Counter[float], percent: float) -> float:
     """The latency that so many of a hundred answers did not exceed; 0: there was none."""
     wanted = math.ceil(latencies.total() * percent / 100)
     for seconds in sorted(latencies):

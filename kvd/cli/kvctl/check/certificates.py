@@ -16,8 +16,8 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 
-from kvd.cli.kvctl.endpoint import endpoint_of
-from kvd.cli.kvctl.tls import Files
+from kvd.cli.kvctl.endpoint import parse_endpoint
+from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.wire import error_text
 from kvd.frontend.checks.expiry import check_days_left
 from kvd.frontend.checks.findings import Finding, findings_about
@@ -34,35 +34,37 @@ class HandshakeResult:
     The outcome of a TLS handshake with an endpoint.
 
     :ivar certificate: certificate that the member showed, in DER; empty if it showed none.
-    :ivar trouble: reason why it was not trusted, or why there was no handshake; else empty.
+    :ivar error: reason why it was not trusted, or why there was no handshake; else empty.
     """
 
     certificate: bytes = b""
-    trouble: str = ""
+    error: str = ""
 
 
-def check_files(files: Files, *, now: dt.datetime) -> Iterator[Finding]:
+def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
     """
     Check this client's certificate and its trusted authorities. A file that cannot be read is
     left out: the first request tells of it.
     """
     found: dict[str, list[x509.Certificate]] = {}
     for option, path in (("--cert-file", files.certificate), ("--ca-file", files.ca)):
-        data = _content(path)
+        data = _read_file(path)
         if data is None:
             continue
-        found[option] = _read(data)
+        found[option] = _parse_pem(data)
         if not found[option]:
             yield problem(
                 f"{option} contains no readable certificate",
                 "use a file of PEM-encoded certificates",
             )
-        for each in found[option]:
-            yield _dated(f"{option}: {read_name(each)}", each, now)
-    chain, authorities = found.get("--cert-file"), found.get("--ca-file")
+        for certificate in found[option]:
+            yield _check_validity_period(
+                f"{option}: {read_name(certificate)}", certificate, now
+            )
+    chain, ca_certificates = found.get("--cert-file"), found.get("--ca-file")
     if chain:
-        yield from _key(chain[0], files.key)
-    if chain and authorities and not _is_issued(chain, authorities):
+        yield from _check_private_key(chain[0], files.key)
+    if chain and ca_certificates and not _is_issued_by_any(chain, ca_certificates):
         yield warning(
             f"--cert-file: {read_name(chain[0])} was not issued by a CA in --ca-file",
             "members that trust only these CAs will reject it; ignore this if "
@@ -70,7 +72,7 @@ def check_files(files: Files, *, now: dt.datetime) -> Iterator[Finding]:
         )
 
 
-def _content(path: str) -> bytes | None:
+def _read_file(path: str) -> bytes | None:
     """Read a file; None: it is not given, or cannot be read."""
     try:
         return Path(path).read_bytes() if path else None
@@ -79,24 +81,28 @@ def _content(path: str) -> bytes | None:
 
 
 def check_presented(
-    shown: Mapping[str, HandshakeResult], *, now: dt.datetime
+    handshakes: Mapping[str, HandshakeResult], *, now: dt.datetime
 ) -> Iterator[Finding]:
     """Check the certificates that members present on their client ports, by URL."""
-    for url, each in shown.items():
-        certificate = _read_der(each.certificate) if each.certificate else None
-        if each.trouble:
+    for url, result in handshakes.items():
+        certificate = _parse_der(result.certificate) if result.certificate else None
+        if result.error:
             hosts = ", ".join(hosts_of(certificate)) or "no host" if certificate else ""
             names = f"; the certificate is for {hosts}" if hosts else ""
             yield problem(
-                f"{url}: {each.trouble}{names}",
+                f"{url}: {result.error}{names}",
                 "use a certificate that is valid for this host name and issued by a "
                 "CA in --ca-file",
             )
         if certificate is not None:
-            yield _dated(f"{url}: {read_name(certificate)}", certificate, now)
+            yield _check_validity_period(
+                f"{url}: {read_name(certificate)}", certificate, now
+            )
 
 
-def _dated(what: str, certificate: x509.Certificate, now: dt.datetime) -> Finding:
+def _check_validity_period(
+    what: str, certificate: x509.Certificate, now: dt.datetime
+) -> Finding:
     if certificate.not_valid_before_utc > now:
         begins = certificate.not_valid_before_utc.isoformat(" ", "seconds")
         return problem(
@@ -107,8 +113,8 @@ def _dated(what: str, certificate: x509.Certificate, now: dt.datetime) -> Findin
     return check_days_left(what, left.total_seconds() / _DAY_SECONDS)
 
 
-def _key(certificate: x509.Certificate, path: str) -> Iterator[Finding]:
-    data = _content(path)
+def _check_private_key(certificate: x509.Certificate, path: str) -> Iterator[Finding]:
+    data = _read_file(path)
     if data is None:
         return
     try:
@@ -133,41 +139,45 @@ def _key(certificate: x509.Certificate, path: str) -> Iterator[Finding]:
         )
 
 
-def _is_issued(
-    chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certificate]
+def _is_issued_by_any(
+    chain: Sequence[x509.Certificate], ca_certificates: Sequence[x509.Certificate]
 ) -> bool:
     """True if an authority has issued a certificate of the chain."""
-    for certificate, authority in product(chain, authorities):
+    for certificate, ca in product(chain, ca_certificates):
         with suppress(InvalidSignature, *UNREADABLE):
-            certificate.verify_directly_issued_by(authority)
+            certificate.verify_directly_issued_by(ca)
             return True
     return False
 
 
-def _read(data: bytes) -> list[x509.Certificate]:
+def _parse_pem(data: bytes) -> list[x509.Certificate]:
     """Parse certificates; empty if they are none."""
     try:
         found = x509.load_pem_x509_certificates(data)
-        for each in found:
-            _ = each.not_valid_after_utc, each.public_key(), each.subject
+        for certificate in found:
+            _ = (
+                certificate.not_valid_after_utc,
+                certificate.public_key(),
+                certificate.subject,
+            )
     except UNREADABLE:
         return []
     return found
 
 
-def _read_der(data: bytes) -> x509.Certificate | None:
+def _parse_der(data: bytes) -> x509.Certificate | None:
     try:
         return x509.load_der_x509_certificate(data)
     except UNREADABLE:
         return None
 
 
-def secure_urls(urls: Iterable[str]) -> list[str]:
+def https_urls(urls: Iterable[str]) -> list[str]:
     """The https URLs, each once; without those that are no URLs."""
     found: dict[str, None] = {}
     for url in urls:
         try:
-            endpoint = endpoint_of(url)
+            endpoint = parse_endpoint(url)
         except ValueError:
             continue
         if endpoint.scheme == "https" and endpoint.host:
@@ -175,11 +185,11 @@ def secure_urls(urls: Iterable[str]) -> list[str]:
     return list(found)
 
 
-class _Unreachable(Exception):
+class _EndpointUnreachable(Exception):
     """The connection failed, so nothing can be said of certificates."""
 
 
-def handshake(url: str, files: Files) -> HandshakeResult:
+def handshake(url: str, files: TlsFiles) -> HandshakeResult:
     """
     Connect with the trust of the flags; once more without, to see the certificate
     anyway.
@@ -188,30 +198,32 @@ def handshake(url: str, files: Files) -> HandshakeResult:
     certificates: who looks at the members tells of it.
     """
     try:
-        return HandshakeResult(_shown(url, files, files.context()))
-    except _Unreachable:
+        return HandshakeResult(_fetch_peer_certificate(url, files, files.context()))
+    except _EndpointUnreachable:
         return HandshakeResult()
     except ssl.SSLCertVerificationError as error:
         trouble = error_text(error)
     except (OSError, ValueError) as error:
-        return HandshakeResult(trouble=error_text(error))
-    anyone = files.context()
-    anyone.check_hostname = False
-    anyone.verify_mode = ssl.CERT_NONE
+        return HandshakeResult(error=error_text(error))
+    unverified = files.context()
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
     try:
-        return HandshakeResult(_shown(url, files, anyone), trouble)
-    except (OSError, ValueError, _Unreachable):
-        return HandshakeResult(trouble=trouble)
+        return HandshakeResult(_fetch_peer_certificate(url, files, unverified), trouble)
+    except (OSError, ValueError, _EndpointUnreachable):
+        return HandshakeResult(error=trouble)
 
 
-def _shown(url: str, files: Files, context: ssl.SSLContext) -> bytes:
-    endpoint = endpoint_of(url)
+def _fetch_peer_certificate(
+    url: str, files: TlsFiles, context: ssl.SSLContext
+) -> bytes:
+    endpoint = parse_endpoint(url)
     name = files.server_name or endpoint.host
     try:
         plain = socket.create_connection(
             (endpoint.host, endpoint.port), HANDSHAKE_SECONDS
         )
     except OSError as error:
-        raise _Unreachable from error
+        raise _EndpointUnreachable from error
     with plain, context.wrap_socket(plain, server_hostname=name) as secured:
         return secured.getpeercert(binary_form=True) or b""

@@ -13,21 +13,25 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.cli.kvctl.check import certificates, configuration
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.cluster_access import are_endpoints_given, files_of
-from kvd.cli.kvctl.errors import ClusterError, Failed
-from kvd.cli.kvctl.jobs import Jobs
-from kvd.cli.kvctl.member_survey import FoundCluster, MemberSurvey, NoMemberList
+from kvd.cli.kvctl.cluster_access import are_endpoints_given, tls_files
+from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.cli.kvctl.member_survey import (
+    DiscoveredCluster,
+    MemberListUnavailable,
+    MemberSurvey,
+)
 from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks import clocks, disk, expiry, names, quorum
 from kvd.frontend.checks.findings import Finding, Level, problem
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
-    from kvd.cli.kvctl.tls import Files
+    from kvd.cli.kvctl.tls import TlsFiles
 
-GLIMPSES: Final = 5
+CLOCK_SAMPLES: Final = 5
 # This pause spreads the glimpses over all parts of a second.
-GLIMPSE_PAUSE_SECONDS: Final = 0.21
+CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 
 
@@ -38,52 +42,54 @@ def run(context: Context) -> int:
     A configuration file is looked at by itself unless endpoints are given, so that it
     can be checked before a start, when no member answers.
     """
-    findings = list(_of_this_machine(context))
+    findings = list(_check_local_host(context))
     if are_endpoints_given(context) or not context.text("config"):
-        findings += _of_the_cluster(context, Jobs(context))
+        findings += _check_cluster(context, JobPool(context))
     if context.output == "json":
-        context.say(as_json(findings))
+        context.print_lines(format_json(findings))
     else:
-        context.say(*as_text(findings))
+        context.print_lines(*format_text(findings))
     return exit_status(findings)
 
 
-def _of_the_cluster(context: Context, jobs: Jobs) -> Iterator[Finding]:
-    files = files_of(context)
+def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
+    files = tls_files(context)
     yield from certificates.check_files(files, now=datetime.now(UTC))
     try:
         cluster = context.connect(sync=False)
-    except Failed as failure:
+    except CommandError as failure:
         yield problem("flags", failure.text, failure.hint or "correct the flags first")
         return
     survey = MemberSurvey(cluster, jobs)
     try:
         found = survey.with_learners(survey.find())
-    except NoMemberList as error:
-        for url, trouble in error.troubles.items():
-            silent = "exceeded header timeout" in trouble
-            hint = _NO_MAJORITY if silent else _NOBODY
-            yield problem("quorum", f"{url} is not responding: {trouble}", hint)
-        yield from _shown(cluster.endpoints, files, jobs)
+    except MemberListUnavailable as error:
+        for url, reason in error.errors.items():
+            silent = "exceeded header timeout" in reason
+            hint = _NO_QUORUM_HINT if silent else _UNREACHABLE_HINT
+            yield problem("quorum", f"{url} is not responding: {reason}", hint)
+        yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
     seen = survey.observe(found)
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
     yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
     hosts = names.hosts_of(found.members)
-    resolved = {host: jobs.begin(_addresses, host) for host in hosts}
+    resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
     yield from names.check_names(found.members, lambda host: resolved[host]())
-    advertised = [url for each in found.members for url in each.client_urls]
-    yield from _shown([*cluster.endpoints, *advertised], files, jobs)
+    advertised = [url for member in found.members for url in member.client_urls]
+    yield from _check_server_certificates(
+        [*cluster.endpoints, *advertised], files, jobs
+    )
     yield from expiry.check_reported(seen)
 
 
-_NOBODY: Final = (
+_UNREACHABLE_HINT: Final = (
     "check that a member is running there, and that --endpoints and the TLS flags "
     "are correct"
 )
 
-_NO_MAJORITY: Final = (
+_NO_QUORUM_HINT: Final = (
     "the endpoint accepted the connection but did not respond. A member that starts "
     "without a quorum does not serve clients, so start the other members. Only if "
     "their data is permanently lost, restart the most up-to-date member on its own "
@@ -91,33 +97,33 @@ _NO_MAJORITY: Final = (
 )
 
 
-def _of_this_machine(context: Context) -> Iterator[Finding]:
-    folder, config = context.text("data-dir"), None
+def _check_local_host(context: Context) -> Iterator[Finding]:
+    data_dir, config = context.text("data-dir"), None
     if path := context.text("config"):
         config = yield from configuration.check_configuration(
             path, read_file=_read_file, exists=os.path.exists
         )
-    if folder:
+    if data_dir:
         try:
-            yield disk.judge_probe(folder, disk.probe(folder, time.perf_counter))
+            yield disk.judge_probe(data_dir, disk.probe(data_dir, time.perf_counter))
         except OSError as error:
             yield disk.problem(
-                f"cannot write to {folder}: {error.strerror or error}",
+                f"cannot write to {data_dir}: {error.strerror or error}",
                 "pass a member's data directory, and run kvctl as the user that owns "
                 "it",
             )
     elif config is not None:
-        folder = config.data_dir
-    if folder:
-        yield from _folder(folder)
+        data_dir = config.data_dir
+    if data_dir:
+        yield from _check_data_dir(data_dir)
 
 
-def _folder(folder: str) -> Iterator[Finding]:
+def _check_data_dir(data_dir: str) -> Iterator[Finding]:
     """
     Check the disk under a folder; one that does not exist yet is judged by where it
     would be.
     """
-    real = os.path.realpath(folder)
+    real = os.path.realpath(data_dir)
     while not os.path.isdir(real) and real != os.path.dirname(real):
         real = os.path.dirname(real)
     try:
@@ -135,7 +141,7 @@ def _read_file(path: str) -> bytes:
 
 
 def _date_samples(
-    found: FoundCluster, cluster: Cluster, jobs: Jobs
+    found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
 ) -> dict[str, list[clocks.DateSample]]:
     """
     Take several ``Date`` samples of each member that answers, spread over a second.
@@ -143,35 +149,37 @@ def _date_samples(
 
     def samples(endpoint: str) -> list[clocks.DateSample]:
         taken = []
-        for turn in range(GLIMPSES):
-            time.sleep(GLIMPSE_PAUSE_SECONDS if turn else 0)
-            asked = time.time()
+        for attempt in range(CLOCK_SAMPLES):
+            time.sleep(CLOCK_SAMPLE_INTERVAL_SECONDS if attempt else 0)
+            sent_at = time.time()
             with suppress(ClusterError):
-                answer = cluster.ask_endpoint(endpoint, "/version")
-                if date := clocks.date_of(answer.headers):
-                    taken.append(clocks.DateSample(asked, time.time(), date))
+                response = cluster.query_endpoint(endpoint, "/version")
+                if date := clocks.date_of(response.headers):
+                    taken.append(clocks.DateSample(sent_at, time.time(), date))
         return taken
 
-    names = {each.member_id: each.shown for each in found.members}
+    names = {member.member_id: member.shown for member in found.members}
     seen = jobs.map(samples, found.endpoints.values())
     members = (names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))
 
 
-def _shown(given: Iterable[str], files: Files, jobs: Jobs) -> Iterator[Finding]:
-    urls = certificates.secure_urls(given)
+def _check_server_certificates(
+    given: Iterable[str], files: TlsFiles, jobs: JobPool
+) -> Iterator[Finding]:
+    urls = certificates.https_urls(given)
     shown = jobs.map(lambda url: certificates.handshake(url, files), urls)
     now = datetime.now(UTC)
     return certificates.check_presented(dict(zip(urls, shown, strict=True)), now=now)
 
 
-def _addresses(host: str) -> list[str]:
+def _resolve_host(host: str) -> list[str]:
     """:raises OSError: it cannot be looked up."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError:
         raise OSError(0, "not a valid host name") from None
-    return sorted({str(each[4][0]) for each in found})
+    return sorted({str(address[4][0]) for address in found})
 
 
 def exit_status(findings: Iterable[Finding]) -> int:
@@ -179,23 +187,23 @@ def exit_status(findings: Iterable[Finding]) -> int:
     The exit status: 1 if there is a problem, else 0; warnings alone do not fail a
     check.
     """
-    return int(any(each.level is Level.PROBLEM for each in findings))
+    return int(any(finding.level is Level.PROBLEM for finding in findings))
 
 
-def as_text(findings: Sequence[Finding]) -> list[str]:
+def format_text(findings: Sequence[Finding]) -> list[str]:
     """
     The findings as lines of text; the advice stands under each finding, harmless for a
     terminal.
     """
-    wide = max((len(each.about) for each in findings), default=0)
+    width = max((len(finding.about) for finding in findings), default=0)
     lines: list[str] = []
-    for each in findings:
+    for finding in findings:
         lines.append(
-            f"{each.level.value:<8} {each.about:<{wide}}  {printable(each.seen)}"
+            f"{finding.level.value:<8} {finding.about:<{width}}  {printable(finding.seen)}"
         )
-        if each.advice:
-            lines.append(f"{'':<8} {'':<{wide}}  -> {printable(each.advice)}")
-    levels = [each.level for each in findings]
+        if finding.advice:
+            lines.append(f"{'':<8} {'':<{width}}  -> {printable(finding.advice)}")
+    levels = [finding.level for finding in findings]
     counts = []
     for level in Level:
         count = levels.count(level)
@@ -204,7 +212,7 @@ def as_text(findings: Sequence[Finding]) -> list[str]:
     return [*lines, ", ".join(counts)]
 
 
-def as_json(findings: Sequence[Finding]) -> str:
+def format_json(findings: Sequence[Finding]) -> str:
     """The findings as one line of JSON."""
     documents = [
         {

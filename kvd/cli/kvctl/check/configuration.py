@@ -42,8 +42,10 @@ def check_configuration(
             flags=[("config-file", path)],
             environ={},
             read_file=read_file,
-            is_new=lambda folder: not exists(os.path.join(folder, "member/identity")),
-            is_proxy=lambda folder: exists(os.path.join(folder, "proxy")),
+            is_new=lambda data_dir: (
+                not exists(os.path.join(data_dir, "member/identity"))
+            ),
+            is_proxy=lambda data_dir: exists(os.path.join(data_dir, "proxy")),
         )
     except ConfigError as error:
         for line in error.problems:
@@ -56,7 +58,7 @@ def check_configuration(
         return None
     for line in loaded.warnings:
         yield warning(line, _NOT_FATAL)
-    mistakes = list(_mistakes(loaded.config))
+    mistakes = list(_check_option_combinations(loaded.config))
     yield from mistakes
     if not mistakes:
         yield ok(f"{path}: the configuration is valid")
@@ -66,7 +68,7 @@ def check_configuration(
 _NOT_FATAL: Final = "the member will still start; check that this is intended"
 
 
-def _mistakes(config: Config) -> Iterator[Finding]:
+def _check_option_combinations(config: Config) -> Iterator[Finding]:
     """Find options that are allowed one by one, and are seldom meant together."""
     peer_urls = dict(config.initial_cluster)
     peer_urls[config.name] = config.initial_advertise_peer_urls
@@ -77,15 +79,15 @@ def _mistakes(config: Config) -> Iterator[Finding]:
     yield from check_addresses(members, {})
     if len(members) > 1:
         yield from check_size(len(members))
-    yield from _open_to_all(config)
+    yield from _check_exposed_listeners(config)
 
 
-def _open_to_all(config: Config) -> Iterator[Finding]:
+def _check_exposed_listeners(config: Config) -> Iterator[Finding]:
     for name, urls, secured in (
         ("listen-client-urls", config.client_urls, config.client_cert_auth),
         ("listen-peer-urls", config.listen_peer_urls, config.peer_client_cert_auth),
     ):
-        outside = [url for url in urls if not _local(url) and host_of(url)]
+        outside = [url for url in urls if not _is_loopback(url) and host_of(url)]
         bare = [url for url in outside if url.startswith("http://")]
         if bare:
             yield warning(
@@ -101,5 +103,5 @@ def _open_to_all(config: Config) -> Iterator[Finding]:
             )
 
 
-def _local(url: str) -> bool:
+def _is_loopback(url: str) -> bool:
     return is_address(host_of(url), "is_loopback")

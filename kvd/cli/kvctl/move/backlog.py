@@ -102,9 +102,9 @@ class BacklogReader:
         self._open: Backlog | None = None
 
     def start(self) -> None:
-        Deferred.fromCoroutine(self._read()).addErrback(self._failed)
+        Deferred.fromCoroutine(self._read()).addErrback(self._on_read_failed)
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_read_failed(self, failure: Failure) -> None:
         self._waiting.put(cast(BaseException, failure.value))
 
     async def next(self) -> Backlog:
@@ -124,7 +124,7 @@ class BacklogReader:
     async def _read(self) -> None:
         while True:
             change: Any = await self._watch.next()  # its type depends on the store
-            position, changes = self._source.changed(change)
+            position, changes = self._source.decode_event(change)
             # A change of a v2 directory affects other keys, so it cannot be reordered.
             is_barrier = any(map(self._source.is_directory, changes))
             if self._open is not None and not self._open.is_full and not is_barrier:

@@ -14,19 +14,23 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from twisted.internet.threads import blockingCallFromThread
 
 from kvd.base.reactor import Reactor
-from kvd.cli.kvctl.cluster_access import auth_of, given_endpoints, settings
-from kvd.cli.kvctl.errors import SERVER_ERROR, Failed, failed
-from kvd.cli.kvctl.jobs import Jobs
+from kvd.cli.kvctl.cluster_access import (
+    build_settings,
+    given_endpoints,
+    read_credentials,
+)
+from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError, etcdctl_error
+from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
-from kvd.cli.kvctl.move.mover import Mover
-from kvd.cli.kvctl.move.run import Move
-from kvd.cli.kvctl.progress import Advance, bar
-from kvd.cli.kvctl.tls import Files
-from kvd.cli.kvctl.transfer.export_command import prefix_of
+from kvd.cli.kvctl.move.mover import StoreMigrator
+from kvd.cli.kvctl.move.run import Migration
+from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
+from kvd.cli.kvctl.tls import TlsFiles
+from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.record_writer import Store
-from kvd.cli.kvctl.transfer.side import MARKER, Side, Tell
+from kvd.cli.kvctl.transfer.side import MARKER, ClusterClients, Reporter
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import (
     TLS,
     Client,
@@ -41,8 +45,8 @@ from kvd.client.v3 import Client as V3Client
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
-DIFFERENT: Final = 1
-_FIRST_SECONDS: Final = 5.0
+EXIT_DIFFERENT: Final = 1
+_REACH_TIMEOUT_SECONDS: Final = 5.0
 """Time in which a member may start before its URL is taken for wrong."""
 LIMITS: Final = Limits(
     request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
@@ -61,18 +65,18 @@ def run(context: Context) -> int:
     reactor = cast(Any, installed)  # all of its interfaces
     context.arguments(0, "move: this command takes options only, no arguments")
     if context.text("only") not in {"", "2", "3"}:
-        raise Failed("move: --only must be 2 or 3 (the API version to migrate)")
-    source, target = _sides(context, reactor)
+        raise CommandError("move: --only must be 2 or 3 (the API version to migrate)")
+    source, target = _connect_clusters(context, reactor)
     Thread(target=reactor.run, args=(False,), daemon=True).start()
     try:
-        with bar(context, "move", None) as advance:
+        with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
             # As a job: blockingCallFromThread waits without a limit, and can miss Ctrl-C.
             # Any: the result of the coroutine, for which Twisted's annotations have no word.
-            ended: Any = Jobs(context, 1).begin(
+            migration: Any = JobPool(context, 1).submit(
                 blockingCallFromThread,
                 reactor,
-                _move,
+                _run_migration,
                 context,
                 reactor,
                 source,
@@ -80,53 +84,64 @@ def run(context: Context) -> int:
                 shown,
             )()
     except ClientError as problem:
-        raise failed(problem) from None
+        raise etcdctl_error(problem) from None
     except KeyboardInterrupt:
         context.warn("kvctl: interrupted; run the same command again to resume")
         raise
-    return _report(context, cast(Move, ended), target)
+    return _print_report(context, cast(Migration, migration), target)
 
 
-def _sides(context: Context, reactor: Reactor) -> tuple[Side, Side]:
+def _connect_clusters(
+    context: Context, reactor: Reactor
+) -> tuple[ClusterClients, ClusterClients]:
     """
     Make the clients of both clusters, or twice those of the one that all commands have.
 
     :raises Failed: for flags that cannot be used.
     """
 
-    def tell(line: str) -> None:
+    def report(line: str) -> None:
         context.warn(f"kvctl: {line}")
 
     if context.text("v2-to-v3"):
         if context.text("from") or context.text("to"):
             problem = "move: --v2-to-v3 works within the cluster given by --endpoints"
-            raise Failed(f"{problem}; remove --from and --to")
-        asked = settings(context)
-        urls = [each.url for each in given_endpoints(context)]
-        side = make_side(reactor, tell, "cluster", urls, asked.files, asked.auth)
+            raise CommandError(f"{problem}; remove --from and --to")
+        request_settings = build_settings(context)
+        urls = [item.url for item in given_endpoints(context)]
+        side = make_clients(
+            reactor,
+            report,
+            "cluster",
+            urls,
+            request_settings.files,
+            request_settings.auth,
+        )
         return side, side
     sides = []
     for flag, name in (("from", "source"), ("to", "target")):
         if not context.text(flag):
-            raise Failed(f"move: --{flag} is required: give the {name}'s client URLs")
-        files = Files(
-            *(context.text(f"{flag}-{each}") for each in ("cacert", "cert", "key"))
+            raise CommandError(
+                f"move: --{flag} is required: give the {name}'s client URLs"
+            )
+        files = TlsFiles(
+            *(context.text(f"{flag}-{item}") for item in ("cacert", "cert", "key"))
         )
         user, prompt = context.text(f"{flag}-user"), f"Password for the {name}: "
-        auth = auth_of(context, user, prompt)
+        auth = read_credentials(context, user, prompt)
         urls = context.text(flag).split(",")
-        sides.append(make_side(reactor, tell, name, urls, files, auth))
+        sides.append(make_clients(reactor, report, name, urls, files, auth))
     return sides[0], sides[1]
 
 
-def make_side(
+def make_clients(
     reactor: Reactor,
-    tell: Tell,
+    report: Reporter,
     name: str,
     urls: Sequence[str],
-    files: Files,
+    files: TlsFiles,
     auth: tuple[str, str] | None,
-) -> Side:
+) -> ClusterClients:
     """
     Make the clients of one cluster, which ask only the given members: what those advertise,
     such as ``localhost``, may be the other cluster from here.
@@ -141,43 +156,43 @@ def make_side(
         )
         v2, v3 = Client(reactor, urls, **options), V3Client(reactor, urls, **options)
     except (OSError, ValueError) as problem:
-        raise Failed(f"move: invalid {name} options: {problem}") from None
-    return Side(name, v2, v3, tell)
+        raise CommandError(f"move: invalid {name} options: {problem}") from None
+    return ClusterClients(name, v2, v3, report)
 
 
-async def _move(
+async def _run_migration(
     context: Context,
     reactor: Reactor,
-    source: Side,
-    target: Side,
-    advance: Advance | None,
-) -> Move:
+    source: ClusterClients,
+    target: ClusterClients,
+    advance: ProgressCallback | None,
+) -> Migration:
     flags = ("endpoints",) if source is target else ("from", "to")
     for flag, side in zip(flags, (source, target), strict=False):
-        await reach(flag, side)
-    leases = Leases(source, target)
-    stores = await _stores(context, source, target, leases)
-    move = Move(
-        [Mover(*each, reactor) for each in stores],
+        await check_reachable(flag, side)
+    leases = LeaseMirror(source, target)
+    stores = await _store_pairs(context, source, target, leases)
+    move = Migration(
+        [StoreMigrator(*item, reactor) for item in stores],
         leases,
         reactor,
-        source.tell,
-        context.on("when-equal"),
+        source.report,
+        context.is_set("when-equal"),
         advance,
         context.seconds("quiet"),
     )
-    await move.claim(delete_others=context.on("delete-others"))
+    await move.claim_target(delete_others=context.is_set("delete-others"))
     for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
         if source is not target and context.text("only") in {"", api}:
             await copy(source, target)
-    if not context.on("when-equal"):
+    if not context.is_set("when-equal"):
         context.warn("kvctl: press Enter to start the switchover")
-        _when_pressed(context, reactor, move.switch)
+        _call_on_enter(context, reactor, move.request_switchover)
     await move.run()
     return move
 
 
-async def reach(flag: str, side: Side) -> None:
+async def check_reachable(flag: str, side: ClusterClients) -> None:
     """
     Wait for a first answer, for some seconds only: URLs that have not led to a cluster yet may be
     wrong.
@@ -186,19 +201,22 @@ async def reach(flag: str, side: Side) -> None:
     :raises Failed: there was none, or none of an etcd's.
     """
     retries = side.v3.retries
-    until = retries.clock.seconds() + _FIRST_SECONDS
-    ask = partial(side.v3.range, MARKER, serializable=True)  # without a leader, too
+    until = retries.clock.seconds() + _REACH_TIMEOUT_SECONDS
+    request = partial(side.v3.range, MARKER, serializable=True)  # without a leader, too
     try:
-        await retries.until_response(ask, deadline_seconds=until)
+        await retries.until_response(request, deadline_seconds=until)
     except (NoResponse, OutcomeUnknown) as problem:
         line, _, _ = str(problem).partition("\n")  # a web server sends a page
-        raise Failed(f"move: --{flag}: {line}", SERVER_ERROR) from None
+        raise CommandError(f"move: --{flag}: {line}", SERVER_ERROR) from None
     except ClientError:  # what is refused was answered
         return
 
 
-async def _stores(
-    context: Context, source: Side, target: Side, leases: Leases
+async def _store_pairs(
+    context: Context,
+    source: ClusterClients,
+    target: ClusterClients,
+    leases: LeaseMirror,
 ) -> list[tuple[Store, Store]]:
     """
     The stores to move, by the flags and by what both clusters have.
@@ -206,12 +224,12 @@ async def _stores(
     :raises Failed: keys of the source cannot be moved.
     """
     if top := context.text("v2-to-v3"):
-        top = prefix_of(top)
+        top = normalize_prefix(top)
         if not (await source.ask(source.v2.get, top)).node.dir:
-            raise Failed(f"move: --v2-to-v3: {top} is not a directory")
+            raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
         return [(MigratedStore(source, top), keys)]
-    tops = ("/", *map(prefix_of, context.texts("hidden")))
+    tops = ("/", *map(normalize_prefix, context.texts("hidden")))
     wanted: dict[str, list[tuple[Store, Store]]] = {
         "3": [(V3Store(source, leases), V3Store(target, leases))],
         "2": [(V2Store(source, top), V2Store(target, top)) for top in tops],
@@ -224,39 +242,45 @@ async def _stores(
             if not await _has_api(store):
                 problem = f"move: the {side.name} does not serve the v{api} API"
                 other = "2" if api == "3" else "3"
-                raise Failed(f"{problem}; use --only {other} to skip it")
+                raise CommandError(f"{problem}; use --only {other} to skip it")
         stores += pairs
     return stores
 
 
 async def _has_api(store: Store) -> bool:
     try:
-        await store.marked()
-    except RequestRejected as refused:
-        if refused.status != HTTPStatus.NOT_FOUND:
+        await store.read_marker()
+    except RequestRejected as rejection:
+        if rejection.status != HTTPStatus.NOT_FOUND:
             raise
         return False
     return True
 
 
-def _when_pressed(context: Context, reactor: Reactor, act: Callable[[], None]) -> None:
+def _call_on_enter(
+    context: Context, reactor: Reactor, callback: Callable[[], None]
+) -> None:
     """Act when a line comes from standard input; its end is none."""
 
     def wait() -> None:
         if context.streams.stdin.readline():
-            reactor.callFromThread(act)
+            reactor.callFromThread(callback)
 
     Thread(target=wait, daemon=True).start()
 
 
-def _report(context: Context, move: Move, target: Side) -> int:
+def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
     """Print what was compared at the end; return the exit status."""
-    for mover in move.movers:
-        found, complete, title = mover.comparison, mover.complete, mover.source.title
+    for mover in move.migrators:
+        found, complete, title = (
+            mover.comparison,
+            mover.full_comparison,
+            mover.source.title,
+        )
         for name, digest in sorted(complete.subtrees.items()):
-            context.say(f"{title} {name}  {digest} on both sides")
+            context.print_lines(f"{title} {name}  {digest} on both sides")
         if found is not complete:
-            context.say(
+            context.print_lines(
                 f"{title}: {found.count} keys changed after that and were checked again"
             )
         for names in mover.problems:
@@ -268,11 +292,15 @@ def _report(context: Context, move: Move, target: Side) -> int:
         context.warn(
             "kvctl: the source and the target differ; keep the clients on the source"
         )
-        return DIFFERENT
+        return EXIT_DIFFERENT
     for line in move.warnings:
         context.warn(f"kvctl: warning: {line}")
-    if any(mover.source.title == "v2" for mover in move.movers):
+    if any(mover.source.title == "v2" for mover in move.migrators):
         context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
-    context.say(f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s")
-    context.say(f"point the clients to: {','.join(sorted(target.v3.endpoints))}")
+    context.print_lines(
+        f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s"
+    )
+    context.print_lines(
+        f"point the clients to: {','.join(sorted(target.v3.endpoints))}"
+    )
     return 0

@@ -23,7 +23,7 @@ class Batch:
         self._records: dict[bytes, Record] = {}
         self._bytes = 0
 
-    def has_room(self, changes: tuple[Record, ...]) -> bool:
+    def has_capacity(self, changes: tuple[Record, ...]) -> bool:
         """True if these can be written with the others; what is alone always can."""
         size_bytes = sum(record.size_bytes for record in changes)
         return not self._records or (
@@ -32,9 +32,9 @@ class Batch:
         )
 
     def add(self, changes: tuple[Record, ...]) -> None:
-        for each in changes:
-            self._records[each.key] = each
-            self._bytes += each.size_bytes
+        for record in changes:
+            self._records[record.key] = record
+            self._bytes += record.size_bytes
 
     def take(self) -> list[tuple[Record, ...]]:
         """Remove all changes; return them in pieces, each for one transaction."""
@@ -46,21 +46,21 @@ class Batch:
         ]
 
 
-async def pairs(
+async def join_by_key(
     source: AsyncIterator[Record], target: AsyncIterator[Record]
 ) -> AsyncIterator[tuple[Record | None, Record | None]]:
     """Join both sides by key, in the order of keys; None: that side does not have it."""
-    ours, theirs = await anext(source, None), await anext(target, None)
-    while ours is not None or theirs is not None:
-        if theirs is None or (ours is not None and ours.key < theirs.key):
-            yield ours, None
-            ours = await anext(source, None)
-        elif ours is None or theirs.key < ours.key:
-            yield None, theirs
-            theirs = await anext(target, None)
+    left, right = await anext(source, None), await anext(target, None)
+    while left is not None or right is not None:
+        if right is None or (left is not None and left.key < right.key):
+            yield left, None
+            left = await anext(source, None)
+        elif left is None or right.key < left.key:
+            yield None, right
+            right = await anext(target, None)
         else:
-            yield ours, theirs
-            ours, theirs = await anext(source, None), await anext(target, None)
+            yield left, right
+            left, right = await anext(source, None), await anext(target, None)
 
 
 class Digest:
@@ -79,17 +79,17 @@ class Digest:
         return f"{self.count} keys, checksum {self._sum.hexdigest()}"
 
 
-class Names:
+class ProblemKeys:
     """Keys that an operator has to look at: their number, and the first of their names."""
 
     def __init__(self) -> None:
         self.count = 0
         self.lines: dict[str, None] = {}
 
-    def add(self, key: bytes, why: str) -> None:
+    def add(self, key: bytes, reason: str) -> None:
         self.count += 1
         if len(self.lines) < NAMES_MAX:
-            self.lines[f"{key.decode(errors='backslashreplace')}: {why}"] = None
+            self.lines[f"{key.decode(errors='backslashreplace')}: {reason}"] = None
 
 
 class Comparison:
@@ -99,10 +99,10 @@ class Comparison:
     :param exact: True if revisions and versions must be equal, too.
     :ivar position: revision or index of the source when it began, or after the keys that have
         expired since.
-    :ivar is_overtaken: True if the source has changed since, other than by keys that expired.
+    :ivar is_stale: True if the source has changed since, other than by keys that expired.
     :ivar expiring: number of keys of the source that have a TTL of their own.
     :ivar different: keys that were not the same.
-    :ivar refused: keys that the target does not take, and its reasons.
+    :ivar rejected: keys that the target does not take, and its reasons.
     :ivar lossy: keys that the v2 API may not show as they are.
     :ivar subtrees: digests of the keys that were the same, by the first part of the keys.
     """
@@ -111,11 +111,11 @@ class Comparison:
         self.position = position
         self._exact = exact
         self.expiring = 0
-        self.is_overtaken = False
+        self.is_stale = False
         self.count = 0
-        self.different = Names()
-        self.refused = Names()
-        self.lossy = Names()
+        self.different = ProblemKeys()
+        self.rejected = ProblemKeys()
+        self.lossy = ProblemKeys()
         self.subtrees: dict[str, Digest] = {}
 
     def add(self, source: Record | None, target: Record | None) -> Record | None:
@@ -127,7 +127,7 @@ class Comparison:
             self.lossy.add(key, "its name or value may not be valid UTF-8")
         if source is None or target is None:
             one = source or target
-            if one is None or one.is_ending:
+            if one is None or one.is_about_to_expire:
                 return None
             if (
                 source or not one.lease

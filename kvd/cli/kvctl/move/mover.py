@@ -15,9 +15,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from kvd.base.timers import Timers
-from kvd.cli.kvctl.errors import SERVER_ERROR, Failed
+from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader
-from kvd.cli.kvctl.move.comparison import Batch, Comparison, Names, pairs
+from kvd.cli.kvctl.move.comparison import Batch, Comparison, ProblemKeys, join_by_key
 from kvd.cli.kvctl.move.timeline import Step, Timeline
 from kvd.cli.kvctl.transfer.record_writer import Store
 from kvd.cli.kvctl.transfer.records import Record
@@ -34,23 +34,23 @@ from kvd.client import (
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 
-LOOK_SECONDS: Final = 0.3
+POLL_SECONDS: Final = 0.3
 """Pause between two looks at how far the source is."""
-FEW_KEYS: Final = 10_000
-FEW_BYTES: Final = 16 << 20
-_TRIES: Final = 3
-_ENDING_SECONDS: Final = 1.0
+SMALL_STORE_KEYS: Final = 10_000
+TRACKED_BYTES_MAX: Final = 16 << 20
+_ATTEMPTS_MAX: Final = 3
+_EXPIRY_GRACE_SECONDS: Final = 1.0
 """Time after which a cluster has removed the keys of a lease that it tells to have ended."""
 _READ_AHEAD: Final = 100
 """Number of keys that a replay reads from the source at a time."""
 _RESTORE_JUMP: Final = 10**8
 """A revision that rises by this much at once was raised by a restore, not by writes."""
 _OUT_OF_ORDER: Final = "created or modified out of order"
-_NO_LOOK: Final = (2**63, -1)
+_NOT_POLLED: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 PADDING_MAX: Final = 100_000
 """Maximum number of writes that are spent on raising a revision."""
-MARGIN: Final = 100
+REVISION_MARGIN: Final = 100
 """
 Revisions that the source may still use up after the move, not counting the expiry of
 known leases and TTLs. A member that restarts uses a v2 index, for example.
@@ -59,7 +59,7 @@ _PADDING_STEP: Final = 256
 
 
 @attrs.define(eq=False)
-class Mover:
+class StoreMigrator:
     """
     Moves the keys of one store: compares both sides, writes what differs, follows the source's
     changes, and compares again when the source's history did not reach back so far.
@@ -83,42 +83,42 @@ class Mover:
     No state is kept: a move that begins again begins with a comparison, which reads all and
     writes little.
 
-    :ivar few_keys: number of keys that are compared within a second or so, and remembered at most.
-    :ivar few_bytes: size of the keys that are remembered at most.
+    :ivar small_store_keys: number of keys that are compared within a second or so, and remembered at most.
+    :ivar tracked_bytes_max: size of the keys that are remembered at most.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
         they are written in the source's order (``docs/design/import.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
     :ivar is_preparing: True: the switch is wanted, and begins when :attr:`is_ready`.
     :ivar is_switching: True: the writers are to stop, and the move ends when both are equal.
-    :ivar is_level: True once a look has found nothing that was missing in the target.
+    :ivar is_in_sync: True once a look has found nothing that was missing in the target.
     :ivar behind: revisions or indexes of the source that the target does not have yet.
     :ivar comparison: the present or the last one.
-    :ivar complete: the last one of all keys.
+    :ivar full_comparison: the last one of all keys.
     :ivar compared_seconds: the time at which the source was first compared as it is now.
     """
 
     source: Store
     target: Store
     _clock: IReactorTime
-    few_keys: int = FEW_KEYS
-    few_bytes: int = FEW_BYTES
+    small_store_keys: int = SMALL_STORE_KEYS
+    tracked_bytes_max: int = TRACKED_BYTES_MAX
     imports: bool = attrs.field(default=False, init=False)
     is_ahead: bool = attrs.field(default=True, init=False)
     is_preparing: bool = attrs.field(default=False, init=False)
     is_switching: bool = attrs.field(default=False, init=False)
-    is_level: bool = attrs.field(default=False, init=False)
+    is_in_sync: bool = attrs.field(default=False, init=False)
     behind: int = attrs.field(default=0, init=False)
     comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
-    complete: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
+    full_comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
     compared_seconds: float = attrs.field(default=0.0, init=False)
     # Keys that were written since the last comparison of all began; None: too many to know.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
     _written_bytes: int = attrs.field(default=0, init=False)
     # True if the end compares all keys, whatever the watch has told.
-    _is_short: bool = attrs.field(default=False, init=False)
+    _always_compares_all: bool = attrs.field(default=False, init=False)
     _preparations: int = attrs.field(default=0, init=False)
     # Number of times that the source had moved on when the end was to begin.
-    _overtaken: int = attrs.field(default=0, init=False)
+    _stale_comparisons: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
     # True once the backlog has stopped shrinking: a busy source never leaves it empty.
@@ -132,7 +132,7 @@ class Mover:
     # The most changes that the target was behind since it last had them all.
     _backlog: int = attrs.field(default=1, init=False)
     # The source's position at the last look, and the one that was applied then.
-    _seen: tuple[int, int] = attrs.field(default=_NO_LOOK, init=False)
+    _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
     # The target's revision after the last comparison of all keys had ordered them.
     _ordered_until: int = attrs.field(default=0, init=False)
     # The long step of a comparison that is in progress: its name, work done, and total.
@@ -157,23 +157,28 @@ class Mover:
         return self.comparison.count, max(self.comparison.count, self.source.size)
 
     @property
-    def problems(self) -> tuple[Names, ...]:
+    def problems(self) -> tuple[ProblemKeys, ...]:
         """Keys that are not the same on both sides, or may not be."""
-        return self.comparison.different, self.comparison.refused, self.complete.lossy
+        return (
+            self.comparison.different,
+            self.comparison.rejected,
+            self.full_comparison.lossy,
+        )
 
     @property
     def is_ready(self) -> bool:
         """True if the end would take no less time if it began later."""
         return (
-            self._is_short
+            self._always_compares_all
             or (self._has_caught_up and self._written is not None)
-            or self._preparations >= _TRIES  # programs write faster than it can follow
+            or self._preparations
+            >= _ATTEMPTS_MAX  # programs write faster than it can follow
         )
 
     @property
     def _has_caught_up(self) -> bool:
         """True if following for longer would not bring the target any closer."""
-        return self.is_level or self._is_steady
+        return self.is_in_sync or self._is_steady
 
     @property
     def is_in_place(self) -> bool:
@@ -183,10 +188,13 @@ class Mover:
     async def choose_method(self) -> None:
         """Find out whether the target can import keys. It must have been claimed."""
         if not self.is_in_place:
-            mark, position = await self.source.cluster_id(), await self._position()
-            self.imports = await self.target.import_mark(mark, position + 1)
+            mark, position = (
+                await self.source.cluster_id(),
+                await self._source_position(),
+            )
+            self.imports = await self.target.import_marker(mark, position + 1)
 
-    async def overtake(self, margin: int) -> None:
+    async def raise_above_source(self, margin: int) -> None:
         """
         Raise the target's revision above the source's, and discard its history.
 
@@ -195,7 +203,7 @@ class Mover:
         :param margin: number of revisions that the source may still use up.
         """
         # Such a watcher starts one revision later, which must be below the compaction.
-        goal = await self._position() + margin + 2
+        goal = await self._source_position() + margin + 2
         await self._raise_revision(goal)
         if not self.imports and not self.is_in_place:
             await self.target.compact()
@@ -204,15 +212,15 @@ class Mover:
         """Raise the target's revision until its history can start at ``goal``."""
         mark = await self.source.cluster_id()
         if self.imports:
-            self.is_ahead = await self.target.import_mark(mark, goal)
+            self.is_ahead = await self.target.import_marker(mark, goal)
             return
         progress = partial(self._set_task, "raising the revision")
         padded = goal + self.target.history_length
-        self.is_ahead = await pad(self.target, padded, mark, progress)
+        self.is_ahead = await pad_revision(self.target, padded, mark, progress)
         self._task = None
         if self.is_in_place and not self.is_ahead:
             # This is the last resort, because an import cancels all watchers.
-            self.is_ahead = await self.target.import_mark(mark, goal)
+            self.is_ahead = await self.target.import_marker(mark, goal)
 
     def _set_task(self, name: str, done: int, total: int) -> None:
         self._task = name, done, total
@@ -230,9 +238,9 @@ class Mover:
             await self._compare()
             if self.is_switching and await self.is_current():
                 tries += 1
-                if not self.comparison.different.count or tries == _TRIES:
+                if not self.comparison.different.count or tries == _ATTEMPTS_MAX:
                     return
-                await deferLater(self._clock, _ENDING_SECONDS)
+                await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
             else:
                 tries = 0
                 await self._follow()
@@ -242,11 +250,11 @@ class Mover:
         True if the source was not written to since the last comparison began. Keys that have
         expired there since are removed from the target.
         """
-        position, found = await self._position(), self.comparison
-        if position > found.position and not found.is_overtaken:
+        position, found = await self._source_position(), self.comparison
+        if position > found.position and not found.is_stale:
             await self._follow_expiries(position)
-            found.is_overtaken = position > found.position
-        return not found.is_overtaken
+            found.is_stale = position > found.position
+        return not found.is_stale
 
     async def _follow_expiries(self, until: int) -> None:
         """Move the comparison on towards a position, while each change is known to be an expiry."""
@@ -256,21 +264,21 @@ class Mover:
             while found.position < until:
                 try:
                     change: Any = await watch.next().addTimeout(
-                        _ENDING_SECONDS, self._clock
+                        _EXPIRY_GRACE_SECONDS, self._clock
                     )
                 except DeferredTimeout:
-                    found.position = until if self.source.is_part else found.position
+                    found.position = until if self.source.is_subtree else found.position
                     break
-                position, changes = self.source.changed(change)
+                position, changes = self.source.decode_event(change)
                 # In a whole store a gap is a change that no watch tells, as of a hidden key.
-                is_next = self.source.is_part or position == found.position + 1
+                is_next = self.source.is_subtree or position == found.position + 1
                 if not is_next or not await self.source.is_expiry(change):
                     break
                 batch.add(changes)
                 found.position = self._applied = position
         await self._write(batch)
 
-    async def _position(self) -> int:
+    async def _source_position(self) -> int:
         """
         Read the source's revision or index.
 
@@ -278,15 +286,15 @@ class Mover:
             is the target's own, which is equal to itself whatever it lacks.
         """
         before = self._newest
-        position, mark = await self.source.marked()
+        position, mark = await self.source.read_marker()
         if mark:
-            raise Failed(
+            raise CommandError(
                 "move: the --from URLs now point to the target; they must point to the "
                 "source until the move has finished",
                 SERVER_ERROR,
             )
         if position < before or 0 < before < position - _RESTORE_JUMP:
-            raise Failed(
+            raise CommandError(
                 "move: the source was restored or has lost writes: its revision went "
                 f"from {before} to {position}. The target may have the only copy of "
                 "those writes, and running the command again will overwrite them",
@@ -297,24 +305,24 @@ class Mover:
 
     async def _compare(self) -> None:
         """Read both sides, or what was written of them, and write to the target what differs."""
-        position = await self._position()
+        position = await self._source_position()
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
         self.comparison = Comparison(position, exact=self.imports)
-        only = await self._unverified() if self.is_switching else None
+        only = await self._keys_to_recheck() if self.is_switching else None
         if only is None:
-            self.complete = self.comparison
+            self.full_comparison = self.comparison
             self._written, self._written_bytes = set(), 0
-            self._applied, self.is_level, self._overtaken = position, False, 0
+            self._applied, self.is_in_sync, self._stale_comparisons = position, False, 0
             self._is_steady = False
         timeline = Timeline(self.comparison.position, recreates=not self.is_in_place)
         batch = Batch()
         sides = self.source.records(only), self.target.records(only)
-        async for source, target in pairs(*sides):
+        async for source, target in join_by_key(*sides):
             change = self.comparison.add(source, target)
             if self.imports or source is None or self.source.is_directory(source):
                 if change is not None:
-                    await self._add(batch, (change,))
+                    await self._add_to_batch(batch, (change,))
             elif change is not None or target is not None:
                 timeline.add(source, target, is_equal=change is None)
         await self._write(batch)
@@ -322,8 +330,8 @@ class Mover:
             await self._restore_order(timeline)
         self._preparations += self.is_preparing
         if only is None:
-            is_few = self.complete.count <= self.few_keys
-            self._is_short = is_few or not self.source.reads_some
+            is_few = self.full_comparison.count <= self.small_store_keys
+            self._always_compares_all = is_few or not self.source.supports_partial_reads
 
     async def _restore_order(self, timeline: Timeline) -> None:
         """Rewrite the keys of a comparison that are missing or out of order."""
@@ -331,11 +339,11 @@ class Mover:
         await self._raise_revision(self.comparison.position)
         stale, steps = timeline.plan(is_ahead=self.is_ahead)
         await self._replay(stale, steps)
-        if self.comparison is self.complete:
-            self._ordered_until, _ = await self.target.marked()
+        if self.comparison is self.full_comparison:
+            self._ordered_until, _ = await self.target.read_marker()
             return
         # A partial comparison cannot place an old step among the keys it did not read.
-        old = self.complete.position
+        old = self.full_comparison.position
         key = timeline.first_rewritten(old, self._ordered_until)
         if key is not None:
             self.comparison.different.add(key, _OUT_OF_ORDER)
@@ -349,13 +357,13 @@ class Mover:
             self.comparison.different.add(key, _OUT_OF_ORDER)
         batch, revision = Batch(), 0
         for key in stale:
-            await self._add(batch, (Record(key, None),))
+            await self._add_to_batch(batch, (Record(key, None),))
         for first in range(0, len(steps), _READ_AHEAD):
             self._set_task("writing keys in order", first, len(steps))
-            some = steps[first : first + _READ_AHEAD]
-            found = await self.source.find_all(sorted({step.key for step in some}))
+            chunk = steps[first : first + _READ_AHEAD]
+            found = await self.source.find_all(sorted({step.key for step in chunk}))
             records = {record.key: record for record in found}
-            for step in some:
+            for step in chunk:
                 record = records.get(step.key)
                 if record is None or record.revisions.created != step.created:
                     continue  # it was deleted meanwhile, which the watch will report
@@ -363,26 +371,32 @@ class Mover:
                     await self._write(batch)
                     revision = step.revision
                 revisions = record.revisions._replace(modified=revision)
-                await self._add(batch, (attrs.evolve(record, revisions=revisions),))
+                await self._add_to_batch(
+                    batch, (attrs.evolve(record, revisions=revisions),)
+                )
         await self._write(batch)
         self._task = None
 
-    async def _unverified(self) -> Sequence[bytes] | None:
+    async def _keys_to_recheck(self) -> Sequence[bytes] | None:
         """The keys that need to be compared at the end; None: all."""
-        if self._is_short or self._written is None or self._overtaken == _TRIES:
+        if (
+            self._always_compares_all
+            or self._written is None
+            or self._stale_comparisons == _ATTEMPTS_MAX
+        ):
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
             # A write that came after the watch is followed first.
             if not await self.is_current():
-                self._overtaken += 1
+                self._stale_comparisons += 1
                 return ()
-        for _ in range(_TRIES):
+        for _ in range(_ATTEMPTS_MAX):
             count = await self.source.count()
             # A key whose lease ends is gone on one side first: then the source moves on, too.
             if not await self.is_current() or count == await self.target.count():
                 return sorted(self._written)
-            await deferLater(self._clock, _ENDING_SECONDS)
+            await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
         return None
 
     async def _follow(self) -> None:
@@ -391,9 +405,11 @@ class Mover:
         until nobody writes any more and that is the moment to switch.
         """
         watch = self.source.watch(self.comparison.position)
-        looking = Timers(self._clock, lambda _: watch.close())
-        looking.every(LOOK_SECONDS, lambda: Deferred.fromCoroutine(self._look(watch)))
-        self._seen = _NO_LOOK
+        poll_timers = Timers(self._clock, lambda _: watch.close())
+        poll_timers.every(
+            POLL_SECONDS, lambda: Deferred.fromCoroutine(self._poll_source(watch))
+        )
+        self._last_poll = _NOT_POLLED
         self._is_following = True
         reader = BacklogReader(self.source, watch)
         reader.start()
@@ -405,7 +421,7 @@ class Mover:
                 self._is_idle = False
                 self._has_put |= backlog.has_put
                 # Only a backlog that reaches the present shows how much is left to do.
-                is_recent = backlog.position >= self._seen[0]
+                is_recent = backlog.position >= self._last_poll[0]
                 self._is_steady |= is_recent and backlog.size >= previous_size
                 previous_size = backlog.size if is_recent else inf
                 await self._write_backlog(backlog)
@@ -417,11 +433,11 @@ class Mover:
         except ClientError:
             self._written = None
             # Whatever is missing now, the next comparison finds it.
-            await deferLater(self._clock, LOOK_SECONDS)
+            await deferLater(self._clock, POLL_SECONDS)
         finally:
             self._is_idle = self._is_following = False
             watch.close()
-            looking.stop()
+            poll_timers.stop()
 
     async def _write_backlog(self, backlog: Backlog) -> None:
         """Write coalesced changes, in the source's order unless they are imported."""
@@ -431,50 +447,50 @@ class Mover:
         batch = Batch()
         for group in backlog.groups():
             for record in group:
-                await self._add(batch, (record,))
+                await self._add_to_batch(batch, (record,))
             if not self.imports:  # merging revisions would lose their order
                 await self._write(batch)
         await self._write(batch)
 
-    async def _look(self, watch: Watch | V3Watch) -> None:
+    async def _poll_source(self, watch: Watch | V3Watch) -> None:
         """Find out how far behind the target is; end the watch if that is the moment."""
-        position = await self._position()
-        seen_position, seen_applied = self._seen
-        self._seen = position, self._applied
+        position = await self._source_position()
+        seen_position, seen_applied = self._last_poll
+        self._last_poll = position, self._applied
         # An index also counts writes that no watch tells of, those of hidden keys.
         is_quiet = self._is_idle and self._applied == seen_applied
         self.behind = 0 if is_quiet else max(0, position - self._applied)
         self._backlog = max(self.behind, self._backlog) if self.behind else 1
         has_all = self._is_idle and (is_quiet or self._applied >= seen_position)
-        self.is_level |= has_all
+        self.is_in_sync |= has_all
         is_still = has_all and not self._has_put
         self._has_put = False
-        is_over = self.is_switching and (
-            is_still or (self._is_short and position == seen_position)
+        is_finished = self.is_switching and (
+            is_still or (self._always_compares_all and position == seen_position)
         )
         is_late = self.is_preparing and self._has_caught_up and not self.is_ready
-        if is_over or is_late:
+        if is_finished or is_late:
             watch.close()
 
-    async def _add(self, batch: Batch, changes: tuple[Record, ...]) -> None:
+    async def _add_to_batch(self, batch: Batch, changes: tuple[Record, ...]) -> None:
         """Add changes to a batch, which is written before if it has no room for them."""
-        if not batch.has_room(changes):
+        if not batch.has_capacity(changes):
             await self._write(batch)
         batch.add(changes)
         if self._written is not None:
-            new = {each.key for each in changes} - self._written
+            new = {record.key for record in changes} - self._written
             self._written |= new
             self._written_bytes += sum(map(len, new))
-            is_few = len(self._written) <= self.few_keys
-            if not is_few or self._written_bytes > self.few_bytes:
+            is_few = len(self._written) <= self.small_store_keys
+            if not is_few or self._written_bytes > self.tracked_bytes_max:
                 self._written = None
 
     async def _write(self, batch: Batch) -> None:
         for records in batch.take():
-            is_removed = any(each.value is None for each in records)
+            is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
                 # What the source did not show is missing there only if it still has its data.
-                await self._position()
+                await self._source_position()
             await self._write_records(records)
 
     async def _write_records(self, records: tuple[Record, ...]) -> None:
@@ -486,28 +502,28 @@ class Mover:
             raise
         except (KeysError, RequestRejected) as problem:
             if len(records) == 1:
-                self.comparison.refused.add(records[0].key, str(problem))
+                self.comparison.rejected.add(records[0].key, str(problem))
                 return
-            for each in records:
-                await self._write_records((each,))
+            for record in records:
+                await self._write_records((record,))
 
 
-async def pad(
+async def pad_revision(
     target: Store, goal: int, mark: str, progress: Callable[[int, int], object]
 ) -> bool:
     """
     Overwrite the target's marker key until its revision is at least ``goal``.
 
-    :param mark: the marker's value.
+    :param write_marker: the marker's value.
     :param progress: called with the number of writes done, and their total.
     :returns: False, without writing, if the gap exceeds :data:`PADDING_MAX`.
     """
-    position, _ = await target.marked()
+    position, _ = await target.read_marker()
     total = goal - position
     if total > PADDING_MAX:
         return False
     for done in range(0, total, _PADDING_STEP):
         progress(done, total)
         writes = range(min(_PADDING_STEP, total - done))
-        await for_each(writes, lambda _: target.mark(mark))
+        await for_each(writes, lambda _: target.write_marker(mark))
     return True

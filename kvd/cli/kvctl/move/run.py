@@ -11,19 +11,19 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from kvd.base.timers import Timers
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.move.mover import MARGIN, PADDING_MAX, Mover
-from kvd.cli.kvctl.progress import Advance
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.move.mover import PADDING_MAX, REVISION_MARGIN, StoreMigrator
+from kvd.cli.kvctl.progress import ProgressCallback
 from kvd.cli.kvctl.transfer.record_writer import Store
-from kvd.cli.kvctl.transfer.side import Tell
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.side import Reporter
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 
 _TICK_SECONDS: Final = 0.5
-_TOLD_SECONDS: Final = 5.0
+_REPORT_INTERVAL_SECONDS: Final = 5.0
 
 
 @attrs.define(eq=False)
-class Move:
+class Migration:
     """
     A move of several stores from one cluster to another, or within one.
 
@@ -33,48 +33,50 @@ class Move:
     :ivar read_only_seconds: time from the switch to the end.
     """
 
-    movers: Sequence[Mover]
-    _leases: Leases
+    migrators: Sequence[StoreMigrator]
+    _leases: LeaseMirror
     _clock: IReactorTime
-    _tell: Tell
+    _report: Reporter
     _when_equal: bool = False
-    _advance: Advance | None = None
+    _advance: ProgressCallback | None = None
     _quiet_seconds: float = 0.0
     read_only_seconds: float = attrs.field(default=0.0, init=False)
-    _told: str = attrs.field(default="", init=False)
-    _told_seconds: float = attrs.field(default=0.0, init=False)
+    _last_status: str = attrs.field(default="", init=False)
+    _reported_seconds: float = attrs.field(default=0.0, init=False)
     _switched_seconds: float | None = attrs.field(default=None, init=False)
 
-    async def claim(self, *, delete_others: bool) -> None:
+    async def claim_target(self, *, delete_others: bool) -> None:
         """
         Check that the target has nothing to lose, and mark it as a copy of the source.
 
         :param delete_others: True if its other keys may be removed and overwritten.
         :raises Failed: it has keys that did not come by this move.
         """
-        for mover in self.movers:
-            if (await mover.source.marked())[1]:
-                raise Failed(
+        for migrator in self.migrators:
+            if (await migrator.source.read_marker())[1]:
+                raise CommandError(
                     "move: the source is itself the target of an unfinished move; "
                     "check that --from and --to are not swapped"
                 )
-            _, mark = await mover.target.marked()
-            is_copy = mark == await mover.source.cluster_id()
+            _, mark = await migrator.target.read_marker()
+            is_copy = mark == await migrator.source.cluster_id()
             # A source without keys may have lost them, and the target is their only copy.
-            may_go_on = delete_others or (is_copy and await _has_keys(mover.source))
-            if not may_go_on and await _has_keys(mover.target):
-                raise Failed(
-                    f"move: the target already has keys ({mover.target.title}), so "
+            may_proceed = delete_others or (
+                is_copy and await _has_keys(migrator.source)
+            )
+            if not may_proceed and await _has_keys(migrator.target):
+                raise CommandError(
+                    f"move: the target already has keys ({migrator.target.title}), so "
                     "nothing was written; use --delete-others to replace them"
                 )
-        for mover in self.movers:
-            await mover.target.mark(await mover.source.cluster_id())
+        for migrator in self.migrators:
+            await migrator.target.write_marker(await migrator.source.cluster_id())
             # Ids do not tell: clusters with the same initial configuration have the same.
-            if (await mover.source.marked())[1]:
-                await mover.target.mark("")
-                raise Failed("move: --from and --to are the same cluster")
-        for mover in self.movers:
-            await mover.choose_method()
+            if (await migrator.source.read_marker())[1]:
+                await migrator.target.write_marker("")
+                raise CommandError("move: --from and --to are the same cluster")
+        for migrator in self.migrators:
+            await migrator.choose_method()
 
     async def run(self) -> None:
         """
@@ -82,14 +84,14 @@ class Move:
 
         :raises ClientError: a refusal that concerns all keys.
         """
-        self._told_seconds = self._clock.seconds()
+        self._reported_seconds = self._clock.seconds()
         if self._when_equal:
-            self.switch()
+            self.request_switchover()
         renew = self._leases.renew
         # The end renews what is due once more, and fails if that is refused.
         timers = Timers(
             self._clock,
-            lambda failure: self._tell(f"failed to renew leases: {failure.value}"),
+            lambda failure: self._report(f"failed to renew leases: {failure.value}"),
         )
         timers.every(_TICK_SECONDS, self._tick, now=True)
         timers.every(_TICK_SECONDS, lambda: Deferred.fromCoroutine(renew()), now=True)
@@ -97,8 +99,8 @@ class Move:
             await self._copy_leases()
             await self._move_keys()
             if self.is_equal:
-                for each in self.movers:
-                    await each.target.mark("")
+                for each in self.migrators:
+                    await each.target.write_marker("")
         except FirstError as first:
             first.subFailure.raiseException()
         finally:
@@ -107,14 +109,14 @@ class Move:
 
     async def _move_keys(self) -> None:
         """Run all movers, until their sources were not written to for long enough."""
-        moving = self.movers
-        hidden = [each for each in moving[1:] if each.source.is_part]
+        moving = self.migrators
+        hidden = [each for each in moving[1:] if each.source.is_subtree]
         # The index of the v2 API's root counts the writes of hidden keys, too.
         watched = [each for each in moving if each not in hidden]
         while moving:
             # Hidden keys once more: they go with a directory that the root's mover makes anew.
-            for movers in (moving, hidden):
-                runs = [Deferred.fromCoroutine(each.run()) for each in movers]
+            for migrators in (moving, hidden):
+                runs = [Deferred.fromCoroutine(each.run()) for each in migrators]
                 await gatherResults(runs, consumeErrors=True)
             since = max(
                 self._switched_seconds or 0, *(e.compared_seconds for e in watched)
@@ -124,29 +126,35 @@ class Move:
             await self._copy_leases()
             if self.is_equal:
                 # Each expiry on the source uses up a revision that its watchers see.
-                expiring = sum(mover.complete.expiring for mover in self.movers)
-                for mover in watched:
-                    await mover.overtake(MARGIN + self._leases.count + expiring)
+                expiring = sum(
+                    migrator.full_comparison.expiring for migrator in self.migrators
+                )
+                for migrator in watched:
+                    await migrator.raise_above_source(
+                        REVISION_MARGIN + self._leases.count + expiring
+                    )
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
             # The first that was done may have been written to until the last was.
             moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
-        if any(isinstance(each.source, V3Store) for each in self.movers):
+        if any(isinstance(each.source, V3Store) for each in self.migrators):
             await self._leases.copy()
 
     @property
     def is_equal(self) -> bool:
         """True if the last comparisons have found no difference, and no doubt."""
-        return not any(names.count for each in self.movers for names in each.problems)
+        return not any(
+            names.count for each in self.migrators for names in each.problems
+        )
 
     @property
     def summary(self) -> str:
         """The result of a move that ended with equal keys."""
-        if all(mover.imports for mover in self.movers):
+        if all(migrator.imports for migrator in self.migrators):
             return "keys, values and revisions match"
-        if all(mover.is_ahead for mover in self.movers):
+        if all(migrator.is_ahead for migrator in self.migrators):
             return "keys and values match, but revisions are not preserved"
         return "keys and values match, but revisions are LOWER than on the source"
 
@@ -154,56 +162,59 @@ class Move:
     def warnings(self) -> list[str]:
         """Sentences on the revisions that the target does not preserve."""
         lines = []
-        for mover in self.movers:
-            api = "v3" if isinstance(mover.target, V3Store) else "v2"
+        for migrator in self.migrators:
+            api = "v3" if isinstance(migrator.target, V3Store) else "v2"
             noun = "revision" if api == "v3" else "index"
-            if not mover.imports:
+            if not migrator.imports:
                 kept = "revisions and versions" if api == "v3" else "indexes"
                 lines.append(
                     f"{api}: the target does not preserve the {kept} of keys, only "
                     "their order; clients must read keys again before they compare or "
                     "watch them"
                 )
-            if not mover.is_ahead:
+            if not migrator.is_ahead:
                 lines.append(
                     f"{api}: the target's {noun} stays LOWER than the source's, "
                     f"because raising it would take more than {PADDING_MAX} writes. "
                     "Fencing tokens will decrease, and resumed watches will miss "
                     "events. Restart all clients and reset all stored fencing tokens"
                 )
-            if not mover.is_ahead and api == "v2":
+            if not migrator.is_ahead and api == "v2":
                 lines.append(
                     "v2: new in-order keys will sort before the migrated ones; drain "
                     "all queues before the switchover"
                 )
         return list(dict.fromkeys(lines))
 
-    def switch(self) -> None:
+    def request_switchover(self) -> None:
         """Ask for the writers to stop, once all is ready; the move ends when they have."""
-        for each in self.movers:
+        for each in self.migrators:
             each.is_preparing = True
 
     def _tick(self) -> None:
         """Begin the switch if all is ready for it, and say how far the move is."""
-        is_wanted = all(each.is_preparing and each.is_ready for each in self.movers)
+        is_wanted = all(each.is_preparing and each.is_ready for each in self.migrators)
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
             for line in self.warnings:
-                self._tell(f"warning: {line}")
-            self._tell("stop all clients that write to the source now")
-            for each in self.movers:
+                self._report(f"warning: {line}")
+            self._report("stop all clients that write to the source now")
+            for each in self.migrators:
                 each.is_switching = True
         if self._advance is not None:
             slowest = max(
-                self.movers, key=lambda each: each.progress[1] - each.progress[0]
+                self.migrators, key=lambda each: each.progress[1] - each.progress[0]
             )
             self._advance(*slowest.progress, str(slowest))
             return
-        told = "; ".join(map(str, self.movers))
+        status = "; ".join(map(str, self.migrators))
         now = self._clock.seconds()
-        if told != self._told and now - self._told_seconds >= _TOLD_SECONDS:
-            self._told, self._told_seconds = told, now
-            self._tell(told)
+        if (
+            status != self._last_status
+            and now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS
+        ):
+            self._last_status, self._reported_seconds = status, now
+            self._report(status)
 
 
 async def _has_keys(store: Store) -> bool:

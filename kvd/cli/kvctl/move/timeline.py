@@ -59,11 +59,13 @@ class Timeline:
         if target is None:
             self._steps.append(Step(created, key, created, True, _MISSING))
         elif self._recreates:
-            there = target.revisions.created
-            self._steps.append(Step(created, key, created, True, there))
+            target_revision = target.revisions.created
+            self._steps.append(Step(created, key, created, True, target_revision))
         if modified <= self._position:
-            there = target.revisions.modified if target and is_equal else _MISSING
-            self._steps.append(Step(modified, key, created, False, there))
+            target_revision = (
+                target.revisions.modified if target and is_equal else _MISSING
+            )
+            self._steps.append(Step(modified, key, created, False, target_revision))
 
     def first_rewritten(self, source: int, target: int) -> bytes | None:
         """Return a key with a step up to revision ``source`` but after ``target``."""

@@ -26,9 +26,9 @@ from twisted.web.iweb import IResponse
 from kvd import client
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import NOT_JSON, BadAnswer
-from kvd.cli.kvctl.gateway import gateway_of
-from kvd.cli.kvctl.transfer.side import P, Side
+from kvd.cli.kvctl.errors import NOT_JSON, InvalidResponse
+from kvd.cli.kvctl.gateway import connect_gateway
+from kvd.cli.kvctl.transfer.side import ClusterClients, P
 from kvd.cli.kvctl.wire import Request
 from kvd.client.v3 import Client as V3Client
 
@@ -37,7 +37,7 @@ _URL: Final = "http://cluster:80"  # stands for all endpoints: the cluster tries
 
 
 @attrs.frozen
-class _Response:
+class _BufferedResponse:
     """An answer, in the form of Twisted's."""
 
     code: int
@@ -70,30 +70,30 @@ class ClusterHttp:
             target,
             options["data"],
             headers.get("Content-Type", ""),
-            patient=self._seconds > 0,
+            long_poll=self._seconds > 0,
             anonymous=target.endswith("/authenticate"),
         )
         deadline = time.monotonic() + self._seconds if self._seconds else None
-        answer = self._cluster.ask(request, deadline=deadline)
-        fields = Headers({name: [text] for name, text in answer.headers.items()})
-        response = _Response(answer.status, fields, answer.body)
+        http_response = self._cluster.ask(request, deadline=deadline)
+        fields = Headers({name: [text] for name, text in http_response.headers.items()})
+        response = _BufferedResponse(http_response.status, fields, http_response.body)
         return succeed(cast(IResponse, response))
 
 
-class ClusterSide(Side):
+class BlockingClusterClients(ClusterClients):
     """A cluster that is asked once, since each of its endpoints was tried then."""
 
     async def ask(
-        self, request: Callable[P, Awaitable[T]], *args: P.args, **named: P.kwargs
+        self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """:raises ClusterError: no endpoint answers, or not as a member does."""
         try:
-            return await request(*args, **named)
+            return await request(*args, **kwargs)
         except client.BadResponse:
-            raise BadAnswer(NOT_JSON) from None
+            raise InvalidResponse(NOT_JSON) from None
 
 
-def cluster_of(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
+def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     """
     The cluster of the command's flags; and the user, if it needs a token.
 
@@ -101,14 +101,14 @@ def cluster_of(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     """
     if context.text("api") == "2":
         return context.cluster, None
-    gateway = gateway_of(context)
+    gateway = connect_gateway(context)
     gateway.authenticate()
     return gateway.cluster, gateway.auth
 
 
-def side_of(
+def make_blocking_clients(
     cluster: Cluster, auth: tuple[str, str] | None = None, *, seconds: float = 0.0
-) -> Side:
+) -> ClusterClients:
     """
     Make the clients of a cluster, for one thread.
 
@@ -119,13 +119,13 @@ def side_of(
     limits = client.Limits(body_bytes_max=1 << 62)
     v2 = client.Client(Clock(), [_URL], http=http, limits=limits)
     v3 = V3Client(Clock(), [_URL], http=http, limits=limits, auth=auth)
-    return ClusterSide("cluster", v2, v3, print)
+    return BlockingClusterClients("cluster", v2, v3, print)
 
 
-def result_of(asked: Awaitable[T]) -> T:
+def run_blocking(awaitable: Awaitable[T]) -> T:
     """Carry out something whose requests block, so that it never waits."""
     try:
-        next(asked.__await__())
+        next(awaitable.__await__())
     except StopIteration as end:
         return cast(T, end.value)
     raise RuntimeError(
@@ -133,7 +133,7 @@ def result_of(asked: Awaitable[T]) -> T:
     )
 
 
-def each_of(found: AsyncIterator[T]) -> Iterator[T]:
+def iterate_blocking(items: AsyncIterator[T]) -> Iterator[T]:
     """Iterate over something whose requests block."""
-    while (each := result_of(anext(found, None))) is not None:
-        yield each
+    while (item := run_blocking(anext(items, None))) is not None:
+        yield item

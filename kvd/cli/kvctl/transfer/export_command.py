@@ -11,15 +11,26 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import attrs
 
-from kvd.cli.kvctl.errors import SERVER_ERROR, BadAnswer, ClusterError, Failed, failed
+from kvd.cli.kvctl.errors import (
+    SERVER_ERROR,
+    ClusterError,
+    CommandError,
+    InvalidResponse,
+    etcdctl_error,
+)
 from kvd.cli.kvctl.gateway import ERROR
-from kvd.cli.kvctl.other_api import tell_left_out
-from kvd.cli.kvctl.progress import bar
-from kvd.cli.kvctl.transfer.cluster_side import cluster_of, each_of, result_of, side_of
-from kvd.cli.kvctl.transfer.records import End, Header, Record, encode
-from kvd.cli.kvctl.transfer.side import Side
+from kvd.cli.kvctl.other_api import warn_about_unexported_keys
+from kvd.cli.kvctl.progress import progress_bar
+from kvd.cli.kvctl.transfer.cluster_side import (
+    connect_cluster,
+    iterate_blocking,
+    make_blocking_clients,
+    run_blocking,
+)
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.transfer.side import ClusterClients
 from kvd.cli.kvctl.transfer.v2_store import V2Store
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.wire import error_text
 from kvd.client import ClientError
 from kvd.client.v3 import prefix as keys_of
@@ -29,7 +40,7 @@ if TYPE_CHECKING:
 
 LEASES_MAX: Final = 100_000
 """Maximum number of leases whose time an export remembers; that of others is asked for again."""
-_TELL_EVERY: Final = 1000  # records
+_PROGRESS_EVERY_RECORDS: Final = 1000  # records
 
 Write = Callable[[bytes], object]
 
@@ -44,14 +55,14 @@ def run(context: Context) -> None:
     )
     is_v3 = context.text("api") == "3"
     try:
-        header, records = _exported(context)
-        with _written(context, path) as write:
-            count, lossy = _write(context, write, header, records)
+        header, records = _read_export(context)
+        with _open_output(context, path) as write:
+            count, lossy = _write_records(context, write, header, records)
     except (ClusterError, ClientError) as error:
-        if isinstance(error, BadAnswer) and not is_v3:
+        if isinstance(error, InvalidResponse) and not is_v3:
             hint = "kvctl: try --piecewise, which reads one directory per request"
-            raise Failed(f"{error}\n{hint}", SERVER_ERROR) from None
-        raise failed(error, ERROR if is_v3 else SERVER_ERROR) from None
+            raise CommandError(f"{error}\n{hint}", SERVER_ERROR) from None
+        raise etcdctl_error(error, ERROR if is_v3 else SERVER_ERROR) from None
     context.warn(
         f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
         f"index {header.index}"
@@ -64,50 +75,55 @@ def run(context: Context) -> None:
         )
 
 
-def _exported(context: Context) -> tuple[Header, Iterator[Record]]:
+def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     """
     The keys that are asked for, read while they are taken.
 
     :raises ClusterError: no endpoint answers; so does the iterator.
     :raises ClientError: a refusal.
     """
-    api, prefix, in_pieces = context.text("api"), context.text("prefix"), False
-    cluster, auth = cluster_of(context)
+    api, prefix, piecewise = context.text("api"), context.text("prefix"), False
+    cluster, auth = connect_cluster(context)
     if api == "3":
-        side, first = side_of(cluster, auth), prefix.encode("utf-8", "surrogateescape")
+        side, first = (
+            make_blocking_clients(cluster, auth),
+            prefix.encode("utf-8", "surrogateescape"),
+        )
         # A user may have no right to other keys.
-        index = result_of(side.ask(side.v3.range, keys_of(first), limit=1)).revision
-        store = V3Store(side, Leases(side, side), first, index)
-        records = with_times(side, each_of(store.records()))
+        index = run_blocking(side.ask(side.v3.range, keys_of(first), limit=1)).revision
+        store = V3Store(side, LeaseMirror(side, side), first, index)
+        records = with_lease_ttls(side, iterate_blocking(store.records()))
     else:
-        prefix, in_pieces = prefix_of(prefix), context.on("piecewise")
-        side = side_of(cluster, seconds=context.seconds("wait"))
-        asked = side.ask(side.v2.get, prefix, recursive=not in_pieces, quorum=True)
-        found = result_of(asked)
-        index, top = found.etcd_index, None if in_pieces else found.node
-        tree = V2Store(side, prefix, in_pieces, implied=False, ages=False)
-        records = each_of(tree.records(top=top))
-    tell_left_out(context, cluster, prefix)
-    return Header(prefix=prefix, index=index, piecewise=in_pieces, api=api), records
+        prefix, piecewise = normalize_prefix(prefix), context.is_set("piecewise")
+        side = make_blocking_clients(cluster, seconds=context.seconds("wait"))
+        request = side.ask(side.v2.get, prefix, recursive=not piecewise, quorum=True)
+        found = run_blocking(request)
+        index, top = found.etcd_index, None if piecewise else found.node
+        tree = V2Store(side, prefix, piecewise, implied=False, ages=False)
+        records = iterate_blocking(tree.records(top=top))
+    warn_about_unexported_keys(context, cluster, prefix)
+    return Header(prefix=prefix, index=index, piecewise=piecewise, api=api), records
 
 
-def with_times(side: Side, records: Iterator[Record]) -> Iterator[Record]:
+def with_lease_ttls(
+    side: ClusterClients, records: Iterator[Record]
+) -> Iterator[Record]:
     """Add the time to live that keys have by their leases."""
 
     @lru_cache(LEASES_MAX)
-    def ttl_of(lease_id: int) -> int:
+    def remaining_ttl(lease_id: int) -> int:
         """The seconds that a lease has left; 0 or less: it has ended, and its keys with it."""
-        asked = side.call("lease/timetolive", ID=lease_id)
-        return int(result_of(asked).get("TTL", 0))
+        request = side.call("lease/timetolive", ID=lease_id)
+        return int(run_blocking(request).get("TTL", 0))
 
-    for each in records:
-        if not each.lease:
-            yield each
-        elif (ttl := ttl_of(each.lease)) > 0:
-            yield attrs.evolve(each, ttl=ttl)
+    for record in records:
+        if not record.lease:
+            yield record
+        elif (ttl := remaining_ttl(record.lease)) > 0:
+            yield attrs.evolve(record, ttl=ttl)
 
 
-def prefix_of(text: str) -> str:
+def normalize_prefix(text: str) -> str:
     """
     Normalize a prefix: with a slash at its start and none at its end.
 
@@ -115,33 +131,35 @@ def prefix_of(text: str) -> str:
     """
     names = text.strip("/").split("/")
     if names != [""] and any(name in {"", ".", ".."} for name in names):
-        raise Failed(f"--prefix {text} must not have an empty, . or .. path component")
+        raise CommandError(
+            f"--prefix {text} must not have an empty, . or .. path component"
+        )
     try:
         text.encode("utf-8")
     except UnicodeEncodeError:
-        raise Failed("--prefix must be valid UTF-8") from None
+        raise CommandError("--prefix must be valid UTF-8") from None
     return "/" + "/".join(names)
 
 
-def _write(
+def _write_records(
     context: Context, write: Write, header: Header, records: Iterator[Record]
 ) -> tuple[int, int]:
     """Write the records; returns how many there are, and how many of them are lossy."""
     count = lossy = 0
-    with bar(context, "export", None) as advance:
+    with progress_bar(context, "export", None) as advance:
         write(encode(header))
         for record in records:
             write(encode(record, header.api))
             count += 1
             lossy += record.lossy
-            if count % _TELL_EVERY == 0:
+            if count % _PROGRESS_EVERY_RECORDS == 0:
                 advance(count)
-        write(encode(End(count)))
+        write(encode(EndMarker(count)))
     return count, lossy
 
 
 @contextmanager
-def _written(context: Context, path: str) -> Iterator[Write]:
+def _open_output(context: Context, path: str) -> Iterator[Write]:
     """
     Open the output; a file appears once it is complete and durable.
 
@@ -155,14 +173,14 @@ def _written(context: Context, path: str) -> Iterator[Write]:
             with open(path, "wb") as special:  # a pipe, a device: it stays what it is
                 yield special.write
             return
-        with _replaced(os.path.realpath(path)) as file:
+        with _atomic_file(os.path.realpath(path)) as file:
             yield file.write
     except OSError as error:
-        raise Failed(f"export: {path}: {error_text(error)}") from None
+        raise CommandError(f"export: {path}: {error_text(error)}") from None
 
 
 @contextmanager
-def _replaced(path: str) -> Iterator[BinaryIO]:
+def _atomic_file(path: str) -> Iterator[BinaryIO]:
     """
     Write a temporary file that replaces the old one at the end.
 

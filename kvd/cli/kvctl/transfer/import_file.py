@@ -7,9 +7,9 @@ from typing import BinaryIO, Final
 
 from kvd.cli.kvctl.transfer.records import (
     LINE_BYTES_MAX,
-    End,
+    EndMarker,
     Header,
-    Malformed,
+    MalformedLine,
     Record,
     decode,
 )
@@ -17,7 +17,7 @@ from kvd.cli.kvctl.transfer.records import (
 PROBLEMS_MAX: Final = 20
 
 
-class BrokenFile(Exception):
+class InvalidExportFile(Exception):
     """
     The file cannot be imported.
 
@@ -29,71 +29,73 @@ class BrokenFile(Exception):
         self.problems = tuple(problems)
 
 
-def check(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
+def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
     """
     Check the whole file, and then go back to where it began; returns its header and the number
     of its records.
 
     :param api: the API that its keys have to be of.
-    :raises BrokenFile: the problems of all its lines.
+    :raises InvalidExportFile: the problems of all its lines.
     """
-    start = file.tell()
-    checking = _FileCheck(api)
-    for number, data in _lines(file):
+    start = file.report()
+    validator = _FileValidator(api)
+    for number, data in _numbered_lines(file):
         try:
-            checking.take(data)
-        except Malformed as error:
-            checking.problems.append(f"line {number}: {error}")
-        if len(checking.problems) >= PROBLEMS_MAX:
-            checking.problems.append(
+            validator.check_line(data)
+        except MalformedLine as error:
+            validator.problems.append(f"line {number}: {error}")
+        if len(validator.problems) >= PROBLEMS_MAX:
+            validator.problems.append(
                 "too many errors; the rest of the file was not checked"
             )
             break
     else:
-        checking.finish()
-    if checking.problems or checking.header is None:
-        raise BrokenFile(checking.problems)
+        validator.finish()
+    if validator.problems or validator.header is None:
+        raise InvalidExportFile(validator.problems)
     file.seek(start)
-    return checking.header, checking.count
+    return validator.header, validator.count
 
 
 def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
     """
     Read the records of a file that was checked, with their line numbers.
 
-    :raises BrokenFile: it is not what it was at that time.
+    :raises InvalidExportFile: it is not what it was at that time.
     """
-    for number, data in _lines(file):
-        record = _record_of(number, data, api)
+    for number, data in _numbered_lines(file):
+        record = _decode_record(number, data, api)
         if record is not None:
             yield number, record
 
 
 def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
     """Like :func:`records`, but oldest key first. No values are kept in memory."""
-    places, offset = [], file.tell()
-    for number, data in _lines(file):
-        record = _record_of(number, data, api)
+    positions, offset = [], file.report()
+    for number, data in _numbered_lines(file):
+        record = _decode_record(number, data, api)
         if record is not None:
-            places.append((record.revisions.created, number, offset))
+            positions.append((record.revisions.created, number, offset))
         offset += len(data)
-    for _, number, offset in sorted(places):
+    for _, number, offset in sorted(positions):
         file.seek(offset)
-        record = _record_of(number, file.readline(LINE_BYTES_MAX + 1), api)
+        record = _decode_record(number, file.readline(LINE_BYTES_MAX + 1), api)
         if record is None:
-            raise BrokenFile([f"line {number}: the file changed during the import"])
+            raise InvalidExportFile(
+                [f"line {number}: the file changed during the import"]
+            )
         yield number, record
 
 
-def _record_of(number: int, data: bytes, api: str) -> Record | None:
+def _decode_record(number: int, data: bytes, api: str) -> Record | None:
     try:
         line = decode(data, api)
-    except Malformed as error:
-        raise BrokenFile([f"line {number}: {error}"]) from None
+    except MalformedLine as error:
+        raise InvalidExportFile([f"line {number}: {error}"]) from None
     return line if isinstance(line, Record) else None
 
 
-def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
+def _numbered_lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
     number = 0
     while data := file.readline(LINE_BYTES_MAX + 1):
         number += 1
@@ -102,7 +104,7 @@ def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
             data = file.readline(LINE_BYTES_MAX + 1)
 
 
-class _FileCheck:
+class _FileValidator:
     """The state of a check: problems, header and keys so far."""
 
     def __init__(self, api: str) -> None:
@@ -110,7 +112,7 @@ class _FileCheck:
         self.header: Header | None = None
         self.count = 0
         self.problems: list[str] = []
-        self._end: End | None = None
+        self._end: EndMarker | None = None
         # Of keys that are certain; two that are shown alike may differ.
         self._seen: set[int] = set()
 
@@ -129,19 +131,21 @@ class _FileCheck:
                 f"{self.count}"
             )
 
-    def take(self, data: bytes) -> None:
+    def check_line(self, data: bytes) -> None:
         """:raises Malformed: the line is not what has to come."""
         if len(data) > LINE_BYTES_MAX:
-            raise Malformed(f"the line is longer than {LINE_BYTES_MAX} bytes")
+            raise MalformedLine(f"the line is longer than {LINE_BYTES_MAX} bytes")
         if self._end is not None:
-            raise Malformed("unexpected data after the end marker")
+            raise MalformedLine("unexpected data after the end marker")
         line = decode(data, self.api)
         if isinstance(line, Header):
             if line.api != self.api:
                 other = f"kvctl --api {line.api} import"
-                raise BrokenFile([f"the file contains v{line.api} keys; use {other}"])
+                raise InvalidExportFile(
+                    [f"the file contains v{line.api} keys; use {other}"]
+                )
             if self.header is not None or self.count:
-                raise Malformed(
+                raise MalformedLine(
                     "unexpected header; only the first line may be a header"
                 )
             self.header = line
@@ -149,8 +153,8 @@ class _FileCheck:
         if self.header is None:
             # Said once; the others are looked at all the same.
             self.header = Header(prefix="/", index=0)
-            raise Malformed("expected the header of an export on the first line")
-        if isinstance(line, End):
+            raise MalformedLine("expected the header of an export on the first line")
+        if isinstance(line, EndMarker):
             self._end = line
             return
         self.count += 1
@@ -159,13 +163,17 @@ class _FileCheck:
     def _check_key(self, record: Record, header: Header) -> None:
         key, prefix = record.key, header.prefix.encode("utf-8", "surrogateescape")
         if self.api == "2":
-            key, prefix = (each.rstrip(b"/") + b"/" for each in (key, prefix))
+            key, prefix = (path.rstrip(b"/") + b"/" for path in (key, prefix))
         if not key.startswith(prefix):
-            raise Malformed(f"the key is outside the exported prefix {header.prefix}")
+            raise MalformedLine(
+                f"the key is outside the exported prefix {header.prefix}"
+            )
         if self.api == "2" and key == b"/":
-            raise Malformed("the root directory cannot be imported as a key")
+            raise MalformedLine("the root directory cannot be imported as a key")
         if not record.lossy:
             mark = hash(key)
             if mark in self._seen:
-                raise Malformed("duplicate key: it already appears earlier in the file")
+                raise MalformedLine(
+                    "duplicate key: it already appears earlier in the file"
+                )
             self._seen.add(mark)

@@ -14,10 +14,10 @@ from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError
 
 NOTES_MAX: Final = 20
-_AHEAD: Final = 4  # records handed over for each job that can run
+_QUEUED_PER_JOB: Final = 4  # records handed over for each job that can run
 
 
-class Stopped(Exception):
+class ImportStopped(Exception):
     """A record ends the import; the text says which, and why."""
 
 
@@ -60,17 +60,17 @@ class ImportRun:
                 and group
                 and group[-1][1].revisions.created != record.revisions.created
             ):
-                self._write(group)
+                self._write_group(group)
                 group = []
             group.append((number, record))
             # What a directory with a time to live holds must not come before it.
-            is_brief = record.key.endswith(b"/") and record.ttl is not None
-            if is_brief or len(group) == self._jobs * _AHEAD:
-                self._write(group)
+            is_expiring_directory = record.key.endswith(b"/") and record.ttl is not None
+            if is_expiring_directory or len(group) == self._jobs * _QUEUED_PER_JOB:
+                self._write_group(group)
                 group = []
-        self._write(group)
+        self._write_group(group)
 
-    def _write(self, group: Sequence[tuple[int, Record]]) -> None:
+    def _write_group(self, group: Sequence[tuple[int, Record]]) -> None:
         put, futures = self._writer.put, list[Future[Outcome]]()
         try:
             for _, record in group:
@@ -80,32 +80,34 @@ class ImportRun:
             for future in futures:
                 future.cancel()
             wait(futures)
-            end = self._count(group, futures)
+            end = self._count_outcomes(group, futures)
             self._done(self.counts.total())
         if end is not None:
             raise end
 
-    def _count(
+    def _count_outcomes(
         self, group: Sequence[tuple[int, Record]], futures: Sequence[Future[Outcome]]
     ) -> BaseException | None:
         """Count the outcomes of a group; return why the import ends, None: it goes on."""
         end: BaseException | None = None
         for (number, record), future in zip(group, futures, strict=False):
-            key = self._writer.key_of(record).decode(errors="surrogateescape")
-            place = f"line {number}: {key}"
+            key = self._writer.target_key(record).decode(errors="surrogateescape")
+            location = f"line {number}: {key}"
             error = CancelledError() if future.cancelled() else future.exception()
             if isinstance(error, ClientError):
-                error = Stopped(f"{place}: {error}")
+                error = ImportStopped(f"{location}: {error}")
             elif error is None:
                 outcome = future.result()
                 self.counts[outcome] += 1
                 if self._stop_at_conflict and outcome is Outcome.CONFLICT:
-                    error = Stopped(
-                        f"{place} already exists with different content; use "
+                    error = ImportStopped(
+                        f"{location} already exists with different content; use "
                         "--overwrite or --skip"
                     )
                 elif outcome in {Outcome.CONFLICT, Outcome.LEFT_OUT}:
-                    self.notes = [*self.notes, f"{place}: {outcome.value}"][:NOTES_MAX]
+                    self.notes = [*self.notes, f"{location}: {outcome.value}"][
+                        :NOTES_MAX
+                    ]
             end = end or error
             if end is None:
                 self.line = number

@@ -10,9 +10,9 @@ from typing import TypeAlias
 
 import attrs
 
-from kvd.cli.kvctl.transfer.cluster_side import result_of
+from kvd.cli.kvctl.transfer.cluster_side import run_blocking
 from kvd.cli.kvctl.transfer.records import Header, Record
-from kvd.cli.kvctl.transfer.v2_store import V2Store, as_shown
+from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
 from kvd.cli.kvctl.transfer.v3_store import V3Store
 from kvd.client import NotADirectory, NotAFile
 
@@ -49,13 +49,13 @@ class RecordWriter:
     _otherwise: Outcome
     _lossy: bool = attrs.field(default=False, kw_only=True)
     _dry: bool = attrs.field(default=False, kw_only=True)
-    _of_thread: local = attrs.field(factory=local, init=False)
+    _thread_local: local = attrs.field(factory=local, init=False)
 
-    def key_of(self, record: Record) -> bytes:
+    def target_key(self, record: Record) -> bytes:
         """The key that a record is written to."""
         source, prefix = (
-            each.encode("utf-8", "surrogateescape")
-            for each in (self._header.prefix, self._prefix)
+            text.encode("utf-8", "surrogateescape")
+            for text in (self._header.prefix, self._prefix)
         )
         if self._header.api == "2":
             source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
@@ -70,45 +70,45 @@ class RecordWriter:
         """
         if record.lossy and not self._lossy:
             return Outcome.LEFT_OUT
-        if not hasattr(self._of_thread, "store"):
-            self._of_thread.store = self._connect()
+        if not hasattr(self._thread_local, "store"):
+            self._thread_local.store = self._connect()
         moved = attrs.evolve(
-            record, key=self.key_of(record), lease=self._lease_of(record)
+            record, key=self.target_key(record), lease=self._target_lease_id(record)
         )
-        return result_of(self._put(self._of_thread.store, moved))
+        return run_blocking(self._put(self._thread_local.store, moved))
 
     async def _put(self, store: Store, record: Record) -> Outcome:
         try:
-            there = await (
+            existing = await (
                 store.find(record.key) if self._dry else store.create(record)
             )
-            if there is None:
+            if existing is None:
                 return Outcome.CREATED
-            if await self._is_same(store, record, there):
+            if await self._is_same(store, record, existing):
                 return Outcome.UNCHANGED
             # A directory is never removed for a key.
-            may_replace = there.key != record.key + b"/"
+            may_replace = existing.key != record.key + b"/"
             if self._otherwise is Outcome.REPLACED and may_replace:
                 if not self._dry:
-                    await store.replace(record, there)
+                    await store.replace(record, existing)
                 return Outcome.REPLACED
         except (NotAFile, NotADirectory):  # another one has just come, or is above it
             pass
         is_skipped = self._otherwise is Outcome.SKIPPED
         return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT
 
-    async def _is_same(self, store: Store, record: Record, there: Record) -> bool:
-        if (record.key, record.stays) != (there.key, there.stays):
+    async def _is_same(self, store: Store, record: Record, existing: Record) -> bool:
+        if (record.key, record.is_permanent) != (existing.key, existing.is_permanent):
             return False
-        if not there.lossy or not isinstance(store, V2Store):
-            return record.value == there.value
+        if not existing.lossy or not isinstance(store, V2Store):
+            return record.value == existing.value
         value = record.value or b""
-        if as_shown(value.decode(errors="surrogateescape")) != there.value:
+        if encode_lossy(value.decode(errors="surrogateescape")) != existing.value:
             return False
         # Only the server can compare what it cannot show.
-        return self._dry or not value or await store.holds(record)
+        return self._dry or not value or await store.has_value(record)
 
-    def _lease_of(self, record: Record) -> int:
+    def _target_lease_id(self, record: Record) -> int:
         """
         The id of the new lease for all keys that shared one; 0: the record has none.
 

@@ -33,14 +33,14 @@ VERSIONS: Final = {"2": 1, "3": 2}
 REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
 # A value of the largest request, each byte of it written as an escape of six.
 LINE_BYTES_MAX: Final = 64 << 20
-TTL_SECONDS: Final = 2
+TTL_TOLERANCE_SECONDS: Final = 2
 """Difference between remaining times to live that counts as none: answers take their time."""
 _TTL_MAX: Final = 2**63 - 1
 _INDEX = "index"
 _DIRECTORIES = "directory"
 
 
-class Malformed(ValueError):
+class MalformedLine(ValueError):
     """A line is not valid; the text says what was expected."""
 
 
@@ -96,7 +96,9 @@ class Record:
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
         # Times are whole seconds, rounded where they are read, aged and written.
-        return abs(self.ttl - other.ttl) <= TTL_SECONDS + min(self.ttl // 10, 3)
+        return abs(self.ttl - other.ttl) <= TTL_TOLERANCE_SECONDS + min(
+            self.ttl // 10, 3
+        )
 
     @property
     def size_bytes(self) -> int:
@@ -104,18 +106,18 @@ class Record:
         return len(self.key) + len(self.value or b"")
 
     @property
-    def stays(self) -> bool:
+    def is_permanent(self) -> bool:
         """True if the key has no time to live, neither its own nor a lease's."""
         return self.ttl is None and not self.lease
 
     @property
-    def is_ending(self) -> bool:
+    def is_about_to_expire(self) -> bool:
         """True if its time is about to end, so that one side may not have it any more."""
-        return self.ttl is not None and self.ttl <= TTL_SECONDS
+        return self.ttl is not None and self.ttl <= TTL_TOLERANCE_SECONDS
 
 
 @attrs.frozen
-class End:
+class EndMarker:
     """
     The last line, without which a file is not complete.
 
@@ -125,7 +127,7 @@ class End:
     count: int
 
 
-Line = Header | Record | End
+Line = Header | Record | EndMarker
 
 
 def encode(line: Line, api: str = "2") -> bytes:
@@ -139,15 +141,19 @@ def encode(line: Line, api: str = "2") -> bytes:
             document: dict[str, object] = {
                 "format": FORMAT,
                 "version": VERSIONS[line.api],
-                **_named("prefix", line.prefix.encode("utf-8", "surrogateescape")),
+                **_encode_bytes_field(
+                    "prefix", line.prefix.encode("utf-8", "surrogateescape")
+                ),
                 "index": line.index,
                 "consistency": _DIRECTORIES if line.piecewise else _INDEX,
             }
         case Record():
             if api == "2" and line.key.endswith(b"/"):
-                document = _named("key", line.key[:-1]) | {"dir": True}
+                document = _encode_bytes_field("key", line.key[:-1]) | {"dir": True}
             else:
-                document = _named("key", line.key) | _named("value", line.value or b"")
+                document = _encode_bytes_field("key", line.key) | _encode_bytes_field(
+                    "value", line.value or b""
+                )
             if line.lease:
                 document["lease"] = f"{line.lease:016x}"
             if line.ttl is not None:
@@ -156,7 +162,7 @@ def encode(line: Line, api: str = "2") -> bytes:
                 document["lossy"] = True
             if line.revisions.created:
                 document["created"] = line.revisions.created
-        case End():
+        case EndMarker():
             document = {"end": line.count}
     text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
     return text.encode("utf-8") + b"\n"
@@ -175,19 +181,19 @@ def decode(data: bytes, api: str = "2") -> Line:
         # Any: whatever is there, looked at piece by piece.
         document: Any = json.loads(data.decode("utf-8"))
     except UnicodeDecodeError:
-        raise Malformed("expected UTF-8") from None
+        raise MalformedLine("expected UTF-8") from None
     except (ValueError, RecursionError):
-        raise Malformed("expected one JSON object per line") from None
+        raise MalformedLine("expected one JSON object per line") from None
     if not isinstance(document, dict):
-        raise Malformed("expected one JSON object per line")
+        raise MalformedLine("expected one JSON object per line")
     if "format" in document:
-        return _header(document)
+        return _parse_header(document)
     if "end" in document:
-        return End(_number(document, "end"))
-    return _record(document, api)
+        return EndMarker(_parse_number(document, "end"))
+    return _parse_record(document, api)
 
 
-def _named(name: str, data: bytes) -> dict[str, object]:
+def _encode_bytes_field(name: str, data: bytes) -> dict[str, object]:
     """The field of some bytes: text, or base64 under another name."""
     try:
         return {name: data.decode("utf-8")}
@@ -195,91 +201,97 @@ def _named(name: str, data: bytes) -> dict[str, object]:
         return {f"{name}64": base64.b64encode(data).decode("ascii")}
 
 
-def _header(document: Mapping[str, object]) -> Header:
+def _parse_header(document: Mapping[str, object]) -> Header:
     if document["format"] != FORMAT:
-        raise Malformed(f'expected "format":"{FORMAT}"')
+        raise MalformedLine(f'expected "format":"{FORMAT}"')
     version = document.get("version")
-    api = next((api for api, each in VERSIONS.items() if each == version), None)
+    api = next((api for api, known in VERSIONS.items() if known == version), None)
     if api is None:
-        raise Malformed('unsupported export format version; expected "version":1 or 2')
+        raise MalformedLine(
+            'unsupported export format version; expected "version":1 or 2'
+        )
     consistency = document.get("consistency")
     if consistency not in (_INDEX, _DIRECTORIES):  # it may be anything, also a list
-        raise Malformed(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
+        raise MalformedLine(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
     return Header(
         api=api,
-        prefix=_key(document, "prefix", api).decode("utf-8", "surrogateescape"),
-        index=_number(document, "index"),
+        prefix=_parse_key(document, "prefix", api).decode("utf-8", "surrogateescape"),
+        index=_parse_number(document, "index"),
         piecewise=consistency == _DIRECTORIES,
     )
 
 
-def _record(document: Mapping[str, object], api: str) -> Record:
-    key = _key(document, "key", api)
-    ttl = _number(document, "ttl") if "ttl" in document else None
+def _parse_record(document: Mapping[str, object], api: str) -> Record:
+    key = _parse_key(document, "key", api)
+    ttl = _parse_number(document, "ttl") if "ttl" in document else None
     lossy = document.get("lossy", False)
     if not isinstance(lossy, bool):
-        raise Malformed('the "lossy" field must be true or false')
-    value, lease = _value(document), document.get("lease", "")
+        raise MalformedLine('the "lossy" field must be true or false')
+    value, lease = _parse_value(document), document.get("lease", "")
     if api == "3" and value is None:
-        raise Malformed(
+        raise MalformedLine(
             'a v3 record must have "value" or "value64": the v3 API has no directories'
         )
     if not isinstance(lease, str) or not re.fullmatch("[0-9a-f]{0,16}", lease):
-        raise Malformed('the "lease" field must be a hexadecimal lease ID')
+        raise MalformedLine('the "lease" field must be a hexadecimal lease ID')
     if api == "3" and (ttl is None) is bool(lease):
-        raise Malformed('a v3 record must have both "ttl" and "lease", or neither')
+        raise MalformedLine('a v3 record must have both "ttl" and "lease", or neither')
     if value is None:
         key, value = key.rstrip(b"/") + b"/", b""
-    revisions = Revisions(_number(document, "created") if "created" in document else 0)
+    revisions = Revisions(
+        _parse_number(document, "created") if "created" in document else 0
+    )
     return Record(
         key, value, int(lease or "0", 16), ttl, lossy=lossy, revisions=revisions
     )
 
 
-def _value(document: Mapping[str, object]) -> bytes | None:
+def _parse_value(document: Mapping[str, object]) -> bytes | None:
     given = [name for name in ("value", "value64", "dir") if name in document]
     if len(given) != 1:
-        raise Malformed(
+        raise MalformedLine(
             'a record must have exactly one of "value", "value64" and "dir":true'
         )
     if given == ["dir"]:
         if document["dir"] is not True:
-            raise Malformed('the "dir" field must be true if present')
+            raise MalformedLine('the "dir" field must be true if present')
         return None
-    return _bytes(document, given[0])
+    return _parse_bytes_field(document, given[0])
 
 
-def _bytes(document: Mapping[str, object], name: str) -> bytes:
-    """Parse a field of :func:`_named`."""
+def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
+    """Parse a field of :func:`_encode_bytes_field`."""
     content = document.get(name)
     if not isinstance(content, str):
-        raise Malformed(f'the "{name}" field must be a string')
+        raise MalformedLine(f'the "{name}" field must be a string')
     try:
         if name.endswith("64"):
             return base64.b64decode(content, validate=True)
         return content.encode("utf-8")
     except (binascii.Error, ValueError):
         expected = "base64" if name.endswith("64") else "valid Unicode"
-        raise Malformed(f'the "{name}" field must be {expected}') from None
+        raise MalformedLine(f'the "{name}" field must be {expected}') from None
 
 
-def _key(document: Mapping[str, object], name: str, api: str) -> bytes:
+def _parse_key(document: Mapping[str, object], name: str, api: str) -> bytes:
     """Parse a key, or a prefix of keys."""
     if api == "3":
-        return _bytes(document, f"{name}64" if f"{name}64" in document else name)
+        return _parse_bytes_field(
+            document, f"{name}64" if f"{name}64" in document else name
+        )
     key = document.get(name)
     if not isinstance(key, str) or not key.startswith("/"):
-        raise Malformed(f'the "{name}" field must be a key that begins with /')
+        raise MalformedLine(f'the "{name}" field must be a key that begins with /')
     parts = key.split("/")[1:]
     if key != "/" and any(part in {"", ".", ".."} for part in parts):
-        raise Malformed(
+        raise MalformedLine(
             f'the "{name}" field must be a key without empty, . or .. path components'
         )
-    return _bytes(document, name)
+    return _parse_bytes_field(document, name)
 
 
-def _number(document: Mapping[str, object], name: str) -> int:
+def _parse_number(document: Mapping[str, object], name: str) -> int:
     number = document.get(name)
     if type(number) is not int or not 0 <= number <= _TTL_MAX:
-        raise Malformed(f'the "{name}" field must be a non-negative integer')
+        raise MalformedLine(f'the "{name}" field must be a non-negative integer')
     return number

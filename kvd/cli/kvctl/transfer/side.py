@@ -17,23 +17,23 @@ from kvd.client.v3 import PermissionDenied
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Only: TypeAlias = Sequence[bytes] | None
+KeyFilter: TypeAlias = Sequence[bytes] | None
 """Keys that are read alone, in their order; None: all are read."""
 MARKER: Final = "kvctl-move"
 """
 Name of a key that a target has while it is a copy under way; its value is the id of the source's
 cluster. It lets a move go on after an interruption, and keeps another one from a live cluster.
 """
-Tell = Callable[[str], object]
+Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
-_TOLD_SECONDS: Final = 10.0
+_REPORT_INTERVAL_SECONDS: Final = 10.0
 _TOO_OLD: Final = "not capable"  # the error of a feature level that is too low
-_PASSING: Final = ("database space exceeded", "too many requests")
+_TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
 """Refusals that time or an operator mends; a request that is too large has their status, too."""
 
 
 @attrs.define
-class Side:
+class ClusterClients:
     """
     The clients of one cluster.
 
@@ -43,11 +43,11 @@ class Side:
     name: str
     v2: Client
     v3: V3Client
-    tell: Tell
-    _told_seconds: float = attrs.field(default=float("-inf"), init=False)
+    report: Reporter
+    _reported_seconds: float = attrs.field(default=float("-inf"), init=False)
 
     async def ask(
-        self, request: Callable[P, Awaitable[T]], *args: P.args, **named: P.kwargs
+        self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """
         Send a request until it is answered, and say what is waited for.
@@ -55,28 +55,30 @@ class Side:
         :param request: changes no more when it is sent twice; called with all other arguments.
         :raises ClientError: a refusal that time does not mend.
         """
-        again = partial(request, *args, **named)
-        return await self.v3.retries.until_response(again, retry_if=self._may_pass)
+        send = partial(request, *args, **kwargs)
+        return await self.v3.retries.until_response(send, retry_if=self._should_retry)
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
         """Call a method of the v3 API, whose fields have many types; it may be done twice."""
         return await self.ask(self.v3.call, method, message, reads=True)
 
-    def _may_pass(self, problem: ClientError) -> bool:
-        said = problem.message if isinstance(problem, RequestRejected) else ""
-        if not any(each in said for each in _PASSING) and not is_unanswered(problem):
+    def _should_retry(self, problem: ClientError) -> bool:
+        message = problem.message if isinstance(problem, RequestRejected) else ""
+        if not any(item in message for item in _TRANSIENT_ERRORS) and not is_unanswered(
+            problem
+        ):
             return False
         now = self.v3.clock.seconds()
-        if now - self._told_seconds >= _TOLD_SECONDS:
-            self._told_seconds = now
-            self.tell(f"waiting for the {self.name}: {problem}")
+        if now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS:
+            self._reported_seconds = now
+            self.report(f"waiting for the {self.name}: {problem}")
         return True
 
 
-async def created(asked: Awaitable[object]) -> bool:
+async def create_if_absent(request: Awaitable[object]) -> bool:
     """Await a request that creates something; False: it exists, as after a lost answer."""
     try:
-        await asked
+        await request
     except RequestRejected as problem:
         if "already exists" not in problem.message:
             raise
@@ -101,10 +103,10 @@ async def for_each(
     items: Iterable[T], work: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:
     """Do something for each item, some at a time; the first error is raised at the end."""
-    turns = DeferredSemaphore(_REQUESTS_MAX)
-    doing = [turns.run(work, each) for each in items]
+    semaphore = DeferredSemaphore(_REQUESTS_MAX)
+    pending = [semaphore.run(work, item) for item in items]
     # Failures among results: Twisted's annotations know only these.
-    outcomes: list[tuple[bool, Any]] = await DeferredList(doing, consumeErrors=True)
+    outcomes: list[tuple[bool, Any]] = await DeferredList(pending, consumeErrors=True)
     for succeeded, result in outcomes:
         if not succeeded:
             result.raiseException()

@@ -11,7 +11,13 @@ from typing import Final, TypeAlias
 import attrs
 
 from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
-from kvd.cli.kvctl.transfer.side import MARKER, Only, Side, for_each, is_supported
+from kvd.cli.kvctl.transfer.side import (
+    MARKER,
+    ClusterClients,
+    KeyFilter,
+    for_each,
+    is_supported,
+)
 from kvd.client import (
     BadResponse,
     CompareFailed,
@@ -46,12 +52,12 @@ class V2Store:
     :ivar size: number of keys that the present reading has found so far.
     """
 
-    reads_some = False
+    supports_partial_reads = False
     history_length = 1000
 
-    _side: Side
+    _side: ClusterClients
     _top: str = "/"
-    _in_pieces: bool = False
+    _piecewise: bool = False
     _implied: bool = True
     _ages: bool = True
     size: int = attrs.field(default=0, init=False)
@@ -61,27 +67,27 @@ class V2Store:
         return "v2" if self._top == "/" else f"v2 {self._top}"
 
     @property
-    def is_part(self) -> bool:
+    def is_subtree(self) -> bool:
         """True if it is not the whole tree: its index counts changes of other keys, too."""
         return self._top != "/"
 
     async def cluster_id(self) -> str:
         return (await self._side.ask(self._side.v2.get, "/")).cluster_id
 
-    async def marked(self) -> tuple[int, str]:
+    async def read_marker(self) -> tuple[int, str]:
         try:
             found = await self._side.ask(self._side.v2.get, _MARKER, quorum=True)
         except KeyNotFound as absent:
             return absent.index, ""
         return found.etcd_index, found.node.value or ""
 
-    async def mark(self, cluster_id: str) -> None:
+    async def write_marker(self, cluster_id: str) -> None:
         if cluster_id:
             await self._side.ask(self._side.v2.set, _MARKER, cluster_id)
         else:
             await self._remove(_MARKER)
 
-    async def import_mark(self, cluster_id: str, index: int) -> bool:
+    async def import_marker(self, cluster_id: str, index: int) -> bool:
         """Import the marker at an index; return False if the cluster cannot."""
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
@@ -97,7 +103,7 @@ class V2Store:
         return 0
 
     async def records(
-        self, _: Only = None, top: Node | None = None
+        self, _: KeyFilter = None, top: Node | None = None
     ) -> AsyncIterator[Record]:
         """
         Read the tree in as few answers as the client's limit allows.
@@ -111,14 +117,14 @@ class V2Store:
         self.size = 0
         now = self._side.v3.clock.seconds if self._ages else float
         # Nodes in reversed order, whether what is in each is known, and when it was read.
-        waiting = [(top or Node(self._top, dir=True), top is not None, now())]
-        while waiting:
-            node, is_whole, read = waiting.pop()
-            if node.dir and not is_whole:
-                found = await self._read(node.key, is_whole=not self._in_pieces)
+        stack = [(top or Node(self._top, dir=True), top is not None, now())]
+        while stack:
+            node, is_recursive, read = stack.pop()
+            if node.dir and not is_recursive:
+                found = await self._read(node.key, is_recursive=not self._piecewise)
                 read = now()
                 if found is not None:
-                    node, is_whole = found
+                    node, is_recursive = found
                     self.size += sum(1 for _ in node.walk())
                 elif REPLACEMENT not in node.key:  # such a name cannot be asked for
                     continue
@@ -127,30 +133,30 @@ class V2Store:
                 continue
             is_implied = bool(node.nodes) and not node.expiration
             if node.key != "/" and (self._implied or not is_implied):
-                yield attrs.evolve(_record(node), ttl=ttl)
-            children = sorted(node.nodes, key=_key, reverse=True)
-            waiting.extend((child, is_whole, read) for child in children)
+                yield attrs.evolve(_node_to_record(node), ttl=ttl)
+            children = sorted(node.nodes, key=_key_bytes, reverse=True)
+            stack.extend((child, is_recursive, read) for child in children)
 
-    async def _read(self, key: Text, *, is_whole: bool) -> tuple[Node, bool] | None:
+    async def _read(self, key: Text, *, is_recursive: bool) -> tuple[Node, bool] | None:
         """
         Read a directory with all that is below it, or else with its children; None: it is
         gone.
         """
         get = self._side.v2.get
         try:
-            found = await self._side.ask(get, key, quorum=True, recursive=is_whole)
+            found = await self._side.ask(get, key, quorum=True, recursive=is_recursive)
         except KeyNotFound:
             return None
         except BadResponse:  # longer than the client takes
-            if not is_whole:
+            if not is_recursive:
                 raise
-            return await self._read(key, is_whole=False)
-        return found.node, is_whole
+            return await self._read(key, is_recursive=False)
+        return found.node, is_recursive
 
     async def find(self, key: bytes) -> Record | None:
         """Read one key, or a directory without what is in it; None: it does not exist."""
-        found = await self._read(key, is_whole=False)
-        return None if found is None else _record(found[0])
+        found = await self._read(key, is_recursive=False)
+        return None if found is None else _node_to_record(found[0])
 
     async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
         """Read those of some keys that exist and are not directories."""
@@ -175,16 +181,21 @@ class V2Store:
     async def is_expiry(self, event: Event) -> bool:
         return event.action == "expire"
 
-    def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
-        record = _record(event.node)
+    def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
+        record = _node_to_record(event.node)
         return event.index, (Record(record.key, None) if event.removed else record,)
 
     async def write(self, records: tuple[Record, ...]) -> None:
         # A directory with a time to live comes before its keys: they would make one without.
-        brief = [each for each in records if each.key.endswith(b"/") and each.ttl]
-        for each in brief:
-            await self._write(each)
-        await for_each([each for each in records if each not in brief], self._write)
+        expiring_directories = [
+            record for record in records if record.key.endswith(b"/") and record.ttl
+        ]
+        for record in expiring_directories:
+            await self._write(record)
+        await for_each(
+            [record for record in records if record not in expiring_directories],
+            self._write,
+        )
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
         """Like :meth:`write`, but keep the indexes of the keys."""
@@ -217,8 +228,8 @@ class V2Store:
         except NotAFile:
             if not record.key.endswith(b"/"):
                 raise
-            there = await self.find(record.key)
-            if there is not None and not there.matches(record):
+            existing = await self.find(record.key)
+            if existing is not None and not existing.matches(record):
                 # etcd cannot change its time: the next comparison makes it anew.
                 await self._remove(record.key)
 
@@ -245,18 +256,18 @@ class V2Store:
             return await self.find(record.key) or await self.create(record)
         return None
 
-    async def replace(self, record: Record, there: Record) -> None:
+    async def replace(self, record: Record, existing: Record) -> None:
         """
         Write a key in place of another one; a directory keeps what is in it.
 
         :raises NotAFile: a directory has come there.
         """
         client = self._side.v2
-        is_kept = there.key == record.key
+        is_kept = existing.key == record.key
         to_directory = client.update_dir if is_kept else client.set_dir
         await self._send(record, client.set, to_directory)
 
-    async def holds(self, record: Record) -> bool:
+    async def has_value(self, record: Record) -> bool:
         """True if the key has this value; only the server can tell if it cannot show it."""
         swap = partial(self._side.v2.compare_and_swap, prev_value=record.value)
         try:
@@ -273,7 +284,7 @@ class MigratedStore(V2Store):
     """
 
     async def records(
-        self, _: Only = None, top: Node | None = None
+        self, _: KeyFilter = None, top: Node | None = None
     ) -> AsyncIterator[Record]:
         async for record in super().records(top=top):
             if not record.key.endswith(b"/"):
@@ -283,21 +294,21 @@ class MigratedStore(V2Store):
         found = await super().find_all(keys)
         return [attrs.evolve(record, ttl=None) for record in found]
 
-    def changed(self, event: Event) -> tuple[int, tuple[Record, ...]]:
+    def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         if event.removed and event.node.dir:
             # Only a comparison tells which keys have gone with it.
             raise EventIndexCleared(
                 EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
             )
-        index, records = super().changed(event)
+        index, records = super().decode_event(event)
         return index, tuple(
-            attrs.evolve(each, ttl=None)
-            for each in records
-            if not each.key.endswith(b"/")
+            attrs.evolve(record, ttl=None)
+            for record in records
+            if not record.key.endswith(b"/")
         )
 
 
-def as_shown(text: str) -> bytes:
+def encode_lossy(text: str) -> bytes:
     """
     Encode a text of the v2 API, or one made of bytes: a surrogate, which is no character,
     becomes U+FFFD.
@@ -305,13 +316,13 @@ def as_shown(text: str) -> bytes:
     return re.sub("[\ud800-\udfff]", REPLACEMENT, text).encode()
 
 
-def _key(node: Node) -> bytes:
+def _key_bytes(node: Node) -> bytes:
     """The key in bytes, with a slash at the end of a directory's."""
-    return as_shown(node.key) + (b"/" if node.dir else b"")
+    return encode_lossy(node.key) + (b"/" if node.dir else b"")
 
 
-def _record(node: Node) -> Record:
-    key, value = _key(node), as_shown(node.value or "")
+def _node_to_record(node: Node) -> Record:
+    key, value = _key_bytes(node), encode_lossy(node.value or "")
     ttl = node.ttl if node.expiration else None
     lossy = _REPLACED in key or _REPLACED in value
     revisions = Revisions(node.created_index, node.modified_index)

@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.cli.kvctl.transfer.side import (
     MARKER,
-    Only,
-    Side,
-    created,
+    ClusterClients,
+    KeyFilter,
+    create_if_absent,
     for_each,
     is_supported,
 )
@@ -38,12 +38,12 @@ from kvd.client.v3 import (
 T = TypeVar("T")
 _PAGE_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
-_SOME: Final = 20
+_KEYS_PER_TXN: Final = 20
 """Number of single keys that one request reads; each may have more than a megabyte."""
-_TRIES: Final = 3
+_ATTEMPTS_MAX: Final = 3
 
 
-class Leases:
+class LeaseMirror:
     """
     The leases of the source, in the target under their own ids.
 
@@ -53,7 +53,7 @@ class Leases:
     :ivar has_lost: True once a lease that lives in the source has ended in the target, with its keys.
     """
 
-    def __init__(self, source: Side, target: Side) -> None:
+    def __init__(self, source: ClusterClients, target: ClusterClients) -> None:
         self._source = source
         self._target = target
         self.has_lost = False
@@ -68,8 +68,8 @@ class Leases:
     async def copy(self) -> None:
         """Grant all leases of the source: also those without keys, or whose keys are copied."""
         found = await self._source.call("lease/leases")
-        ids = (int(each["ID"]) for each in found.get("leases", ()))
-        await for_each([each for each in ids if not self.has(each)], self.grant)
+        ids = (int(item["ID"]) for item in found.get("leases", ()))
+        await for_each([item for item in ids if not self.has(item)], self.grant)
 
     async def grant(self, lease_id: int, ttl: int | None = None) -> None:
         """
@@ -79,11 +79,13 @@ class Leases:
         """
         if self.has(lease_id):
             return
-        if ttl is None and not (ttl := await self.left(lease_id)):
+        if ttl is None and not (ttl := await self.source_ttl(lease_id)):
             return
-        is_new = await created(self._target.call("lease/grant", ID=lease_id, TTL=ttl))
+        is_new = await create_if_absent(
+            self._target.call("lease/grant", ID=lease_id, TTL=ttl)
+        )
         # One that was there may have hardly any time left: it is renewed at once.
-        self._plan(lease_id, ttl if is_new else 0)
+        self._schedule_renewal(lease_id, ttl if is_new else 0)
 
     def has(self, lease_id: int) -> bool:
         """True if keys can be written with it, or with none."""
@@ -96,23 +98,23 @@ class Leases:
     async def renew(self) -> None:
         """Renew the leases that are due: those with two thirds of their time left."""
         now = self._target.v3.clock.seconds()
-        due = [each for each, seconds in self._due.items() if seconds <= now]
+        due = [item for item, seconds in self._due.items() if seconds <= now]
         await for_each(due, self._renew)
 
     async def _renew(self, lease_id: int) -> None:
-        ttl = await self.left(lease_id)
+        ttl = await self.source_ttl(lease_id)
         if ttl and "TTL" in await self._target.call("lease/keepalive", ID=lease_id):
-            self._plan(lease_id, ttl)
+            self._schedule_renewal(lease_id, ttl)
         else:
             self.has_lost |= bool(ttl)
             self.forget(lease_id)
 
-    async def left(self, lease_id: int) -> int:
+    async def source_ttl(self, lease_id: int) -> int:
         """The whole time to live of a lease in the source; 0: it has ended."""
         found = await self._source.call("lease/timetolive", ID=lease_id)
         return int(found["grantedTTL"]) if int(found.get("TTL", 0)) > 0 else 0
 
-    def _plan(self, lease_id: int, ttl: int) -> None:
+    def _schedule_renewal(self, lease_id: int, ttl: int) -> None:
         self._due[lease_id] = self._target.v3.clock.seconds() + ttl / 3
 
 
@@ -121,7 +123,7 @@ class V3Store:
     """
     The keys of the v3 API that begin with some bytes.
 
-    :cvar reads_some: True: some keys can be read alone, and all be counted.
+    :cvar supports_partial_reads: True: some keys can be read alone, and all be counted.
     :cvar history_length: number of revisions that :meth:`compact` cannot discard.
     :param leases: the leases of its keys, used when it is a target.
     :param revision: the one at which keys are read; 0: each page as it is then, since a
@@ -129,12 +131,12 @@ class V3Store:
     :ivar size: number of keys that the present reading has to read.
     """
 
-    reads_some = True
-    is_part = False
+    supports_partial_reads = True
+    is_subtree = False
     history_length = 0
 
-    _side: Side
-    _leases: Leases
+    _side: ClusterClients
+    _leases: LeaseMirror
     _first: bytes = b""
     _revision: int = 0
     size: int = attrs.field(default=0, init=False)
@@ -151,16 +153,16 @@ class V3Store:
         found = await self._side.call("cluster/member/list")
         return f"{int(found['header']['cluster_id']):x}"
 
-    async def marked(self) -> tuple[int, str]:
+    async def read_marker(self) -> tuple[int, str]:
         found = await self._side.ask(self._side.v3.range, self._marker)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
-    async def mark(self, cluster_id: str) -> None:
+    async def write_marker(self, cluster_id: str) -> None:
         key, client = self._marker, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._side.ask(client.txn, then=then, idempotent=True)
 
-    async def import_mark(self, cluster_id: str, revision: int) -> bool:
+    async def import_marker(self, cluster_id: str, revision: int) -> bool:
         """Import the marker at a revision; return False if the cluster cannot."""
         revisions = Revisions(revision, revision, 1)
         marker = Record(self._marker, cluster_id.encode(), revisions=revisions)
@@ -168,7 +170,7 @@ class V3Store:
 
     async def compact(self) -> None:
         """Discard the history."""
-        revision, _ = await self.marked()
+        revision, _ = await self.read_marker()
         with suppress(Compacted):
             await self._side.ask(self._side.v3.compact, revision)
 
@@ -176,25 +178,25 @@ class V3Store:
         return False
 
     async def count(self) -> int:
-        _, mark = await self.marked()
+        _, mark = await self.read_marker()
         keys = prefix(self._first)
         found = await self._side.ask(self._side.v3.range, keys, limit=1)
         return found.count - (bool(mark) and not self._first)
 
-    async def records(self, only: Only = None) -> AsyncIterator[Record]:
+    async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
         """
         Read the keys in pages. A move's watch begins at the revision before the first one.
         """
         self.size = len(only or ())
         if only is not None:
-            for first in range(0, len(only), _SOME):
-                reads = [Get(key) for key in only[first : first + _SOME]]
+            for first in range(0, len(only), _KEYS_PER_TXN):
+                reads = [Get(key) for key in only[first : first + _KEYS_PER_TXN]]
                 done = await self._side.ask(self._side.v3.txn, then=reads)
                 for kv in (kv for found in done.results for kv in found.kvs):
-                    yield _record(kv)
+                    yield _kv_to_record(kv)
             return
         keys, limit = prefix(self._first), 100
-        reading = Deferred.fromCoroutine(self._page(keys, limit))
+        reading = Deferred.fromCoroutine(self._read_page(keys, limit))
         while True:
             page = await reading
             self.size = self.size or page.count
@@ -202,14 +204,14 @@ class V3Store:
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
                 size = sum(len(kv.key) + len(kv.value) for kv in page.kvs)
                 limit = max(1, min(_PAGE_MAX, len(page.kvs) * _PAGE_BYTES // size))
-                reading = Deferred.fromCoroutine(self._page(keys, limit))
+                reading = Deferred.fromCoroutine(self._read_page(keys, limit))
             for kv in page.kvs:
                 if kv.key != self._marker:
-                    yield _record(kv)
+                    yield _kv_to_record(kv)
             if not page.more:
                 return
 
-    async def _page(self, keys: Interval, limit: int) -> Listing:
+    async def _read_page(self, keys: Interval, limit: int) -> Listing:
         """Read some keys; fewer, if so many are more than the client takes."""
         while True:
             try:
@@ -240,15 +242,15 @@ class V3Store:
     async def is_expiry(self, change: Changes) -> bool:
         """True if a change only removes the keys of a lease that has ended."""
         lease, *others = {
-            each.previous.lease if each.removed and each.previous else 0
-            for each in change.events
+            item.previous.lease if item.removed and item.previous else 0
+            for item in change.events
         }
-        return bool(lease) and not others and not await self._leases.left(lease)
+        return bool(lease) and not others and not await self._leases.source_ttl(lease)
 
-    def changed(self, change: Changes) -> tuple[int, tuple[Record, ...]]:
+    def decode_event(self, change: Changes) -> tuple[int, tuple[Record, ...]]:
         return change.revision, tuple(
-            Record(each.kv.key, None) if each.removed else _record(each.kv)
-            for each in change.events
+            Record(item.kv.key, None) if item.removed else _kv_to_record(item.kv)
+            for item in change.events
         )
 
     async def write(self, records: tuple[Record, ...]) -> None:
@@ -282,7 +284,7 @@ class V3Store:
         """Write a key that does not exist; return the one that does, None: it is written."""
         when, otherwise = [absent(record.key)], [Get(record.key)]
         done = await self._write((record,), when=when, otherwise=otherwise)
-        return None if done.succeeded else _record(done.results[0].kvs[0])
+        return None if done.succeeded else _kv_to_record(done.results[0].kvs[0])
 
     async def replace(self, record: Record, _: Record) -> None:
         """Write a key in place of another one."""
@@ -295,10 +297,10 @@ class V3Store:
 
         async def send(writable: Sequence[Record]) -> TxnResult:
             operations = [
-                Delete(each.key)
-                if each.value is None
-                else Put(each.key, each.value, lease=each.lease)
-                for each in writable
+                Delete(item.key)
+                if item.value is None
+                else Put(item.key, item.value, lease=item.lease)
+                for item in writable
             ]
             return await self._side.ask(
                 self._side.v3.txn, then=operations, idempotent=True, **condition
@@ -312,21 +314,21 @@ class V3Store:
         send: Callable[[Sequence[Record]], Awaitable[T]],
     ) -> T:
         """Grant the leases of records, and send those whose lease has not expired."""
-        leased = {each.lease: each.ttl for each in records if each.value is not None}
+        leased = {item.lease: item.ttl for item in records if item.value is not None}
         tries = 0
         while True:
             await for_each(leased.items(), lambda lease: self._leases.grant(*lease))
-            writable = [each for each in records if self._leases.has(each.lease)]
+            writable = [item for item in records if self._leases.has(item.lease)]
             try:
                 return await send(writable)
             except LeaseNotFound:  # it was held up for longer than one lasts
                 tries += 1
-                if tries == _TRIES:
+                if tries == _ATTEMPTS_MAX:
                     raise
-                for each in leased:
-                    self._leases.forget(each)
+                for item in leased:
+                    self._leases.forget(item)
 
 
-def _record(kv: KeyValue) -> Record:
+def _kv_to_record(kv: KeyValue) -> Record:
     revisions = Revisions(kv.create_revision, kv.mod_revision, kv.version)
     return Record(kv.key, kv.value, lease=kv.lease, revisions=revisions)

@@ -7,14 +7,14 @@ from typing import Final
 from urllib.parse import urlencode
 
 from kvd.cli.kvctl.cluster_access import are_endpoints_given
-from kvd.cli.kvctl.command import Context, aligned
-from kvd.cli.kvctl.documents import listed, read, text
-from kvd.cli.kvctl.endpoint import endpoint_of
-from kvd.cli.kvctl.errors import ClusterError, Failed
+from kvd.cli.kvctl.command import Context, align_columns
+from kvd.cli.kvctl.documents import list_field, parse_object, text_field
+from kvd.cli.kvctl.endpoint import parse_endpoint
+from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
-from kvd.cli.kvctl.jobs import Jobs
-from kvd.cli.kvctl.tree import Style, beginning, printable, style_for
-from kvd.cli.kvctl.v3.keys import show, wrong
+from kvd.cli.kvctl.jobs import JobPool
+from kvd.cli.kvctl.tree import TreeStyle, printable, style_for_locale, truncate_value
+from kvd.cli.kvctl.v3.keys import print_response, usage_error
 from kvd.cli.kvctl.wire import Request
 
 _HEADINGS: Final = ("REVISION", "TIME", "ACTION", "BY", "VALUE")
@@ -28,31 +28,35 @@ def run(context: Context) -> None:
     Each member knows who its own clients were, so all endpoints are asked.
     """
     if len(context.args) != 1:
-        raise wrong("history command needs 1 argument, the key")
-    asked = urlencode({"root": "v3", "path": context.args[0]}, errors="surrogateescape")
+        raise usage_error("history command needs 1 argument, the key")
+    query = urlencode({"root": "v3", "path": context.args[0]}, errors="surrogateescape")
     cluster = context.connect(sync=False)
 
-    def ask(url: str) -> Message:
-        request = Request("GET", f"/ui/api/key?{asked}")
+    def fetch_history(url: str) -> Message:
+        request = Request("GET", f"/ui/api/key?{query}")
         try:
-            answer = cluster.wire.ask(endpoint_of(url), request, cluster.deadline())
-            return read(answer.body)
+            response = cluster.wire.ask(
+                parse_endpoint(url), request, cluster.deadline()
+            )
+            return parse_object(response.body)
         except ClusterError as problem:
             return {"error": str(problem)}
 
     changes: dict[int, Message] = {}
     problems = []
     urls = cluster.endpoints
-    for url, told in zip(urls, Jobs(context).map(ask, urls), strict=True):
-        if "changes" not in told:
-            problems.append(f"{url}: {text(told, 'error')}")
-        for change in listed(told, "changes", dict):
+    for url, document in zip(
+        urls, JobPool(context).map(fetch_history, urls), strict=True
+    ):
+        if "changes" not in document:
+            problems.append(f"{url}: {text_field(document, 'error')}")
+        for change in list_field(document, "changes", dict):
             known = changes.setdefault(change["index"], change)
             known["by"] = known.get("by") or change.get("by", "")
             known["time"] = known["time"] or change["time"]
     if len(problems) == len(urls):
         hint = "history needs kvd members with the web UI enabled (ui: view or edit)"
-        raise Failed(
+        raise CommandError(
             "\n".join(["Error: no member returned the key's history", *problems]),
             hint=hint,
         )
@@ -65,12 +69,12 @@ def run(context: Context) -> None:
             "hint: BY needs the audit-log option, and each member knows only the "
             "requests it has served since it started; list all members in --endpoints"
         )
-    style = style_for(context.environ)
-    rows = (_row(change, style) for change in newest)
-    show(context, {"changes": newest}, aligned([_HEADINGS, *rows]))
+    style = style_for_locale(context.environ)
+    rows = (_format_row(change, style) for change in newest)
+    print_response(context, {"changes": newest}, align_columns([_HEADINGS, *rows]))
 
 
-def _row(change: Message, style: Style) -> tuple[str, ...]:
+def _format_row(change: Message, style: TreeStyle) -> tuple[str, ...]:
     seconds = (change["time"] or 0) / 1000
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
     value = change.get("new")
@@ -81,5 +85,5 @@ def _row(change: Message, style: Style) -> tuple[str, ...]:
         moment if seconds else _UNKNOWN,
         change["action"],
         printable(change["by"]) or _UNKNOWN,
-        beginning(value or "", style),
+        truncate_value(value or "", style),
     )

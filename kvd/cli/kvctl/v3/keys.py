@@ -10,9 +10,15 @@ from typing import Final
 
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.gateway import BAD_ARGUMENTS, Message, as_bytes, end_of, gateway_of
-from kvd.cli.kvctl.keys import value_of
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.gateway import (
+    BAD_ARGUMENTS,
+    Message,
+    as_bytes,
+    connect_gateway,
+    prefix_range_end,
+)
+from kvd.cli.kvctl.keys import value_argument
 
 _BAD_LEASE: Final = "bad lease ID ({}), expecting ID in Hex"
 
@@ -21,79 +27,85 @@ def put(context: Context) -> None:
     """Write a key."""
     missing = "put command needs 1 argument and input from stdin or 2 arguments"
     if not context.args:
-        raise wrong(missing)
+        raise usage_error(missing)
     if revision := context.number("from-revision"):
-        _put_back(context, revision)
+        _put_from_revision(context, revision)
         return
     message = {
         "key": as_bytes(context.args[0]),
-        "value": as_bytes(value_of(context, wrong(missing))),
-        "lease": number_of(context.text("lease"), _BAD_LEASE),
+        "value": as_bytes(value_argument(context, usage_error(missing))),
+        "lease": parse_int64(context.text("lease"), _BAD_LEASE),
     }
-    show(context, gateway_of(context).call("kv/put", message), ["OK"])
+    print_response(context, connect_gateway(context).call("kv/put", message), ["OK"])
 
 
-def _put_back(context: Context, revision: int) -> None:
+def _put_from_revision(context: Context, revision: int) -> None:
     """Write the value that a key had at a revision, unless the key changes meanwhile."""
     if len(context.args) > 1:
-        raise wrong("put command does not accept a value with `--from-revision`")
+        raise usage_error("put command does not accept a value with `--from-revision`")
     key = {"key": as_bytes(context.args[0])}
-    lease = number_of(context.text("lease"), _BAD_LEASE)
-    gateway = gateway_of(context)
-    past = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
-    if not past.get("kvs"):
-        raise Failed(f"Error: the key did not exist at revision {revision}")
-    newest = past["header"]["revision"]
+    lease = parse_int64(context.text("lease"), _BAD_LEASE)
+    gateway = connect_gateway(context)
+    old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
+    if not old.get("kvs"):
+        raise CommandError(f"Error: the key did not exist at revision {revision}")
+    newest = old["header"]["revision"]
     same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
-    value = b64decode(past["kvs"][0].get("value", ""))
+    value = b64decode(old["kvs"][0].get("value", ""))
     put = {"request_put": {**key, "value": value, "lease": lease}}
     response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
     if not response.get("succeeded"):
-        raise Failed(
+        raise CommandError(
             "Error: the key was modified concurrently, so it was not overwritten"
         )
-    show(context, response, ["OK"])
+    print_response(context, response, ["OK"])
 
 
 def get(context: Context) -> None:
     """Read a key, or a range of keys."""
     message = {
-        **keys_of(context),
+        **key_range_fields(context),
         "limit": context.number("limit"),
         "revision": context.number("rev"),
-        "keys_only": context.on("keys-only"),
+        "keys_only": context.is_set("keys-only"),
     }
-    gateway = gateway_of(context)
+    gateway = connect_gateway(context)
     response = gateway.call("kv/range", message, reads=True)
     kvs = response.get("kvs", ())
-    names = ("value",) if context.on("print-value-only") else ("key", "value")
-    show(context, response, (as_text(kv.get(name, "")) for kv in kvs for name in names))
+    names = ("value",) if context.is_set("print-value-only") else ("key", "value")
+    print_response(
+        context,
+        response,
+        (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names),
+    )
     if not kvs and not message["range_end"]:
-        from kvd.cli.kvctl.other_api import hint_of_key  # noqa: PLC0415 -- seldom
+        from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- seldom
 
-        if hint := hint_of_key(context, gateway.cluster, context.args[0]):
+        if hint := missing_key_hint(context, gateway.cluster, context.args[0]):
             context.warn(f"hint: {hint}")
 
 
 def delete(context: Context) -> None:
     """Remove a key, or a range of keys."""
-    response = gateway_of(context).call("kv/deleterange", keys_of(context))
-    show(context, response, [str(response.get("deleted", 0))])
+    response = connect_gateway(context).call(
+        "kv/deleterange", key_range_fields(context)
+    )
+    print_response(context, response, [str(response.get("deleted", 0))])
 
 
-def keys_of(context: Context) -> Message:
+def key_range_fields(context: Context) -> Message:
     """
     The fields of a request for the keys that arguments and flags name.
 
     :raises Failed: they cannot be meant.
     """
-    is_prefix, is_open = context.on("prefix"), context.on("from-key")
+    is_prefix, is_open = context.is_set("prefix"), context.is_set("from-key")
     if is_prefix and is_open:
-        raise wrong(
+        raise usage_error(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one"
         )
     if not 1 <= len(context.args) <= 2:
-        raise wrong(
+        raise usage_error(
             f"{context.path[-1].name} command needs one argument as key and an optional "
             "argument as range_end"
         )
@@ -101,14 +113,17 @@ def keys_of(context: Context) -> Message:
     if not is_prefix and not is_open:
         return {"key": key, "range_end": end}
     if len(context.args) > 1:
-        raise wrong(
+        raise usage_error(
             "too many arguments, only accept one argument when `--prefix` or "
             "`--from-key` is set"
         )
-    return {"key": key or b"\0", "range_end": end_of(key) if is_prefix else b"\0"}
+    return {
+        "key": key or b"\0",
+        "range_end": prefix_range_end(key) if is_prefix else b"\0",
+    }
 
 
-def number_of(text: str, problem: str, base: int = 16) -> int:
+def parse_int64(text: str, problem: str, base: int = 16) -> int:
     """
     Parse a number of 64 bits.
 
@@ -122,24 +137,24 @@ def number_of(text: str, problem: str, base: int = 16) -> int:
     if is_number and -(2**63) <= value < 2**63:
         return value
     why = "value out of range" if is_number else "invalid syntax"
-    said = f"strconv.ParseInt: parsing {quote(as_bytes(text))}: {why}"
-    raise wrong(problem.format(said))
+    reason = f"strconv.ParseInt: parsing {quote(as_bytes(text))}: {why}"
+    raise usage_error(problem.format(reason))
 
 
-def show(context: Context, response: Message, lines: Iterable[str]) -> None:
+def print_response(context: Context, response: Message, lines: Iterable[str]) -> None:
     """Print a response at once: as JSON if ``--output`` says so, or else these lines."""
     if context.output == "json":
         lines = [json.dumps(response, separators=(",", ":"))]
     for line in lines:
-        context.say(line)
+        context.print_lines(line)
     context.streams.out.flush()
 
 
-def wrong(text: str) -> Failed:
+def usage_error(text: str) -> CommandError:
     """Make the error for arguments that cannot be meant."""
-    return Failed(f"Error: {text}", BAD_ARGUMENTS)
+    return CommandError(f"Error: {text}", BAD_ARGUMENTS)
 
 
-def as_text(field: str) -> str:
+def decode_base64_text(field: str) -> str:
     """The text of a key or a value in a message, where it is in base64."""
     return b64decode(field).decode("utf-8", "surrogateescape")

@@ -7,16 +7,22 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.gateway import Gateway, Message, as_bytes, end_of, gateway_of
-from kvd.cli.kvctl.keys import draw
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.gateway import (
+    Gateway,
+    Message,
+    as_bytes,
+    connect_gateway,
+    prefix_range_end,
+)
+from kvd.cli.kvctl.keys import print_tree
 from kvd.cli.kvctl.node import Node
-from kvd.cli.kvctl.v3.keys import as_text
+from kvd.cli.kvctl.v3.keys import decode_base64_text
 
 DEPTH_MAX: Final = 100
 """Maximum number of folders in each other in a tree; further slashes are part of a name."""
-_PAGE: Final = 1000
-_VALUES_PAGE: Final = 100  # each may have more than a megabyte
+_KEYS_PER_PAGE: Final = 1000
+_VALUES_PER_PAGE: Final = 100  # each may have more than a megabyte
 
 
 def scan(
@@ -24,20 +30,20 @@ def scan(
     prefix: bytes,
     *,
     values: bool,
-    after: Callable[[bytes], bytes] = lambda key: key + b"\0",
+    next_key: Callable[[bytes], bytes] = lambda key: key + b"\0",
 ) -> Iterator[Message]:
     """
     Read all keys with a prefix, in pages, as they were at one revision.
 
-    :param after: the first key of the next page, by the last one of a page.
+    :param next_key: the first key of the next page, by the last one of a page.
     :raises Failed: also when that revision was compacted meanwhile.
     """
     message = {
         "revision": 0,
         "key": prefix or b"\0",
-        "range_end": end_of(prefix),
+        "range_end": prefix_range_end(prefix),
         "keys_only": not values,
-        "limit": _VALUES_PAGE if values else _PAGE,
+        "limit": _VALUES_PER_PAGE if values else _KEYS_PER_PAGE,
     }
     while True:
         response = gateway.call("kv/range", message, reads=True)
@@ -46,37 +52,43 @@ def scan(
         yield from kvs
         if not response.get("more"):
             return
-        message["key"] = after(b64decode(kvs[-1]["key"]))
+        message["key"] = next_key(b64decode(kvs[-1]["key"]))
 
 
 def run(context: Context) -> None:
     """List the keys and folders below a key, or draw all that is below it."""
-    folder = context.args[0].rstrip("/") + "/" if context.args else ""
-    gateway = gateway_of(context, "simple")
-    if context.on("tree") or context.on("values"):
-        kvs = scan(gateway, as_bytes(folder), values=context.on("values"))
-        draw(context, tree_of(folder, kvs, context.number("response-bytes-max")))
+    directory = context.args[0].rstrip("/") + "/" if context.args else ""
+    gateway = connect_gateway(context, "simple")
+    if context.is_set("tree") or context.is_set("values"):
+        kvs = scan(gateway, as_bytes(directory), values=context.is_set("values"))
+        print_tree(
+            context, build_tree(directory, kvs, context.number("response-bytes-max"))
+        )
         return
 
-    def after(key: bytes) -> bytes:
-        child = as_bytes(_child(key.decode("utf-8", "surrogateescape"), folder))
-        return end_of(child) if child.endswith(b"/") else key + b"\0"
+    def next_key(key: bytes) -> bytes:
+        child = as_bytes(
+            _direct_child(key.decode("utf-8", "surrogateescape"), directory)
+        )
+        return prefix_range_end(child) if child.endswith(b"/") else key + b"\0"
 
     shown = ""
-    for kv in scan(gateway, as_bytes(folder), values=False, after=after):
-        child = _child(as_text(kv["key"]), folder)
+    for kv in scan(gateway, as_bytes(directory), values=False, next_key=next_key):
+        child = _direct_child(decode_base64_text(kv["key"]), directory)
         if child != shown:
-            context.say(child)
+            context.print_lines(child)
             shown = child
 
 
-def _child(key: str, folder: str) -> str:
+def _direct_child(key: str, directory: str) -> str:
     """The key, or the folder with it that is directly below another one."""
-    slash = key.find("/", max(len(folder), 1))  # one at the beginning belongs to a name
+    slash = key.find(
+        "/", max(len(directory), 1)
+    )  # one at the beginning belongs to a name
     return key if slash < 0 else key[: slash + 1]
 
 
-def tree_of(folder: str, kvs: Iterable[Message], bytes_max: int) -> Node:
+def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
     """
     Make a tree of all keys below a folder.
 
@@ -85,18 +97,22 @@ def tree_of(folder: str, kvs: Iterable[Message], bytes_max: int) -> Node:
     :raises Failed: they have more.
     """
     top: list[Node] = []
-    path = [(folder, top)]  # folders in each other, with what they hold
+    path = [(directory, top)]  # folders in each other, with what they hold
     for kv in kvs:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
         if bytes_max < 0:
-            raise Failed("Error: the tree is larger than --response-bytes-max")
-        key = as_text(kv["key"])
+            raise CommandError("Error: the tree is larger than --response-bytes-max")
+        key = decode_base64_text(kv["key"])
         while not key.startswith(path[-1][0]):
             path.pop()
-        while len(path) < DEPTH_MAX and (child := _child(key, path[-1][0])) != key:
+        while (
+            len(path) < DEPTH_MAX and (child := _direct_child(key, path[-1][0])) != key
+        ):
             below: list[Node] = []
             path[-1][1].append(Node(child[:-1], is_dir=True, value="", nodes=below))
             path.append((child, below))
-        path[-1][1].append(Node(key, is_dir=False, value=as_text(value), nodes=None))
-    return Node(folder, is_dir=True, value="", nodes=top)
+        path[-1][1].append(
+            Node(key, is_dir=False, value=decode_base64_text(value), nodes=None)
+        )
+    return Node(directory, is_dir=True, value="", nodes=top)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.cli.kvctl import table
-from kvd.cli.kvctl.command import commands_of
+from kvd.cli.kvctl.command import parse_commands
 from kvd.cli.kvctl.v3 import keys, leases, listing, watch
 
 _COMMANDS: Final = """
@@ -47,7 +47,7 @@ lease keep-alive <lease>      keep renewing a lease until interrupted
 export <file>|-               export keys with their leases to a file
     --prefix key              export only keys with this prefix
 """
-_OF_BOTH: Final = (
+_SHARED_COMMANDS: Final = (
     "backup certificates check cluster-health completion help import member move top"
 )
 """Commands that are the same whatever API is chosen."""
@@ -55,19 +55,23 @@ _OF_BOTH: Final = (
 PROGRAM: Final = table.PROGRAM._replace(
     help="command-line client for kvd and etcd (v3 API)",
     subcommands=(
-        *commands_of(
+        *parse_commands(
             _COMMANDS,
             {
                 "put": keys.put,
                 "get": keys.get,
                 "del": keys.delete,
-                "history": table.later("v3.history"),
+                "history": table.lazy_handler("v3.history"),
                 "ls": listing.run,
                 "watch": watch.run,
-                **leases.RUN,
-                "export": table.later("transfer.export_command"),
+                **leases.HANDLERS,
+                "export": table.lazy_handler("transfer.export_command"),
             },
         ),
-        *(each for each in table.PROGRAM.subcommands if each.name in _OF_BOTH.split()),
+        *(
+            command
+            for command in table.PROGRAM.subcommands
+            if command.name in _SHARED_COMMANDS.split()
+        ),
     ),
 )

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.bench.command import remove
-from kvd.cli.kvctl.bench.load import Result
-from kvd.cli.kvctl.bench.report import as_text, figures_of
+from kvd.cli.kvctl.bench.command import remove_keys
+from kvd.cli.kvctl.bench.load import LoadResult
+from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.errors import EndpointFailed
 from tests.cli.kvctl.answering import context_of
 
@@ -16,16 +16,18 @@ SETTING = {"kind": "put", "clients": 2, "keys": 3, "sizeBytes": 4, "endpoints": 
 
 
 def result(*seconds, taken=0.5, **errors):
-    made = Result(taken_seconds=taken)
+    made = LoadResult(elapsed_seconds=taken)
     for each in seconds:
-        made.answered(200, each)
+        made.record_response(200, each)
     for why, count in errors.items():
         made.errors[why] = count
     return made
 
 
 def test_the_report_is_for_reading():
-    lines = as_text(figures_of(SETTING, result(0.001, 0.003, refused=2, late=5)))
+    lines = format_report(
+        build_report(SETTING, result(0.001, 0.003, refused=2, late=5))
+    )
     assert lines[:3] == [
         "put: 2 clients, 3 keys, 4-byte values, 1 endpoints",
         "completed   2 requests in 0.50 s",
@@ -37,7 +39,7 @@ def test_the_report_is_for_reading():
 
 
 def test_nothing_measured_is_told_as_that():
-    assert as_text(figures_of(SETTING, result(taken=0.0)))[1:] == [
+    assert format_report(build_report(SETTING, result(taken=0.0)))[1:] == [
         "completed   0 requests in 0.00 s",
         "throughput  0.0 requests/s",
         "errors      0",
@@ -45,7 +47,7 @@ def test_nothing_measured_is_told_as_that():
 
 
 def test_programs_get_seconds():
-    document = json.loads(json.dumps(figures_of(SETTING, result(0.25))))
+    document = json.loads(json.dumps(build_report(SETTING, result(0.25))))
     assert (document["answered"], document["rate"], document["errors"]) == (1, 2.0, {})
     assert document["latencySeconds"]["longest"] == 0.25
     assert (document["completed"], document["latencySeconds"]["max"]) == (1, 0.25)
@@ -59,7 +61,7 @@ DONE = {"action": "delete", "node": {"key": "/b", "dir": True}}
 def removed(*answers):
     context = context_of("bench", *answers)
     pauses = []
-    remove(context, "/b", pauses.append)
+    remove_keys(context, "/b", pauses.append)
     assert context.wire.answers == []
     return context, pauses
 

@@ -6,14 +6,20 @@ from threading import Barrier, Event, Timer
 
 import pytest
 
-from kvd.cli.kvctl.bench.load import ERRORS_MAX, Load, Result, head_of, rendered
-from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.bench.load import (
+    ERRORS_MAX,
+    LoadGenerator,
+    LoadResult,
+    encode_common_headers,
+    encode_request,
+)
+from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.wire import Request
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 GET = Request("GET", "/v2/keys/a")
 SECONDS = 30
-HEAD = head_of(endpoint_of("http://m1"), "Basic eA==")
+HEAD = encode_common_headers(parse_endpoint("http://m1"), "Basic eA==")
 
 
 class Connection:
@@ -68,9 +74,11 @@ class Wire:
 
 
 def loaded(*connections, requests, clients=1, endpoints=("http://m1", "http://m2")):
-    wire, result = Wire(*connections), Result()
-    places = [endpoint_of(each) for each in endpoints]
-    Load(wire, places, clients, 10.0, iter([GET] * requests), result).run(print)
+    wire, result = Wire(*connections), LoadResult()
+    places = [parse_endpoint(each) for each in endpoints]
+    LoadGenerator(wire, places, clients, 10.0, iter([GET] * requests), result).run(
+        print
+    )
     assert all(each.closed for each in connections)
     return result, wire.endpoints
 
@@ -78,11 +86,11 @@ def loaded(*connections, requests, clients=1, endpoints=("http://m1", "http://m2
 def test_a_request_follows_the_answer_to_the_one_before():
     connection = Connection(OK[:10], OK[10:], OK)
     result, _ = loaded(connection, requests=2)
-    assert connection.sent == [rendered(GET, HEAD)] * 2
+    assert connection.sent == [encode_request(GET, HEAD)] * 2
     assert connection.answers == []
     assert connection.seconds == 10
     assert (result.latencies.total(), result.errors) == (2, {})
-    assert result.taken_seconds > 0
+    assert result.elapsed_seconds > 0
 
 
 def test_the_end_of_an_answer_is_found_in_whatever_pieces_it_comes():
@@ -132,7 +140,7 @@ def test_an_error_of_the_server_is_counted_by_its_status():
 
 
 def test_an_interrupted_load_sends_no_more():
-    result = Result()
+    result = LoadResult()
     connection = Connection(*[OK] * 1000)
 
     def requests():
@@ -142,16 +150,16 @@ def test_an_interrupted_load_sends_no_more():
     def interrupt(_):
         raise KeyboardInterrupt
 
-    load = Load(
-        Wire(connection), [endpoint_of("http://m1")], 1, 10.0, requests(), result
+    load = LoadGenerator(
+        Wire(connection), [parse_endpoint("http://m1")], 1, 10.0, requests(), result
     )
     with pytest.raises(KeyboardInterrupt):
         load.run(interrupt)
-    assert load._next() is None
+    assert load._next_request() is None
 
 
 def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
-    result, connection, sent, answered = Result(), Connection(), Event(), Event()
+    result, connection, sent, answered = LoadResult(), Connection(), Event(), Event()
     connection.recv = lambda _: sent.set() or (answered.wait(SECONDS) and OK)
 
     def interrupt(_):
@@ -159,17 +167,19 @@ def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
         Timer(0.05, answered.set).start()
         raise KeyboardInterrupt
 
-    endpoints = [endpoint_of("http://m1")]
+    endpoints = [parse_endpoint("http://m1")]
     with pytest.raises(KeyboardInterrupt):
-        Load(Wire(connection), endpoints, 1, 10.0, iter([GET]), result).run(interrupt)
+        LoadGenerator(Wire(connection), endpoints, 1, 10.0, iter([GET]), result).run(
+            interrupt
+        )
     assert result.done == 1
 
 
 def test_errors_are_told_apart_up_to_a_limit():
-    result = Result()
+    result = LoadResult()
     for number in range(ERRORS_MAX + 5):
-        result.failed(f"error {number}")
-    result.failed("error 1")
+        result.record_error(f"error {number}")
+    result.record_error("error 1")
     assert len(result.errors) == ERRORS_MAX + 1
     assert result.errors["other errors"] == 5
     assert result.errors["error 1"] == 2
@@ -177,15 +187,15 @@ def test_errors_are_told_apart_up_to_a_limit():
 
 def test_a_request_has_what_its_server_needs():
     ask = Request("PUT", "/v2/keys/a", b"value=1")
-    assert rendered(ask, HEAD) == (
+    assert encode_request(ask, HEAD) == (
         b"PUT /v2/keys/a HTTP/1.1\r\nHost: m1\r\nUser-Agent: kvctl\r\n"
         b"Authorization: Basic eA==\r\n"
         b"Content-Type: application/x-www-form-urlencoded\r\n"
         b"Content-Length: 7\r\n\r\nvalue=1"
     )
-    assert head_of(endpoint_of("http://[::1]:2379"), "") == (
+    assert encode_common_headers(parse_endpoint("http://[::1]:2379"), "") == (
         b"Host: [::1]:2379\r\nUser-Agent: kvctl\r\n"
     )
-    assert head_of(endpoint_of("unix:///run/kvd"), "").startswith(
+    assert encode_common_headers(parse_endpoint("unix:///run/kvd"), "").startswith(
         b"Host: localhost\r\n"
     )

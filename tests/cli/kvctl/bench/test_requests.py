@@ -6,14 +6,14 @@ from collections import Counter
 from itertools import islice
 from random import Random
 
-from kvd.cli.kvctl.bench.command import requests_of, writes_of
+from kvd.cli.kvctl.bench.command import build_writes, generate_requests
 from kvd.cli.kvctl.wire import Request
 
-WRITES = writes_of("/bench", keys=3, size=4)
+WRITES = build_writes("/bench", keys=3, size=4)
 
 
 def drawn(kind, count, writes=WRITES):
-    return list(islice(requests_of(kind, writes, Random(1)), count))
+    return list(islice(generate_requests(kind, writes, Random(1)), count))
 
 
 def test_there_is_a_write_for_each_key():

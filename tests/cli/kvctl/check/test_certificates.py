@@ -17,7 +17,7 @@ from kvd.cli.kvctl.check.certificates import (
     check_files,
     check_presented,
 )
-from kvd.cli.kvctl.tls import Files
+from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.expiry import check_reported
 from kvd.frontend.checks.findings import Level
 from kvd.net.tls.certificates import issue, make_authority
@@ -40,7 +40,7 @@ def files(tmp_path):
         for name, content in contents.items():
             (tmp_path / name).write_bytes(content)
         (tmp_path / "key").chmod(mode)
-        return Files(**{name: str(tmp_path / name) for name in contents})
+        return TlsFiles(**{name: str(tmp_path / name) for name in contents})
 
     return made
 
@@ -63,7 +63,7 @@ def test_a_pair_that_fits_is_well(files):
 
 
 def test_without_files_there_is_nothing_to_be_said():
-    assert findings(Files()) == []
+    assert findings(TlsFiles()) == []
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_a_key_that_others_can_read_is_a_warning(files):
 def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
     for name, content in (("x", "x"), ("y", "-----BEGIN CERTIFICATE-----\nx\n")):
         (tmp_path / name).write_text(content)
-    bad = Files(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
+    bad = TlsFiles(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
     assert worst(bad) == [
         "--cert-file contains no readable certificate",
         "--ca-file contains no readable certificate",

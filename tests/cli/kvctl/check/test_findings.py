@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.check.command import as_json, as_text, exit_status
+from kvd.cli.kvctl.check.command import exit_status, format_json, format_text
 from kvd.frontend.checks.findings import ok, problem, warning
 
 GOOD = ok("quorum", "3 of 3")
@@ -22,7 +22,7 @@ def test_a_problem_alone_fails_a_check(findings, status):
 
 
 def test_what_to_do_stands_under_what_was_seen():
-    assert as_text([GOOD, ODD, BAD]) == [
+    assert format_text([GOOD, ODD, BAD]) == [
         "ok       quorum  3 of 3",
         "warning  clock   2 s apart",
         "                 -> NTP",
@@ -33,7 +33,7 @@ def test_what_to_do_stands_under_what_was_seen():
 
 
 def test_programs_get_json():
-    assert json.loads(as_json([ODD])) == [
+    assert json.loads(format_json([ODD])) == [
         {
             "level": "warning",
             "check": "clock",
@@ -47,5 +47,5 @@ def test_programs_get_json():
 
 def test_what_a_member_says_does_not_reach_the_terminal_as_it_is():
     hostile = "\x1b[31m\x07\n"
-    lines = as_text([problem("size", hostile, hostile)])
+    lines = format_text([problem("size", hostile, hostile)])
     assert all(line.isprintable() for line in lines)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.move.command import make_side, reach
-from kvd.cli.kvctl.tls import Files
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.move.command import check_reachable, make_clients
+from kvd.cli.kvctl.tls import TlsFiles
 from kvd.testing import InMemoryMember
 from tests.cli.kvctl.conftest import typed
 
@@ -41,7 +41,7 @@ def test_only_members_that_were_named_are_asked():
     with InMemoryMember() as member:
         given = "http://10.0.0.1:2379"
         assert member.url != given
-        side = make_side(member.reactor, print, "target", [given], Files(), None)
+        side = make_clients(member.reactor, print, "target", [given], TlsFiles(), None)
         for client in (side.v2, side.v3):
             member.result_of(client.get("/a") if client is side.v3 else client.ls())
             assert client.endpoints == (given,)
@@ -51,12 +51,12 @@ def test_only_members_that_were_named_are_asked():
 def test_a_cluster_that_never_answered_is_waited_for_for_some_seconds_only(clusters):
     target = clusters.target
     target.member.stop()
-    reaching = clusters.begin(reach("to", target.side))
+    reaching = clusters.begin(check_reachable("to", target.side))
     before = target.member.seconds
     clusters.until(lambda: target.member.seconds > before + 1)
     target.member.start()
     clusters.finish(reaching)
     target.member.stop()
-    with pytest.raises(Failed, match=f"^move: --to: {target.member.url}: "):
-        clusters.finish(clusters.begin(reach("to", target.side)))
+    with pytest.raises(CommandError, match=f"^move: --to: {target.member.url}: "):
+        clusters.finish(clusters.begin(check_reachable("to", target.side)))
     assert not clusters.told

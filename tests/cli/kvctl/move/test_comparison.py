@@ -53,13 +53,13 @@ def test_a_batch_has_the_newest_of_each_key_and_ends_where_a_request_does():
     batch = Batch()
     for number in range(500):
         changes = (Record(b"a", b"%d" % number), Record(b"b", None))
-        assert batch.has_room(changes)
+        assert batch.has_capacity(changes)
         batch.add(changes)
     assert batch.take() == [(Record(b"a", b"499"), Record(b"b", None))]
     batch.add(tuple(Record(b"%d" % number, b"") for number in range(127)))
-    assert batch.has_room((Record(b"a", b""),))
-    assert not batch.has_room((Record(b"a", b""), Record(b"b", b"")))
-    assert not batch.has_room((Record(b"a", b"x" * (1 << 20)),))
+    assert batch.has_capacity((Record(b"a", b""),))
+    assert not batch.has_capacity((Record(b"a", b""), Record(b"b", b"")))
+    assert not batch.has_capacity((Record(b"a", b"x" * (1 << 20)),))
     assert [len(each) for each in batch.take()] == [127]
     batch.add(tuple(Record(b"%d" % number, None) for number in range(300)))
     assert [len(each) for each in batch.take()] == [128, 128, 44]

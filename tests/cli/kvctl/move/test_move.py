@@ -10,12 +10,12 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.move.mover import Mover
-from kvd.cli.kvctl.move.run import Move
-from kvd.cli.kvctl.transfer.side import Side
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.move.mover import StoreMigrator
+from kvd.cli.kvctl.move.run import Migration
+from kvd.cli.kvctl.transfer.side import ClusterClients
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk
@@ -68,9 +68,9 @@ def test_changes_follow_while_programs_write(clusters):
     put_all(source, {"/kept": "1", "/removed": "1"})
     source.do(source.v2.set("/removed/a", "1"))
     move = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
-    clusters.until(lambda: all(each.is_level for each in move.movers))
+    clusters.until(lambda: all(each.is_in_sync for each in move.migrators))
     source.do(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
     source.do(source.v2.set("/new", "2"))
     source.do(source.v2.delete("/removed", recursive=True))
@@ -83,7 +83,7 @@ def test_changes_follow_while_programs_write(clusters):
         "kvctl-move": target.values_by_key()["kvctl-move"],
     }
     assert not ends
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
     assert "stop all clients that write to the source now" in clusters.told
     assert target.values_by_key() == source.values_by_key()
@@ -95,7 +95,7 @@ def test_a_lease_has_its_id_in_the_target_and_lives_as_long_as_in_the_source(clu
     lease = source.do(source.v3.lease(3))
     source.do(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 9)
@@ -103,21 +103,21 @@ def test_a_lease_has_its_id_in_the_target_and_lives_as_long_as_in_the_source(clu
     assert found.lease == lease.id
     source.do(lease.release())
     clusters.until(lambda: "/session" not in target.values_by_key())
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
 
 
 def begun(clusters, *apis):
     """A move that follows the source's changes, and the list of its result."""
     move = clusters.move(*apis, when_equal=False)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
-    clusters.until(lambda: all(each.is_level for each in move.movers))
+    clusters.until(lambda: all(each.is_in_sync for each in move.migrators))
     return move, ends
 
 
 def switched(clusters, move, ends):
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
     assert move.is_equal
     assert clusters.target.values_by_key() == clusters.source.values_by_key()
@@ -152,7 +152,7 @@ def test_an_interrupted_move_goes_on_with_what_was_changed_and_removed_meanwhile
     source.do(source.v2.set("/removed", "1"))
     source.do(source.v2.set("/kept", "1"))
     first = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.begin(first.claim(delete_others=False)))
+    clusters.finish(clusters.begin(first.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
     ends = []
     running.addBoth(ends.append)
@@ -174,7 +174,7 @@ def test_a_move_that_goes_on_renews_the_leases_of_keys_that_are_there(clusters):
     source.do(source.v3.put("/session", "ann", lease=lease))
     clusters.moved(clusters.move(3))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
     ends = clusters.begin(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 12)
@@ -210,9 +210,9 @@ def test_a_source_that_loses_its_data_takes_nothing_from_the_target(clusters, ap
         source.do(source.v2.set(f"/{number}", "1"))
     _, ends = begun(clusters, api)
     lose_data(source)
-    with pytest.raises(Failed, match="has lost writes"):
+    with pytest.raises(CommandError, match="has lost writes"):
         clusters.finish(ends)
-    with pytest.raises(Failed, match="--delete-others"):
+    with pytest.raises(CommandError, match="--delete-others"):
         clusters.moved(clusters.move(api))
     held = target.tree() if api == 2 else target.values_by_key()
     assert {f"/{number}" for number in range(9)} <= held.keys()
@@ -224,7 +224,7 @@ def test_a_name_that_is_given_to_the_target_too_early_ends_the_move(clusters, ap
     _, ends = begun(clusters, api)
     there, here = clusters.source.side, clusters.target.side
     there.v2, there.v3 = here.v2, here.v3
-    with pytest.raises(Failed, match="point to the target"):
+    with pytest.raises(CommandError, match="point to the target"):
         clusters.finish(ends)
 
 
@@ -235,10 +235,12 @@ def test_a_move_from_a_cluster_to_itself_is_refused(clusters, api):
     put_all(source, {"/a": "1"})
     source.do(source.v2.set("/a", "1"))
     clusters.target.side = source.side
-    with pytest.raises(Failed, match="are the same cluster"):
+    with pytest.raises(CommandError, match="are the same cluster"):
         clusters.moved(clusters.move(api), delete_others=True)
     assert source.values_by_key() == source.tree() == {"/a": "1"}
-    clusters.target.side = Side("target", clusters.target.v2, clusters.target.v3, print)
+    clusters.target.side = ClusterClients(
+        "target", clusters.target.v2, clusters.target.v3, print
+    )
     clusters.moved(clusters.move(api))  # no mark has stayed there
 
 
@@ -249,21 +251,21 @@ def test_a_target_with_other_keys_is_left_alone(clusters, api):
     source.do(source.v2.set("/a", "new"))
     put_all(target, {"/a": "old", "/b": "1"})
     target.do(target.v2.set("/a", "old"))
-    with pytest.raises(Failed, match="--delete-others"):
+    with pytest.raises(CommandError, match="--delete-others"):
         clusters.moved(clusters.move(api))
     assert target.values_by_key() == {"/a": "old", "/b": "1"}
     assert target.tree() == {"/a": "old"}
     clusters.moved(clusters.move(2, 3), delete_others=True)
     assert target.values_by_key() == target.tree() == {"/a": "new"}
     # The source of a moment ago is a live cluster like any other now.
-    with pytest.raises(Failed, match="--delete-others"):
+    with pytest.raises(CommandError, match="--delete-others"):
         clusters.moved(clusters.move(api, back=True))
 
 
 def test_a_move_from_its_own_target_is_refused(clusters):
     put_all(clusters.source, {"/a": "1"})
     begun(clusters, 3)
-    with pytest.raises(Failed, match="are not swapped"):
+    with pytest.raises(CommandError, match="are not swapped"):
         clusters.moved(clusters.move(3, back=True), delete_others=True)
 
 
@@ -285,9 +287,11 @@ def test_a_value_that_the_target_does_not_read_is_not_waited_for():
         put_all(both.source, {"/a": "1"})
         move = both.move(3)
         source = both.source.side
-        move.movers[0].source = Swollen(source, Leases(source, both.target.side))
+        move.migrators[0].source = Swollen(
+            source, LeaseMirror(source, both.target.side)
+        )
         both.moved(move)
-        assert move.movers[0].comparison.refused.count == 1
+        assert move.migrators[0].comparison.rejected.count == 1
 
 
 class Swollen(V3Store):
@@ -302,7 +306,7 @@ def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(cluster
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     for number in range(4):
         before = source.member.seconds
@@ -318,7 +322,7 @@ def test_a_client_that_only_deletes_keys_of_a_lease_is_waited_for(clusters):
     for number in range(5):
         source.do(source.side.call("kv/put", key=b"/%d" % number, lease=1))
     move = clusters.move(3, quiet=4)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     for number in range(4):
         before = source.member.seconds
@@ -335,7 +339,7 @@ def test_keys_whose_lease_ends_in_the_target_alone_at_the_end_are_written_again(
     lease = source.do(source.v3.lease(6))
     source.do(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, quiet=9)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 4)
@@ -348,7 +352,7 @@ def test_writers_of_other_directories_do_not_hold_up_a_part_of_the_tree(clusters
     source = clusters.source
     source.do(source.v2.set("/app/a", "1"))
     move = clusters.move("/app", quiet=2)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: source.do(source.v2.set("/other", "1")) and ends)
     assert move.is_equal
@@ -362,9 +366,9 @@ def test_an_old_value_that_the_target_does_not_let_go_is_named_among_many_keys(
     for each in (source, target):
         put_all(each, {"/a": each.side.name} | dict.fromkeys("bcdefgh", "1"))
     move = clusters.move(3)
-    (only,) = move.movers
-    only.few_keys = 3
-    only.target = Choosy(target.side, Leases(source.side, target.side))
+    (only,) = move.migrators
+    only.small_store_keys = 3
+    only.target = Choosy(target.side, LeaseMirror(source.side, target.side))
     clusters.moved(move, delete_others=True)
     assert not move.is_equal
 
@@ -395,12 +399,12 @@ def test_sessions_that_go_on_expiring_do_not_hold_the_switch_up(
         source.do(source.side.call("lease/grant", ID=ttl, TTL=ttl))
         source.do(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
     move = clusters.move(*apis, when_equal=False, quiet=2)
-    move.movers[0].few_keys = few_keys
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    move.migrators[0].small_store_keys = few_keys
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: "/12" not in source.tree())
-    slow(move.movers[0].source, source.side.v3.clock, 0.04)
-    move.switch()
+    slow(move.migrators[0].source, source.side.v3.clock, 0.04)
+    move.request_switchover()
     clusters.finish(ends)
     assert move.is_equal
     assert move.read_only_seconds < 5  # simulated ones
@@ -415,10 +419,10 @@ def test_a_time_to_live_is_what_is_left_when_its_key_is_written(clusters):
     for number in range(300):
         source.do(source.v2.set(f"/{number:03}", "1", ttl=600))
     move = clusters.move(2, when_equal=False)
-    slow(move.movers[0].source, source.side.v3.clock, 0.03)
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    slow(move.migrators[0].source, source.side.v3.clock, 0.03)
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
-    clusters.until(lambda: move.movers[0].is_level)
+    clusters.until(lambda: move.migrators[0].is_in_sync)
     left = [each.do(each.v2.get("/299")).node.ttl for each in (source, target)]
     assert abs(left[0] - left[1]) <= 4
     switched(clusters, move, ends)
@@ -430,7 +434,7 @@ def test_a_hidden_key_outlives_its_directory_being_made_anew(clusters):
     source.do(source.v2.set("/app/_x", "1"))
     source.do(source.v2.set("/a", "1"))
     move, ends = begun(clusters, 2, "/app/_x")
-    slow(move.movers[0].source, source.side.v3.clock, 1)
+    slow(move.migrators[0].source, source.side.v3.clock, 1)
     source.do(source.v2.refresh("/app", ttl=900))  # which no watch tells
     switched(clusters, move, ends)
     assert target.do(target.v2.get("/app/_x")).node.value == "1"
@@ -456,7 +460,7 @@ def test_keys_that_may_have_other_bytes_leave_a_move_that_can_go_on(clusters):
     for _ in range(2):  # the second one needs no --delete-others
         move = clusters.moved(clusters.move(2))
         assert not move.is_equal
-        assert len(move.movers[0].complete.lossy.lines) == 1
+        assert len(move.migrators[0].full_comparison.lossy.lines) == 1
 
 
 class Dying(V3Store):
@@ -465,7 +469,7 @@ class Dying(V3Store):
     async def records(self, only=None):
         async for each in super().records(only):
             if each.key == b"/5":
-                self.marked = self._marked_anew
+                self.read_marker = self._marked_anew
                 return
             yield each
 
@@ -479,8 +483,8 @@ def test_a_source_that_is_lost_while_it_is_compared_removes_nothing(clusters):
         put_all(each, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3)
     sides = source.side, target.side
-    move.movers[0].source = Dying(source.side, Leases(*sides))
-    with pytest.raises(Failed, match="has lost writes"):
+    move.migrators[0].source = Dying(source.side, LeaseMirror(*sides))
+    with pytest.raises(CommandError, match="has lost writes"):
         clusters.moved(move, delete_others=True)
     assert len(target.values_by_key().keys() - {"kvctl-move"}) == 9
 
@@ -504,14 +508,14 @@ def test_a_target_that_lacks_a_change_is_not_level_at_the_first_look(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(3, when_equal=False)
-    (only,) = move.movers
-    only.source = Silent(source.side, Leases(source.side, clusters.target.side))
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    (only,) = move.migrators
+    only.source = Silent(source.side, LeaseMirror(source.side, clusters.target.side))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(move.run())
     clusters.until(lambda: only.comparison.count)
     put_all(source, {"/a": "2"})
     clusters.until(lambda: only.behind)
-    assert not only.is_level
+    assert not only.is_in_sync
     running.addErrback(lambda failure: failure.trap(CancelledError))
     running.cancel()
 
@@ -521,9 +525,9 @@ def test_keys_that_were_written_are_remembered_up_to_some_bytes(clusters):
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
-    (only,) = move.movers
-    only.few_keys, only.few_bytes = 3, 1000
-    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    (only,) = move.migrators
+    only.small_store_keys, only.tracked_bytes_max = 3, 1000
+    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_ready)
     for key, is_ready in (("/x" * 300, True), ("/x" * 300, True), ("/y" * 300, False)):
@@ -546,12 +550,12 @@ def test_a_key_that_the_target_refuses_is_named_and_the_others_are_moved(cluster
     put_all(clusters.source, {"/a": "1", "/b": "1"})
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
-    move.movers[0].target = Choosy(sides[1], Leases(*sides))
+    move.migrators[0].target = Choosy(sides[1], LeaseMirror(*sides))
     clusters.moved(move)
     assert not move.is_equal
-    found = move.movers[0].comparison
+    found = move.migrators[0].comparison
     assert [*found.different.lines] == ["/a: only in the source"]
-    assert [*found.refused.lines] == ["/a: 400: etcdserver: request is too large"]
+    assert [*found.rejected.lines] == ["/a: 400: etcdserver: request is too large"]
     assert clusters.target.values_by_key().keys() == {"/b", "kvctl-move"}
 
 
@@ -561,15 +565,15 @@ def test_a_tree_becomes_keys_of_the_v3_api_and_they_are_kept_current(clusters):
         source.do(source.v2.set(key, "1"))
     source.do(source.v2.set("/app/brief", "1", ttl=10))
     put_all(source, {"/apple": "v3"})
-    leases = Leases(source.side, source.side)
+    leases = LeaseMirror(source.side, source.side)
     store = V3Store(source.side, leases, b"/app/")
     clock = source.side.v3.clock
-    one = Mover(MigratedStore(source.side, "/app"), store, clock)
-    move = Move([one], leases, clock, clusters.told.append)
-    ends = clusters.begin(move.claim(delete_others=False))
+    one = StoreMigrator(MigratedStore(source.side, "/app"), store, clock)
+    move = Migration([one], leases, clock, clusters.told.append)
+    ends = clusters.begin(move.claim_target(delete_others=False))
     clusters.finish(ends)
     ends = clusters.begin(move.run())
-    clusters.until(lambda: one.is_level)
+    clusters.until(lambda: one.is_in_sync)
     assert [key for key in source.values_by_key() if key.startswith("/")] == [
         *("/app/a", "/app/brief", "/app/dir-c", "/app/dir/b", "/apple")
     ]
@@ -579,7 +583,7 @@ def test_a_tree_becomes_keys_of_the_v3_api_and_they_are_kept_current(clusters):
     clusters.until(lambda: "/app/dir/b" not in source.values_by_key())
     source.member.advance(10)
     clusters.until(lambda: "/app/brief" not in source.values_by_key())
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
     assert source.values_by_key() == {"/app/a": "2", "/app/dir-c": "1", "/apple": "v3"}
 
@@ -590,17 +594,17 @@ def test_of_many_keys_only_those_written_since_the_last_comparison_are_read_at_t
     source, target = clusters.source, clusters.target
     put_all(source, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
-    (only,) = move.movers
-    only.few_keys = 3
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    (only,) = move.migrators
+    only.small_store_keys = 3
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
-    clusters.until(lambda: only.is_level)
+    clusters.until(lambda: only.is_in_sync)
     assert not only.is_ready  # the first copy has written more keys than are remembered
-    move.switch()
+    move.request_switchover()
     clusters.until(lambda: only.is_switching)
     source.do(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
     clusters.finish(ends)
-    assert only.complete.count == 9
+    assert only.full_comparison.count == 9
     assert only.comparison.count == 1  # and the other one is in neither
     assert move.read_only_seconds < 5  # simulated ones: round trips and pauses
     assert move.is_equal
@@ -622,12 +626,12 @@ def test_a_key_that_ends_at_the_switch_leads_to_no_comparison_of_all(clusters):
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
-    (only,) = move.movers
-    only.few_keys = 3
-    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    (only,) = move.migrators
+    only.small_store_keys = 3
+    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_ready)
-    only.target = Ending(target.side, Leases(source.side, target.side))
+    only.target = Ending(target.side, LeaseMirror(source.side, target.side))
     switched(clusters, move, ends)
     assert only.target.counts > 1
     assert only.comparison.count == 0
@@ -641,11 +645,11 @@ class Restless(V3Store):
     def watch(self, after):
         return ClosedLate(super().watch(after), self)
 
-    async def marked(self):
+    async def read_marker(self):
         if self.late_write is not None:
             write, self.late_write = self.late_write, None
             await write()
-        return await super().marked()
+        return await super().read_marker()
 
 
 class ClosedLate:
@@ -667,19 +671,19 @@ def test_a_change_just_before_the_last_comparison_is_followed(clusters):
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
-    (only,) = move.movers
-    only.few_keys = 3
-    only.source = Restless(source.side, Leases(source.side, target.side))
-    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    (only,) = move.migrators
+    only.small_store_keys = 3
+    only.source = Restless(source.side, LeaseMirror(source.side, target.side))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_ready)
-    complete = only.complete
+    complete = only.full_comparison
     switched(clusters, move, ends)
     assert "/5" not in target.values_by_key()
-    assert only.complete is complete
+    assert only.full_comparison is complete
 
 
-class EndedLeases(Leases):
+class EndedLeases(LeaseMirror):
     """The source says that they have ended, and will remove their keys in a moment."""
 
     async def left(self, lease_id):
@@ -692,9 +696,9 @@ def test_a_key_whose_lease_has_just_ended_is_no_difference(clusters):
     put_all(source, {"/a": "1"})
     source.do(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3)
-    (only,) = move.movers
+    (only,) = move.migrators
     only.target = V3Store(target.side, EndedLeases(source.side, target.side))
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_switching)
     before = source.member.seconds
@@ -711,9 +715,9 @@ def test_a_key_that_the_target_has_lost_leads_to_a_comparison_of_all(
     source, target = clusters.source, clusters.target
     put_all(source, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3)
-    (only,) = move.movers
-    only.few_keys = 3
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    (only,) = move.migrators
+    only.small_store_keys = 3
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_switching)
     target.do(target.v3.delete("/5"))
@@ -736,11 +740,11 @@ def test_a_bar_shows_the_keys_that_are_compared_and_then_the_changes_behind(clus
     move = clusters.move(
         2, 3, when_equal=False, advance=lambda *told: shown.append(told)
     )
-    clusters.finish(clusters.begin(move.claim(delete_others=False)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     fill("ACTIVATE")
     ends = clusters.begin(move.run())
     clusters.until(lambda: (129, 200) in [told[:2] for told in shown])
-    assert move.movers[0].source.size == 27  # seven directories are keys, too
+    assert move.migrators[0].source.size == 27  # seven directories are keys, too
     fill("DEACTIVATE")
     clusters.until(lambda: shown[-1] == (1, 1, "v2: 0 changes behind"))
     fill("ACTIVATE")

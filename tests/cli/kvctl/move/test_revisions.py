@@ -9,13 +9,13 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvd.cli.kvctl.errors import Failed
+from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move import run
-from kvd.cli.kvctl.move.mover import Mover
-from kvd.cli.kvctl.move.run import Move
+from kvd.cli.kvctl.move.mover import StoreMigrator
+from kvd.cli.kvctl.move.run import Migration
 from kvd.cli.kvctl.transfer.side import MARKER, is_supported
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
 from kvd.client.v3 import Compacted, Put, prefix
 from tests.cli.kvctl.move.test_move import slow
@@ -34,7 +34,7 @@ class WithoutImport:
     __slots__ = ()
     history_length = 0  # saves 1,000 writes
 
-    async def import_mark(self, cluster_id, position):
+    async def import_marker(self, cluster_id, position):
         return False
 
 
@@ -48,18 +48,18 @@ class OldV3Store(WithoutImport, V3Store):
 
 @pytest.fixture(autouse=True)
 def _small_margin(monkeypatch):
-    monkeypatch.setattr(run, "MARGIN", 0)
+    monkeypatch.setattr(run, "REVISION_MARGIN", 0)
 
 
 def move_of(clusters, api, imports, **options):
     move = clusters.move(api, **options)
     if not imports:
-        move.movers[0].target.__class__ = {2: OldV2Store, 3: OldV3Store}[api]
+        move.migrators[0].target.__class__ = {2: OldV2Store, 3: OldV3Store}[api]
     return move
 
 
 def start(clusters, move):
-    clusters.finish(clusters.begin(move.claim(delete_others=True)))
+    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
     return clusters.begin(move.run())
 
 
@@ -93,9 +93,9 @@ def position(cluster, api):
 
 def jump(cluster, api, revision):
     side = cluster.side
-    store = V2Store(side) if api == 2 else V3Store(side, Leases(side, side))
-    assert cluster.do(store.import_mark("jump", revision))
-    cluster.do(store.mark(""))
+    store = V2Store(side) if api == 2 else V3Store(side, LeaseMirror(side, side))
+    assert cluster.do(store.import_marker("jump", revision))
+    cluster.do(store.write_marker(""))
 
 
 def assert_preserved(clusters, api, imports, is_ahead=True):
@@ -148,17 +148,17 @@ def test_writes_during_the_copy_and_the_watch_keep_their_order(
     random = Random(seed)
     write_randomly(clusters.source, api, random, 30)
     move = move_of(clusters, api, imports, when_equal=False)
-    (mover,) = move.movers
-    mover.few_keys = 99 if seed else 8
+    (mover,) = move.migrators
+    mover.small_store_keys = 99 if seed else 8
     slow(mover.source, clusters.source.side.v3.clock, 0.02)
     ends = start(clusters, move)
     for _ in range(25):
         write_randomly(clusters.source, api, random, 2)
         clusters.pass_time()
-    clusters.until(lambda: mover.is_level)
+    clusters.until(lambda: mover.is_in_sync)
     if api == 3:  # the watch alone keeps the order, without a repair at the end
         assert_preserved(clusters, api, imports)
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
     assert move.is_equal
     assert_preserved(clusters, api, imports)
@@ -187,30 +187,32 @@ def test_a_move_catches_up_with_a_source_that_outpaces_the_target_requests(
 ):
     source, random = clusters.source, Random(0)
     move = move_of(clusters, api, imports, when_equal=False)
-    (mover,) = move.movers
-    mover.few_keys = len(KEYS) + 1
+    (mover,) = move.migrators
+    mover.small_store_keys = len(KEYS) + 1
     for cluster in (source, clusters.target):
         put = cluster.v2.set if api == 2 else cluster.v3.put
-        for number in range(mover.few_keys):  # too many for a full final comparison
+        for number in range(
+            mover.small_store_keys
+        ):  # too many for a full final comparison
             cluster.do(put(f"/old{number}", ""))
     write_randomly(source, api, random, 50)
     clock = source.side.v3.clock
     delay_writes(mover.target, clock, STEP_SECONDS)
     ends = start(clusters, move)
-    clusters.until(lambda: mover.is_level)
-    complete, lags = mover.complete, []
+    clusters.until(lambda: mover.is_in_sync)
+    complete, lags = mover.full_comparison, []
     for step in range(120):
         write_randomly(source, api, random, 4)
         clusters.pass_time()
         lags.append(mover.behind)
         if step == 10:
-            move.switch()
+            move.request_switchover()
     assert mover.is_switching, "the switchover starts although the writer never pauses"
     assert max(lags) < 200
     stopped_seconds = clock.seconds()
     clusters.finish(ends)
     assert clock.seconds() - stopped_seconds < 5
-    assert api == 2 or mover.complete is complete, "no key had to be repaired"
+    assert api == 2 or mover.full_comparison is complete, "no key had to be repaired"
     assert move.is_equal
     assert_preserved(clusters, api, imports)
     assert position(clusters.target, api) > position(source, api)
@@ -222,17 +224,17 @@ def test_coalescing_does_not_reorder_keys_and_the_deletion_of_their_directory(
 ):
     source = clusters.source
     move = move_of(clusters, 2, imports, when_equal=False)
-    (mover,) = move.movers
+    (mover,) = move.migrators
     delay_writes(mover.target, source.side.v3.clock, 1)
     ends = start(clusters, move)
-    clusters.until(lambda: mover.is_level)
+    clusters.until(lambda: mover.is_in_sync)
     for key in ("/first", "/a/old"):
         source.do(source.v2.set(key, "1"))
     source.do(source.v2.delete("/a", recursive=True))
     source.do(source.v2.set("/a/new", "1"))
     clusters.until(lambda: "/a/new" in clusters.target.tree())
     assert clusters.target.tree() == source.tree()
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
 
 
@@ -250,9 +252,9 @@ def test_a_resumed_move_notices_keys_that_were_rewritten_with_the_same_value(
     for key in KEYS:
         source.do(put(key, "1"))
     first = move_of(clusters, api, imports, when_equal=False)
-    clusters.finish(clusters.begin(first.claim(delete_others=False)))
+    clusters.finish(clusters.begin(first.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
-    clusters.until(lambda: first.movers[0].is_level)
+    clusters.until(lambda: first.migrators[0].is_in_sync)
     running.addErrback(lambda _: None).cancel()
     clusters.until(lambda: running.called)
     untouched = revisions(clusters.target, api)[KEYS[-1]]
@@ -278,9 +280,9 @@ def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, impo
             source.do(source.side.call("kv/put", key=b"/%d" % number, lease=number))
     move = clusters.move(api)
     if not imports:
-        (mover,) = move.movers
+        (mover,) = move.migrators
         kind = type(mover.target)
-        members = {"__slots__": (), "import_mark": WithoutImport.import_mark}
+        members = {"__slots__": (), "import_mark": WithoutImport.import_marker}
         mover.target.__class__ = type("WithFullHistory", (kind,), members)
     clusters.moved(move)
     at_the_switch = position(source, api)
@@ -309,14 +311,14 @@ def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
 def test_a_source_that_is_restored_during_the_move_stops_it(clusters, api):
     move = clusters.move(api, when_equal=False)
     ends = start(clusters, move)
-    clusters.until(lambda: move.movers[0].is_level)
+    clusters.until(lambda: move.migrators[0].is_in_sync)
     if api == 2:
         indexes = {"created_index": RESTORED, "modified_index": RESTORED}
         clusters.source.do(clusters.source.v2.import_node("/a", "", **indexes))
     else:
         kv = {"key": b"a", "create_revision": 1, "mod_revision": RESTORED, "version": 1}
         clusters.source.do(clusters.source.side.call("kvd/import", kvs=[kv]))
-    with pytest.raises(Failed, match="lost writes"):
+    with pytest.raises(CommandError, match="lost writes"):
         clusters.finish(ends)
 
 
@@ -339,13 +341,13 @@ def test_a_repair_at_the_switchover_compares_all_keys_only_if_it_moves_an_old_ke
     for name in KEYS[:-1]:
         source.do(source.v3.put(name, "1"))
     move = move_of(clusters, 3, False, when_equal=False)
-    (mover,) = move.movers
-    mover.few_keys = 5
+    (mover,) = move.migrators
+    mover.small_store_keys = 5
     ends = start(clusters, move)
-    clusters.until(lambda: mover.is_level)
-    move.switch()
+    clusters.until(lambda: mover.is_in_sync)
+    move.request_switchover()
     clusters.until(lambda: mover.is_switching)
-    complete = mover.complete
+    complete = mover.full_comparison
     source.do(source.v3.put(key, "2"))
     clusters.until(lambda: target.values_by_key().get(key) == "2")
     target.do(target.v3.delete(key))
@@ -353,7 +355,7 @@ def test_a_repair_at_the_switchover_compares_all_keys_only_if_it_moves_an_old_ke
     clusters.finish(ends)
     assert move.is_equal
     assert_preserved(clusters, 3, False)
-    assert (mover.complete is complete) == is_new
+    assert (mover.full_comparison is complete) == is_new
 
 
 class IgnoresRevisions(V3Store):
@@ -374,7 +376,7 @@ def test_equal_values_in_another_order_are_not_reported_as_equal(clusters, kind)
             cluster.do(cluster.v3.put(key, "1"))
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
-    move.movers[0].target = kind(sides[1], Leases(*sides))
+    move.migrators[0].target = kind(sides[1], LeaseMirror(*sides))
     assert not clusters.moved(move, delete_others=True).is_equal
 
 
@@ -396,13 +398,15 @@ def test_v2_to_v3_keeps_the_order_and_ends_above_the_index(clusters, index):
     keys = ["/app/c", "/app/a", "/app/b"]
     for key in keys:
         cluster.do(cluster.v2.set(key, "1"))
-    leases, clock = Leases(side, side), side.v3.clock
-    mover = Mover(MigratedStore(side, "/app"), V3Store(side, leases, b"/app/"), clock)
-    move = Move([mover], leases, clock, clusters.told.append)
+    leases, clock = LeaseMirror(side, side), side.v3.clock
+    mover = StoreMigrator(
+        MigratedStore(side, "/app"), V3Store(side, leases, b"/app/"), clock
+    )
+    move = Migration([mover], leases, clock, clusters.told.append)
     ends = start(clusters, move)
-    clusters.until(lambda: mover.is_level)
+    clusters.until(lambda: mover.is_in_sync)
     cluster.do(cluster.v2.set("/app/c", "2"))  # v2 gives it a new createdIndex
-    move.switch()
+    move.request_switchover()
     clusters.finish(ends)
     found = revisions(cluster, 3)
     assert move.is_equal

@@ -6,11 +6,11 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.cli.kvctl.move.command import LIMITS
-from kvd.cli.kvctl.move.mover import Mover
-from kvd.cli.kvctl.move.run import Move
-from kvd.cli.kvctl.transfer.side import Side
+from kvd.cli.kvctl.move.mover import StoreMigrator
+from kvd.cli.kvctl.move.run import Migration
+from kvd.cli.kvctl.transfer.side import ClusterClients
 from kvd.cli.kvctl.transfer.v2_store import V2Store
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client.v3 import prefix
 from kvd.testing import InMemoryMember
 
@@ -29,7 +29,9 @@ class Cluster:
         self.member = InMemoryMember()
         self.v2, self.v3 = self.member.client(), self.member.v3_client()
         clients = self.member.client, self.member.v3_client
-        self.side = Side(name, *(make(limits=limits) for make in clients), tell)
+        self.side = ClusterClients(
+            name, *(make(limits=limits) for make in clients), tell
+        )
 
     def do(self, awaited):
         return self.member.result_of(awaited)
@@ -64,7 +66,7 @@ class TwoClusters:
         """A move of the keys of these APIs, or of hidden keys by their names, from one to the other."""
         ends = self.source.side, self.target.side
         source, target = reversed(ends) if back else ends
-        leases = Leases(source, target)
+        leases = LeaseMirror(source, target)
         stores = {
             2: (V2Store(source), V2Store(target)),
             3: (V3Store(source, leases), V3Store(target, leases)),
@@ -72,8 +74,10 @@ class TwoClusters:
         for top in set(apis) - stores.keys():
             stores[top] = V2Store(source, top), V2Store(target, top)
         clock = source.v3.clock
-        movers = [Mover(*stores[api], clock) for api in apis]
-        return Move(movers, leases, clock, self.told.append, when_equal, advance, quiet)
+        movers = [StoreMigrator(*stores[api], clock) for api in apis]
+        return Migration(
+            movers, leases, clock, self.told.append, when_equal, advance, quiet
+        )
 
     def pass_time(self):
         """Let a moment pass in both clusters."""
@@ -102,6 +106,6 @@ class TwoClusters:
 
     def moved(self, move, **claim):
         """Carry out a whole move."""
-        self.finish(self.begin(move.claim(**{"delete_others": False, **claim})))
+        self.finish(self.begin(move.claim_target(**{"delete_others": False, **claim})))
         self.finish(self.begin(move.run()))
         return move

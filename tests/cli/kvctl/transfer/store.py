@@ -7,10 +7,10 @@ from threading import Lock
 from urllib.parse import unquote_to_bytes
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import endpoint_of
+from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.cli.kvctl.transfer.v2_store import as_shown
-from kvd.cli.kvctl.wire import Answer
+from kvd.cli.kvctl.transfer.v2_store import encode_lossy
+from kvd.cli.kvctl.wire import EndpointResponse
 
 
 def v2_record(key, value=None, **others):
@@ -21,7 +21,7 @@ def v2_record(key, value=None, **others):
 
 
 def said(status, body):
-    return Answer("http://m1", status, {"x-etcd-index": "9"}, body)
+    return EndpointResponse("http://m1", status, {"x-etcd-index": "9"}, body)
 
 
 class Store:
@@ -35,7 +35,7 @@ class Store:
     def cluster(self):
         """The cluster that has this store."""
         return Cluster(
-            [endpoint_of("http://m1:2379")],
+            [parse_endpoint("http://m1:2379")],
             StoreWire(self),
             total_seconds=5.0,
             shuffle=lambda given: given,
@@ -70,7 +70,7 @@ class Store:
             node["dir"] = True
         else:
             text = value.decode(errors="surrogateescape")
-            node["value"] = as_shown(text).decode()
+            node["value"] = encode_lossy(text).decode()
         if expires:
             node |= {"expiration": "2030", "ttl": 5}
         return said(200, json.dumps({"action": "get", "node": node}).encode())

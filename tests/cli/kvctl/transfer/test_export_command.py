@@ -7,8 +7,8 @@ import os
 
 import pytest
 
-from kvd.cli.kvctl.errors import EndpointFailed, Failed
-from kvd.cli.kvctl.transfer.export_command import prefix_of
+from kvd.cli.kvctl.errors import CommandError, EndpointFailed
+from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from tests.cli.kvctl import answering
 
 COUNT = "/v3/kv/range"
@@ -162,10 +162,10 @@ def test_one_file_is_wanted(line):
     ("text", "prefix"), [("", "/"), ("/", "/"), ("a", "/a"), ("/a/b/", "/a/b")]
 )
 def test_a_prefix_is_read_as_a_key(text, prefix):
-    assert prefix_of(text) == prefix
+    assert normalize_prefix(text) == prefix
 
 
 @pytest.mark.parametrize("text", ["/a//b", "/a/../b", "/./a", "/\udcff"])
 def test_what_is_no_key_is_no_prefix(text):
-    with pytest.raises(Failed, match="--prefix"):
-        prefix_of(text)
+    with pytest.raises(CommandError, match="--prefix"):
+        normalize_prefix(text)

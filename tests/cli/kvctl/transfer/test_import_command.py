@@ -7,7 +7,7 @@ import os
 import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.cli.kvctl.transfer.records import End, Header, encode
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, encode
 from tests.cli.kvctl.answering import context_of, ended
 from tests.cli.kvctl.transfer.store import Store, StoreWire, refusal, v2_record
 
@@ -22,7 +22,7 @@ RECORDS = (
 
 def text_of(*records, count=None):
     lines = [Header(prefix="/p", index=3), *records]
-    lines.append(End(len(records) if count is None else count))
+    lines.append(EndMarker(len(records) if count is None else count))
     return b"".join(map(encode, lines))
 
 

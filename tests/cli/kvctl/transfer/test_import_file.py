@@ -7,8 +7,13 @@ from io import BytesIO
 import pytest
 
 from kvd.cli.kvctl.transfer import import_file
-from kvd.cli.kvctl.transfer.import_file import PROBLEMS_MAX, BrokenFile, check, records
-from kvd.cli.kvctl.transfer.records import End, Header, Record, encode
+from kvd.cli.kvctl.transfer.import_file import (
+    PROBLEMS_MAX,
+    InvalidExportFile,
+    records,
+    validate_file,
+)
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
 
 HEADER = Header(prefix="/p", index=1)
 A, B = Record(b"/p/a", b"1"), Record(b"/p/b", b"2")
@@ -21,20 +26,20 @@ def file_of(*lines):
 
 
 def problems(*lines):
-    with pytest.raises(BrokenFile) as raised:
-        check(file_of(*lines))
+    with pytest.raises(InvalidExportFile) as raised:
+        validate_file(file_of(*lines))
     return list(raised.value.problems)
 
 
 def test_a_good_file_is_counted_and_then_read_from_its_start():
-    file = file_of(HEADER, A, B, End(2))
-    assert check(file) == (HEADER, 2)
+    file = file_of(HEADER, A, B, EndMarker(2))
+    assert validate_file(file) == (HEADER, 2)
     assert list(records(file)) == [(2, A), (3, B)]
 
 
 def test_the_prefix_itself_may_be_in_it():
     one = Record(b"/p", b"")
-    assert check(file_of(HEADER, one, End(1))) == (HEADER, 1)
+    assert validate_file(file_of(HEADER, one, EndMarker(1))) == (HEADER, 1)
 
 
 def test_a_file_that_is_cut_off_is_broken():
@@ -51,7 +56,7 @@ def test_a_file_that_is_cut_off_is_broken():
 
 
 def test_a_file_in_which_a_line_is_missing_is_broken():
-    assert problems(HEADER, A, End(2)) == [
+    assert problems(HEADER, A, EndMarker(2)) == [
         "the end marker counts 2 keys, but the file has 1"
     ]
 
@@ -62,7 +67,9 @@ def test_an_empty_file_is_broken():
 
 def test_every_bad_line_is_told_with_its_number():
     bad = b'{"key":"x","value":""}\n'
-    found = problems(HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"\n", End(1), B)
+    found = problems(
+        HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"\n", EndMarker(1), B
+    )
     assert [each.partition(":")[0] for each in found] == [
         f"line {number}" for number in (2, 4, 5, 6, 7, 9)
     ]
@@ -72,25 +79,27 @@ def test_every_bad_line_is_told_with_its_number():
 
 
 def test_a_missing_header_is_told_once():
-    found = problems(A, B, End(2))
+    found = problems(A, B, EndMarker(2))
     assert found == ["line 1: expected the header of an export on the first line"]
 
 
 def test_a_neighbour_with_the_same_beginning_is_not_below():
     assert (
         "outside the exported prefix /p"
-        in problems(HEADER, Record(b"/pa", b""), End(1))[0]
+        in problems(HEADER, Record(b"/pa", b""), EndMarker(1))[0]
     )
 
 
 def test_the_root_is_no_record():
     everything = Header(prefix="/", index=1)
-    assert "the root" in problems(everything, b'{"key":"/","dir":true}\n', End(1))[0]
+    assert (
+        "the root" in problems(everything, b'{"key":"/","dir":true}\n', EndMarker(1))[0]
+    )
 
 
 def test_keys_that_are_only_shown_alike_may_stand_twice():
     same = Record("/p/\ufffd".encode(), b"", lossy=True)
-    assert check(file_of(HEADER, same, same, End(2))) == (HEADER, 2)
+    assert validate_file(file_of(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
 
 
 def test_problems_are_told_up_to_a_limit():
@@ -102,11 +111,11 @@ def test_problems_are_told_up_to_a_limit():
 def test_a_line_that_is_too_long_is_told_and_passed_over(monkeypatch):
     monkeypatch.setattr(import_file, "LINE_BYTES_MAX", 200)
     long = Record(b"/p/long", b"x" * 1000)
-    assert problems(HEADER, long, A, End(1)) == [
+    assert problems(HEADER, long, A, EndMarker(1)) == [
         "line 2: the line is longer than 200 bytes"
     ]
 
 
 def test_a_file_that_changes_after_it_was_checked_is_noticed():
-    with pytest.raises(BrokenFile, match="line 2: expected one JSON object"):
+    with pytest.raises(InvalidExportFile, match="line 2: expected one JSON object"):
         list(records(file_of(HEADER, b"x\n")))

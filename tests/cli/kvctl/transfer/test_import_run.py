@@ -6,7 +6,7 @@ from concurrent.futures import Executor, Future
 
 import pytest
 
-from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, Stopped
+from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, ImportStopped
 from kvd.cli.kvctl.transfer.record_writer import Outcome
 from kvd.client import RequestRejected
 from tests.cli.kvctl.transfer.store import v2_record
@@ -38,7 +38,7 @@ class Puts:
     def __init__(self, put):
         self.put = put
 
-    def key_of(self, record):
+    def target_key(self, record):
         return b"/new" + record.key
 
 
@@ -103,7 +103,7 @@ def test_a_conflict_ends_it_and_says_how_far_it_came():
 
     running = importing(put)
     with pytest.raises(
-        Stopped,
+        ImportStopped,
         match="line 7: /new/5 already exists with different content; use --overwrite or "
         "--skip",
     ):
@@ -129,7 +129,7 @@ def test_a_refusal_ends_it_with_the_line():
         return Outcome.CREATED
 
     running = importing(put)
-    with pytest.raises(Stopped, match="line 5: /new/3: 413: too large"):
+    with pytest.raises(ImportStopped, match="line 5: /new/3: 413: too large"):
         running.run(keys(30))
     assert running.line == 4
 

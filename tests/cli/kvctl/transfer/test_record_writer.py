@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.errors import BadAnswer
-from kvd.cli.kvctl.transfer.cluster_side import side_of
+from kvd.cli.kvctl.errors import InvalidResponse
+from kvd.cli.kvctl.transfer.cluster_side import make_blocking_clients
 from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header
-from kvd.cli.kvctl.transfer.v2_store import V2Store, as_shown
+from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
 from kvd.client import ClientError
 from tests.cli.kvctl.transfer.store import Store, refusal, said, v2_record
 
@@ -24,7 +24,7 @@ def store():
 def putting(store, otherwise=Outcome.CONFLICT, source="/", destination="/", **options):
     header = Header(prefix=source, index=1)
     return RecordWriter(
-        lambda: V2Store(side_of(store.cluster())),
+        lambda: V2Store(make_blocking_clients(store.cluster())),
         header,
         destination,
         otherwise,
@@ -160,7 +160,9 @@ def test_what_the_cluster_refuses_is_told_in_its_words(store, answer, words):
 
 def test_an_answer_of_no_member_is_none(store):
     store.next = [said(200, b"")]
-    with pytest.raises(BadAnswer, match="probably not valid etcd cluster endpoint"):
+    with pytest.raises(
+        InvalidResponse, match="probably not valid etcd cluster endpoint"
+    ):
         putting(store).put(v2_record("/a", b"1"))
 
 
@@ -175,8 +177,8 @@ def test_a_value_that_changes_while_it_is_replaced_is_told(store):
 def test_bytes_are_shown_as_a_server_shows_them():
     # Each byte by itself, as Go does: these three begin a character that does not end.
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
-    assert as_shown(text) == ("\ufffd" * 3).encode()
-    assert as_shown("ä") == "ä".encode()
+    assert encode_lossy(text) == ("\ufffd" * 3).encode()
+    assert encode_lossy("ä") == "ä".encode()
 
 
 def test_a_name_that_cannot_be_shown_may_have_an_empty_value(store):

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvd.cli.kvctl.transfer.records import (
-    End,
+    EndMarker,
     Header,
-    Malformed,
+    MalformedLine,
     Record,
     decode,
     encode,
@@ -31,7 +31,7 @@ HEADERS = st.builds(
     index=st.integers(0, 2**63 - 1),
     piecewise=st.booleans(),
 )
-ENDS = st.builds(End, st.integers(0, 10**9))
+ENDS = st.builds(EndMarker, st.integers(0, 10**9))
 
 
 @given(RECORDS | HEADERS | ENDS)
@@ -52,7 +52,7 @@ def test_the_form_is_as_documented():
             Record(b"/session", "späť".encode(), ttl=27),
             Record(b"/bytes", b"\xff"),
             Record("/\ufffd".encode(), b"x", lossy=True),
-            End(4),
+            EndMarker(4),
         )
     ] == [
         (
@@ -116,7 +116,7 @@ BAD = {
 def test_a_bad_line_says_what_was_expected(name):
     line, expected = BAD[name]
     data = line if isinstance(line, bytes) else json.dumps(line).encode()
-    with pytest.raises(Malformed, match=r"expected|must") as raised:
+    with pytest.raises(MalformedLine, match=r"expected|must") as raised:
         decode(data)
     assert expected in str(raised.value)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.transfer.cluster_side import each_of, side_of
+from kvd.cli.kvctl.transfer.cluster_side import iterate_blocking, make_blocking_clients
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.client import Node
 from tests.cli.kvctl import answering
@@ -28,13 +28,13 @@ def store_of(*answers, **options):
     """A store whose cluster gives these answers, and the requests for them."""
     context = answering.context_of("export -", *answers)
     return V2Store(
-        side_of(context.cluster), implied=False, **options
+        make_blocking_clients(context.cluster), implied=False, **options
     ), context.wire.asked
 
 
 def exported(top):
     store, _ = store_of()
-    return list(each_of(store.records(top=top)))
+    return list(iterate_blocking(store.records(top=top)))
 
 
 def in_pieces(*answers):
@@ -44,7 +44,7 @@ def in_pieces(*answers):
         for each in answers
     ]
     store, asked = store_of(*nodes, in_pieces=True)
-    records = list(each_of(store.records()))
+    records = list(iterate_blocking(store.records()))
     return records, [target.partition("?")[0] for _, target, _ in asked]
 
 

@@ -9,18 +9,18 @@ import pytest
 
 from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
 from kvd.cli.kvctl.transfer import export_command
-from kvd.cli.kvctl.transfer.cluster_side import side_of
-from kvd.cli.kvctl.transfer.import_file import BrokenFile, check
+from kvd.cli.kvctl.transfer.cluster_side import make_blocking_clients
+from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
 from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import (
-    End,
+    EndMarker,
     Header,
-    Malformed,
+    MalformedLine,
     Record,
     decode,
     encode,
 )
-from kvd.cli.kvctl.transfer.v3_store import Leases, V3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
 from tests.cli.kvctl import answering
 
@@ -36,8 +36,8 @@ def refused(message):
 def writer(*answers):
     """A writer below another prefix, and the list of its requests."""
     context = answering.context_of("import -", *answers)
-    side = side_of(context.cluster)
-    store = V3Store(side, Leases(side, side))
+    side = make_blocking_clients(context.cluster)
+    store = V3Store(side, LeaseMirror(side, side))
     return RecordWriter(
         lambda: store, HEADER, "/b", Outcome.CONFLICT
     ), context.wire.asked
@@ -75,10 +75,10 @@ def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkey
         monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
         answers = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
         context = answering.context_of("export -", header | {"kvs": leased}, *answers)
-        side = side_of(context.cluster)
-        store = V3Store(side, Leases(side, side), b"/a", 9)
-        records = export_command.with_times(
-            side, export_command.each_of(store.records())
+        side = make_blocking_clients(context.cluster)
+        store = V3Store(side, LeaseMirror(side, side), b"/a", 9)
+        records = export_command.with_lease_ttls(
+            side, export_command.iterate_blocking(store.records())
         )
         assert {each.lease for each in records} == {7}
         bodies = [json.loads(body) for _, _, body in context.wire.asked]
@@ -103,7 +103,7 @@ def test_lines_of_v3_keys_are_read_as_they_were_written():
         '"value":"","ttl":5',
         '"value":"","lease":"2a"',
     ):
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedLine):
             decode(f'{{"key":"a",{fields}}}'.encode(), "3")
 
 
@@ -112,6 +112,6 @@ def test_a_file_of_the_other_api_is_told_with_the_command_for_it():
         (HEADER, "2", "3"),
         (Header(prefix="/", index=1), "3", "2"),
     ):
-        file = io.BytesIO(encode(header) + encode(End(0)))
-        with pytest.raises(BrokenFile, match=f"kvctl --api {other} import"):
-            check(file, api)
+        file = io.BytesIO(encode(header) + encode(EndMarker(0)))
+        with pytest.raises(InvalidExportFile, match=f"kvctl --api {other} import"):
+            validate_file(file, api)

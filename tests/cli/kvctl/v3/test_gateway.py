@@ -7,8 +7,8 @@ import json
 import pytest
 
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.endpoint import endpoint_of
-from kvd.cli.kvctl.errors import EndpointFailed, Failed
+from kvd.cli.kvctl.endpoint import parse_endpoint
+from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.gateway import Gateway
 from tests.cli.kvctl.answering import Wire
 
@@ -20,7 +20,7 @@ HEADER = {"revision": "9007199254740993"}
 def gateway(*answers, auth=("ann", "sesame")):
     """A gateway of two endpoints that give these answers, and what they hear."""
     wire = Wire(answers)
-    endpoints = [endpoint_of(f"http://m{number}") for number in (1, 2)]
+    endpoints = [parse_endpoint(f"http://m{number}") for number in (1, 2)]
     cluster = Cluster(endpoints, wire, total_seconds=5.0, shuffle=lambda given: given)
     return Gateway(cluster, auth), wire
 
@@ -42,7 +42,7 @@ def test_one_login_serves_all_requests_until_its_token_is_refused():
 
 def test_a_second_refusal_is_an_error():
     v3, wire = gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
-    with pytest.raises(Failed, match="invalid auth token"):
+    with pytest.raises(CommandError, match="invalid auth token"):
         v3.call("kv/range", {})
     assert not wire.answers
 
@@ -58,7 +58,7 @@ def test_a_cluster_without_users_takes_every_user():
 def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
     lost = EndpointFailed("http://m1", "cut off")
     v3, wire = gateway(lost, auth=None)
-    with pytest.raises(Failed, match="cut off"):
+    with pytest.raises(CommandError, match="cut off"):
         v3.call("kv/put", {})
     v3, wire = gateway(lost, {}, auth=None)
     v3.call("kv/range", {}, reads=True)
@@ -68,6 +68,8 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
 
 def test_what_is_no_v3_server_is_said_so_with_what_may_be_the_cause():
     v3, _ = gateway((404, b"404 page not found"), auth=None)
-    with pytest.raises(Failed, match="not valid JSON: b'404 page not found'") as caught:
+    with pytest.raises(
+        CommandError, match="not valid JSON: b'404 page not found'"
+    ) as caught:
         v3.call("kv/range", {})
     assert "enable-grpc-gateway" in caught.value.hint

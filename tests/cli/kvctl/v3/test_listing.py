@@ -6,10 +6,10 @@ from base64 import b64encode
 
 import pytest
 
-from kvd.cli.kvctl.errors import Failed
-from kvd.cli.kvctl.gateway import end_of
-from kvd.cli.kvctl.tree import ASCII, drawn
-from kvd.cli.kvctl.v3.listing import DEPTH_MAX, scan, tree_of
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.gateway import prefix_range_end
+from kvd.cli.kvctl.tree import ASCII, draw_tree
+from kvd.cli.kvctl.v3.listing import DEPTH_MAX, build_tree, scan
 
 
 def kvs(*keys, value="1"):
@@ -45,11 +45,13 @@ def test_all_pages_are_of_the_first_ones_revision():
     [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")],
 )
 def test_a_prefix_ends_before_the_next_key_that_has_another(prefix, end):
-    assert end_of(prefix) == end
+    assert prefix_range_end(prefix) == end
 
 
 def test_a_tree_has_a_limit_in_bytes_and_one_in_depth():
-    with pytest.raises(Failed, match="--response-bytes-max"):
-        tree_of("/", kvs("/a", "/b", value="x" * 100), 200)
+    with pytest.raises(CommandError, match="--response-bytes-max"):
+        build_tree("/", kvs("/a", "/b", value="x" * 100), 200)
     deep = "/" + "a/" * 5 * DEPTH_MAX
-    assert len(list(drawn(tree_of("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1
+    assert (
+        len(list(draw_tree(build_tree("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1
+    )
