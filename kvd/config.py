@@ -233,5 +233,5 @@ class Config:
     def lease_checkpoints(self) -> bool:
         """True if the leader records the remaining TTLs of leases in the Raft log."""
         gates = dict(self.feature_gates)
-        before = gates.get("AllAlpha", self.experimental_enable_lease_checkpoint)
-        return gates.get("LeaseCheckpoint", before)
+        default = gates.get("AllAlpha", self.experimental_enable_lease_checkpoint)
+        return gates.get("LeaseCheckpoint", default)

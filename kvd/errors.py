@@ -96,7 +96,7 @@ class Unavailable(KvdError):
         self.may_take_effect = may_take_effect
 
 
-class ReconfigurationRefused(KvdError):
+class ReconfigurationRejected(KvdError):
     """A membership change cannot be made now; the text says why. Nothing happened."""
 
 
@@ -104,7 +104,7 @@ class PeerError(KvdError):
     """Another member broke the protocol; its connection is dropped, nothing else."""
 
 
-NOTHING_HERE: Final = (
+MISSING_DATA_ADVICE: Final = (
     ", but this member has no data. Check that data-dir is correct and mounted. If "
     "the data is lost, remove the member, add it again, and start it with "
     "initial-cluster-state: existing. Never start it from an older copy of its data "
@@ -137,15 +137,15 @@ class StorageError(KvdError):
         self.offset = offset
 
 
-class Damaged(StorageError):
+class CorruptionError(StorageError):
     """A file that the member cannot do without is gone, or is not what was written."""
 
 
-class NoRoom(KvdError):
+class InsufficientDiskSpace(KvdError):
     """A snapshot does not fit on the disk: nothing is left of it, and all else goes on."""
 
 
-class StateDiffers(KvdError):
+class StateDiverged(KvdError):
     """This member's state is not that of the majority; it stops, exit status 1."""
 
 

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
-from kvd.errors import Damaged, StorageError
+from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.backup import UNFINISHED, BackedUp, ContentsReader, back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import Disk, RealDisk
@@ -200,7 +200,7 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
         line += "; expected a member's data directory"
     if error.offset >= 0:
         line += "; back up another member instead, and replace this one"
-    if isinstance(error, Damaged):
+    if isinstance(error, CorruptionError):
         line += "; if no healthy member is left, use kvd salvage"
     if error.path in {directories["backup-dir"], directories.get("backup-wal-dir")}:
         line += "; use a directory that is empty or does not exist yet"

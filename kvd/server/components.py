@@ -36,8 +36,8 @@ from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
-from kvd.server.bootstrap.forced_log import removals
-from kvd.server.bootstrap.identity import CLUSTER_VERSION, Log
+from kvd.server.bootstrap.forced_log import committed_removals
+from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.v3_api import V3Api
 from kvd.server.web_ui import EARLY, WebPage
 from kvd.store.membership.facts import ClusterFacts
@@ -133,12 +133,12 @@ def node_settings(
     )
 
 
-def departing(log: Log, raft: Raft) -> Callable[[], frozenset[int]]:
+def departing(log: InitialLog, raft: Raft) -> Callable[[], frozenset[int]]:
     """
     Find members whose removal is committed in the log that was read, and not applied
     yet.
     """
-    gone = removals(log.entries, commit=log.hard_state.commit)
+    gone = committed_removals(log.entries, commit=log.hard_state.commit)
     return lambda: frozenset(id_ for index, id_ in gone if index > raft.applied_index)
 
 
@@ -156,7 +156,7 @@ class Parts:
     config: Config
     identity: Identity
     folder: Folder
-    log: Log
+    log: InitialLog
     storage: Storage
     process: Process
     watchdog: StallWatchdog

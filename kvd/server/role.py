@@ -22,7 +22,7 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.storage.disk import Disk, RealDisk
-from kvd.server.bootstrap.discover import FounderDiscovery
+from kvd.server.bootstrap.discover import InitialMemberDiscovery
 from kvd.server.service import KvdService
 
 if TYPE_CHECKING:
@@ -120,7 +120,9 @@ class Daemon(MultiService):
         else:
             from kvd.server.proxy.service import ProxyService  # noqa: PLC0415 -- a member needs none
 
-            discovery = FounderDiscovery(config=self.config, reactor=self._reactor)
+            discovery = InitialMemberDiscovery(
+                config=self.config, reactor=self._reactor
+            )
             make = partial(
                 self._proxy or ProxyService,
                 peer_urls=peer_urls,

@@ -23,10 +23,10 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import (
     ConfigError,
-    Damaged,
+    CorruptionError,
     DataLost,
     EntriesLost,
-    StateDiffers,
+    StateDiverged,
     StorageError,
     UpgradeRequired,
 )
@@ -40,9 +40,9 @@ from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.open import Opened, open_storage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
-from kvd.server.bootstrap.directories import folder_problem, storage_settings
-from kvd.server.bootstrap.discover import lines_about, peer_urls
-from kvd.server.bootstrap.identity import Log
+from kvd.server.bootstrap.directories import describe_storage_error, storage_settings
+from kvd.server.bootstrap.discover import describe_discovery_failure, peer_urls
+from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.components import Environment, Parts
 from kvd.server.discovery.failures import ClusterIsFull
@@ -162,7 +162,7 @@ class KvdService(PortService):
             progress=self._log_progress,
         )
         seconds = self.reactor.seconds() - began
-        identity, log = await self._bootstrap.begin(self._opened, read_seconds=seconds)
+        identity, log = await self._bootstrap.run(self._opened, read_seconds=seconds)
         parts = await self._new_parts(self._opened.persistence, identity, log)
         parts.make()
         self._parts = parts
@@ -212,7 +212,9 @@ class KvdService(PortService):
         self._audit_log = audit_log
         return ()
 
-    async def _new_parts(self, storage: Storage, identity: Identity, log: Log) -> Parts:
+    async def _new_parts(
+        self, storage: Storage, identity: Identity, log: InitialLog
+    ) -> Parts:
         return Parts(
             config=self.config,
             identity=identity,
@@ -304,17 +306,17 @@ class KvdService(PortService):
         full = failure.value
         if isinstance(full, ClusterIsFull) and self._become_proxy is not None:
             self._log.warn("{full}; falling back to proxy", full=full)
-            self._become_proxy(peer_urls(full.founders))
+            self._become_proxy(peer_urls(full.initial_members))
             return
         super()._start_failed(failure)
 
     def _lines_about(self, error: BaseException | None) -> Sequence[str]:
         match error:
             case ClusterIsFull():
-                return lines_about(error, self.config)
+                return describe_discovery_failure(error, self.config)
             case StorageError() | DataLost():
-                way_out = _DAMAGED if isinstance(error, Damaged) else ""
-                return [folder_problem(self.config, error) + way_out]
+                way_out = _DAMAGED if isinstance(error, CorruptionError) else ""
+                return [describe_storage_error(self.config, error) + way_out]
             case UpgradeRequired():
                 return [str(error)]
             case _:
@@ -397,7 +399,7 @@ class KvdService(PortService):
 def _advice(error: BaseException) -> str:
     """Suggest the step that loses least after the member has stopped for this error."""
     match error:
-        case StateDiffers():
+        case StateDiverged():
             return (
                 ". No data is lost, because the other members have all of it. Move "
                 "this member's data directory aside and replace the member "

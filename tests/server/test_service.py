@@ -20,7 +20,7 @@ from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.systemd import NOT_AGAIN
 from kvd.config import Config, TokenSigning
 from kvd.errors import (
-    NOTHING_HERE,
+    MISSING_DATA_ADVICE,
     DataLost,
     EntriesLost,
     InvariantViolated,
@@ -45,8 +45,8 @@ from kvd.replica.storage.folder import (
     encode_folder,
 )
 from kvd.replica.transport.settings import PeerSettings
-from kvd.server.bootstrap.directories import folder_problem
-from kvd.server.bootstrap.identity import founders, identity_of
+from kvd.server.bootstrap.directories import describe_storage_error
+from kvd.server.bootstrap.identity import identity_of, initial_member_records
 from kvd.server.components import node_settings
 from kvd.server.options.table import BY_NAME
 from kvd.server.service import KvdService
@@ -560,7 +560,7 @@ class Answer:
 def found(monkeypatch, answer=None):
     """The other founders were there, and are silent ever after."""
     answer = answer or succeed(Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
-    monkeypatch.setattr("kvd.server.bootstrap.start.Founding", Answer(answer))
+    monkeypatch.setattr("kvd.server.bootstrap.start.BootstrapAgreement", Answer(answer))
 
 
 PAGE = b"GET /ui/ HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -772,7 +772,9 @@ def denied(path):
 )
 def test_a_path_is_named_once_and_absolute(monkeypatch, wal_dir, error, line):
     monkeypatch.setattr("os.getcwd", lambda: "/here")
-    assert folder_problem(Config(data_dir="data", wal_dir=wal_dir), error) == line
+    assert (
+        describe_storage_error(Config(data_dir="data", wal_dir=wal_dir), error) == line
+    )
 
 
 def test_a_folder_that_may_not_be_made_is_one_line(house):
@@ -842,7 +844,7 @@ def test_a_folder_without_data_has_another_id_after_each_start(house):
 
 
 def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
-    own = founders(THREE)[0].member_id
+    own = initial_member_records(THREE)[0].member_id
     known = Folder(0xF1, Founders({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     for folder, is_kept in (
         (known, True),
@@ -1096,7 +1098,7 @@ def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
 def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
     house.start()
     house.run()
-    error = DataLost(f"member 1 has already been bootstrapped{NOTHING_HERE}")
+    error = DataLost(f"member 1 has already been bootstrapped{MISSING_DATA_ADVICE}")
     house.service._fatal(error)
     line = house.line(level="critical", text="member 1 has already been bootstrapped")
     assert "remove the member, add it again" in line
@@ -1351,7 +1353,7 @@ def test_the_identity_is_etcds():
     """For the same URLs and token the ids are those that etcd works out."""
     service = House().start()
     assert service is not None
-    members = founders(Config())
+    members = initial_member_records(Config())
     assert identity_of(Config(), members) == Identity(
         0x8E9E05C52164694D, 0xCDF818194E3A8C32
     )

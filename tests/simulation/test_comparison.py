@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.errors import StateDiffers, StorageError
+from kvd.errors import StateDiverged, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange
 
 from .world import World
@@ -21,7 +21,7 @@ def test_a_flipped_bit_stops_its_member_for_good(which):
     root.put("k7", bytes(node))
     assert world.value(odd, "/k7") == "6"
     with pytest.raises(
-        StateDiffers, match="2 of 3 voting members agree on a different checksum"
+        StateDiverged, match="2 of 3 voting members agree on a different checksum"
     ):
         world.run(10.0)
     world.cluster.problems.clear()
@@ -49,7 +49,7 @@ def test_a_start_on_its_folder_says_why():
     world.put(leader, "/a", "1")
     odd = world.others(leader)[0]
     odd.v2._store.root.created ^= 4
-    with pytest.raises(StateDiffers):
+    with pytest.raises(StateDiverged):
         world.run(10.0)
     world.cluster.problems.clear()
     world.cluster.restarts = False

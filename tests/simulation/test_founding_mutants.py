@@ -13,7 +13,7 @@ from .test_mutants import expect
 
 def test_founders_that_write_names_into_their_first_entries(monkeypatch):
     """Each has those of its own configuration."""
-    founders = start.founders
+    founders = start.initial_member_records
 
     def with_names(config, member_id_of):
         return tuple(
@@ -23,22 +23,22 @@ def test_founders_that_write_names_into_their_first_entries(monkeypatch):
             )
         )
 
-    monkeypatch.setattr(start, "founders", with_names)
+    monkeypatch.setattr(start, "initial_member_records", with_names)
     expect("log matching: . has another entry 1", faults=("kill",))
 
 
 def test_a_member_that_has_joined_and_is_compared_with_its_options_again(monkeypatch):
-    find_own = JoinRequest._find_own
+    find_own = JoinRequest._find_own_member
 
     async def compare(self, facts):
-        begun, self._begun = self._begun, None
+        begun, self._stored_identity = self._stored_identity, None
         unpublished = [attrs.evolve(each, client_urls=()) for each in facts.members]
         try:
             return await find_own(self, attrs.evolve(facts, members=tuple(unpublished)))
         finally:
-            self._begun = begun
+            self._stored_identity = begun
 
-    monkeypatch.setattr(JoinRequest, "_find_own", compare)
+    monkeypatch.setattr(JoinRequest, "_find_own_member", compare)
     expect(
         "a member that had joined was refused",
         faults=("reconfigure", "replace", "while_beginning", "while_restoring"),

@@ -48,7 +48,7 @@ from kvd.replica.node.node import Node
 from kvd.replica.node.proposals import Proposals
 from kvd.replica.storage import segments, snapshots
 from kvd.replica.transport.listener import PeerListener
-from kvd.server.bootstrap.agreement import Founding
+from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.store.membership.folders import UNKNOWN, FolderIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2 import mutations
@@ -628,7 +628,7 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
     """
     A member that lost its disk begins again, since no founder answers at the moment.
     """
-    true = Founding._round
+    true = BootstrapAgreement._query_all_peers
 
     async def deaf(self, silent):
         states = await true(self, silent)
@@ -639,7 +639,7 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
         record = self._cluster.member(member_id)
         return record is None or not record.client_urls
 
-    monkeypatch.setattr(Founding, "_round", deaf)
+    monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
     monkeypatch.setattr(FolderIds, "may_begin", may_begin)
     monkeypatch.setattr(FolderIds, "of", lambda self, member_id: UNKNOWN)
     monkeypatch.setattr(PeerListener, "_is_recognised", lambda self, hello: True)

@@ -5,7 +5,7 @@ from functools import partial
 
 import attrs
 
-from kvd.errors import ReconfigurationRefused
+from kvd.errors import ReconfigurationRejected
 from kvd.raft.messages import ChangeKind, ConfigChange, Propose
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
@@ -286,7 +286,7 @@ def two_changes_at_once():
     began = world.timeline.now
     world.until(lambda: all(answers))
     assert world.timeline.now - began < world.cluster.sizes.election_seconds
-    refused = [a[0] for a in answers if isinstance(a[0], ReconfigurationRefused)]
+    refused = [a[0] for a in answers if isinstance(a[0], ReconfigurationRejected)]
     assert len(refused) == 1
     assert len(world.lead().cluster.members()) == 4
 

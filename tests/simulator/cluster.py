@@ -7,7 +7,13 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from kvd.config import Config
-from kvd.errors import ConfigError, Damaged, DataLost, StorageError, UpgradeRequired
+from kvd.errors import (
+    ConfigError,
+    CorruptionError,
+    DataLost,
+    StorageError,
+    UpgradeRequired,
+)
 from kvd.raft.codec import decode_change
 from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
 from kvd.replica.apply.request import decode_request, untag_change
@@ -271,7 +277,7 @@ class JudgedCluster(SimulatedCluster):
     def failed(self, run: JudgedRun, error: BaseException) -> None:
         if not run.process.alive:
             return
-        if isinstance(error, Damaged) and run.machine.disk.flips:
+        if isinstance(error, CorruptionError) and run.machine.disk.flips:
             self.counts["corruption_detected"] += 1
             run.machine.disk.repair()
             self.kill(run.machine)

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.v3.lease_batcher import LeaderNumbers
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
@@ -72,7 +72,7 @@ def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
     """Change the membership; who is refused while the leader changes asks again."""
 
     def ask_again(failure: Failure) -> Failure | Deferred[Any]:
-        failure.trap(ReconfigurationRefused)
+        failure.trap(ReconfigurationRejected)
         if ChangeRefusal(str(failure.value)) not in _LEADER_CHANGES:
             return failure
         return deferLater(run.process, 0.1, _reconfigure, run, change)

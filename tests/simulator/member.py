@@ -26,7 +26,7 @@ from kvd.replica.transport.commands import Purpose, Refusal
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
-from kvd.server.bootstrap.identity import Log
+from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.v3_api import V3Api
 from kvd.store.membership.facts import ClusterFacts
@@ -208,7 +208,7 @@ class JudgedRun(Run):
             opened, persistence=ObservedPersistence(opened.persistence, self)
         )
 
-    async def begin(self, opened: Opened) -> tuple[Identity, Log]:
+    async def begin(self, opened: Opened) -> tuple[Identity, InitialLog]:
         """Begin as the service does, with questions to other members."""
         self._beginning = Bootstrap(
             config=self.config,
@@ -232,7 +232,9 @@ class JudgedRun(Run):
             machines.append(self.ledger)
         return ObservedApplier(super().applier(machines), self, 0)
 
-    def _assemble(self, persistence: Persistence, identity: Identity, log: Log) -> None:
+    def _assemble(
+        self, persistence: Persistence, identity: Identity, log: InitialLog
+    ) -> None:
         super()._assemble(persistence, identity, log)
         self.rpcs = self._v3_services()
         self._identity = PeerIdentity(
@@ -276,7 +278,7 @@ class JudgedRun(Run):
         GarbageCollection(context, untaken_looks=UNTAKEN_LOOKS).start()
         return api.authorization.protect(api.key_rpcs())
 
-    def _receive(self, log: Log, persistence: Persistence) -> PeerListener:
+    def _receive(self, log: InitialLog, persistence: Persistence) -> PeerListener:
         """Answer requests of other members."""
         raft, cluster, identity = self.raft, self.cluster, self._identity
         settings = PeerSettings()

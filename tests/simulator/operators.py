@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.node.interfaces import Applied
 from kvd.store.membership.codec import encode_record
@@ -387,7 +387,7 @@ class Operator:
 
         def failed(failure: Failure) -> None:
             error = failure.value
-            if isinstance(error, ReconfigurationRefused):
+            if isinstance(error, ReconfigurationRejected):
                 self._cluster.counts["change_refused"] += 1
                 once(lambda: refused(error))
             elif isinstance(error, Unavailable):

@@ -24,7 +24,12 @@ from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import Opened, open_storage
-from kvd.server.bootstrap.identity import Log, bootstrap_log, founders, identity_of
+from kvd.server.bootstrap.identity import (
+    InitialLog,
+    bootstrap_log,
+    identity_of,
+    initial_member_records,
+)
 from kvd.server.components import departing
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
@@ -226,16 +231,16 @@ class Run:
         self.persistence = planted
         return attrs.evolve(opened, persistence=planted)
 
-    async def begin(self, opened: Opened) -> tuple[Identity, Log]:
+    async def begin(self, opened: Opened) -> tuple[Identity, InitialLog]:
         """Go on with the log on the disk; without one, found the cluster."""
         found, persistence = opened.recovered, opened.persistence
         if found.identity is not None and (found.snapshot or found.entries):
-            return found.identity, Log(
+            return found.identity, InitialLog(
                 hard_state=found.hard_state,
                 snapshot=found.snapshot,
                 entries=found.entries,
             )
-        members = founders(self.config, member_id_at)
+        members = initial_member_records(self.config, member_id_at)
         identity = identity_of(self.config, members)
         if found.identity is None:
             await persistence.initialise(identity)
@@ -245,13 +250,17 @@ class Run:
         saved: Deferred[Failure | None] = Deferred()
         persistence.save_for(saved.callback, hard_state, entries, None)
         await saved
-        return identity, Log(hard_state=hard_state, snapshot=None, entries=entries)
+        return identity, InitialLog(
+            hard_state=hard_state, snapshot=None, entries=entries
+        )
 
     def applier(self, machines: list[StateMachine]) -> Applier:
         """Make what applies entries to the state machines."""
         return self.owner.parts.applier(machines, self.cluster)
 
-    def _assemble(self, persistence: Persistence, identity: Identity, log: Log) -> None:
+    def _assemble(
+        self, persistence: Persistence, identity: Identity, log: InitialLog
+    ) -> None:
         machine, parts, sizes = self.machine, self.owner.parts, self.owner.sizes
         self.raft = parts.raft(
             RaftConfig(

@@ -32,7 +32,7 @@ class Membership:
     Adds, moves, promotes and removes members; each change is proposed once.
 
     What is returned fires once the change is applied here. It fails with
-    ``ReconfigurationRefused`` or ``Unavailable``.
+    ``ReconfigurationRejected`` or ``Unavailable``.
 
     :param join_as_voter: true if a new member votes at once; else it is a learner first.
     :param observer: observes the changes; see :meth:`observed_by`.

@@ -17,7 +17,7 @@ from werkzeug.exceptions import MethodNotAllowed
 
 from kvd.base.gocompat import json_struct
 from kvd.base.gocompat.urls import BadUrlError, peer_urls
-from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authorization import Authorization
@@ -138,7 +138,7 @@ class MembersApi:
             else:
                 what = f"request from {who} to remove member {member_id:x}"
                 changed = await membership.remove(member_id)
-        except (ReconfigurationRefused, Unavailable) as error:
+        except (ReconfigurationRejected, Unavailable) as error:
             return self._internal_error(what, _why(error))
         if isinstance(changed, RefusedChange):
             if method == "DELETE" and changed.reason is RefusalReason.REMOVED:

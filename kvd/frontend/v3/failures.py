@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import (
     ErrorCode,
-    ReconfigurationRefused,
+    ReconfigurationRejected,
     RequestError,
     Unavailable,
     UnavailableReason,
@@ -53,7 +53,7 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
         return error.refusal
     if isinstance(error, Unavailable):
         return _UNAVAILABLE[error.reason]
-    if isinstance(error, ReconfigurationRefused):
+    if isinstance(error, ReconfigurationRejected):
         known = _RECONFIGURATION.get(str(error))
         return known or Refusal(Status.UNAVAILABLE, f"etcdserver: {error}")
     if isinstance(error, RequestError):

@@ -35,7 +35,7 @@ from kvd.errors import (
     DataLost,
     EntriesLost,
     KvdError,
-    StateDiffers,
+    StateDiverged,
     StorageError,
     UpgradeRequired,
     WatchersFailed,
@@ -172,7 +172,7 @@ class Driver:
             self.stopped = True
             if isinstance(
                 error,
-                StorageError | StateDiffers | DataLost | EntriesLost | UpgradeRequired,
+                StorageError | StateDiverged | DataLost | EntriesLost | UpgradeRequired,
             ):
                 # The program is not at fault, so that a traceback would not help.
                 _log.critical("fatal error: {error}", error=error)

@@ -40,7 +40,7 @@ class SnapshotWriter(Protocol):
     """
     Writes a snapshot to the disk, under a temporary name.
 
-    :raises NoRoom: out of ``write`` and ``commit``: what was written is removed, and
+    :raises InsufficientDiskSpace: out of ``write`` and ``commit``: what was written is removed, and
         nothing else is to be asked of this writer.
     """
 

@@ -15,15 +15,15 @@ from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
 from kvd.errors import (
-    NOTHING_HERE,
+    MISSING_DATA_ADVICE,
     DataLost,
     EntriesLost,
     ErrorCode,
     InvariantViolated,
     PeerError,
-    ReconfigurationRefused,
+    ReconfigurationRejected,
     RequestError,
-    StateDiffers,
+    StateDiverged,
     Unavailable,
     UnavailableReason,
 )
@@ -256,7 +256,7 @@ class Node:
         """Stop serving, even if the disk cannot be marked: this state is wrong."""
         reason = f"{why} (docs/recovery.rst, Inconsistent data)"
         noted = self._persistence.quarantine(reason)
-        noted.addBoth(lambda _: self.driver.fail(StateDiffers(why)))
+        noted.addBoth(lambda _: self.driver.fail(StateDiverged(why)))
 
     def _stopped_for_good(self, error: BaseException) -> None:
         if isinstance(error, EntriesLost):
@@ -460,7 +460,7 @@ class Node:
     ) -> Deferred[Applied]:
         """
         Propose a membership change, as :meth:`propose`; refused with
-        ``ReconfigurationRefused`` while another is in flight.
+        ``ReconfigurationRejected`` while another is in flight.
         """
         now = self._clock.seconds()
         if self._stopping:
@@ -474,7 +474,7 @@ class Node:
             and known.learner
             and not self._cluster.can_vote(known)
         ):
-            return fail(ReconfigurationRefused(ChangeRefusal.NOT_CAUGHT_UP.value))
+            return fail(ReconfigurationRejected(ChangeRefusal.NOT_CAUGHT_UP.value))
         request_id = self.proposals.next_id()
         try:
             self.room.take(MEMBERSHIP, change.context)
@@ -490,7 +490,7 @@ class Node:
     def _propose_change(self, change: ConfigChange, request_id: RequestId) -> None:
         refusal = self._raft.propose_change(tag_change(change, request_id))
         if refusal is not None:
-            refused = ReconfigurationRefused(refusal.value)
+            refused = ReconfigurationRejected(refusal.value)
             self.proposals.refuse(request_id, refused)
 
     def transfer_leadership(self, target: int) -> Deferred[bool]:
@@ -636,7 +636,7 @@ class Node:
                 "the leader rejected a membership change that cannot be decoded: "
                 f"{error}"
             ) from error
-        refused = ReconfigurationRefused(message.refusal.value)
+        refused = ReconfigurationRejected(message.refusal.value)
         self.proposals.refuse(request_id, refused)
 
     def asked(self, kind: bytes, body: bytes) -> Deferred[bytes]:
@@ -682,7 +682,7 @@ class Node:
             self._disowned_since = now
         has_lasted = now - self._disowned_since >= self._settings.election_seconds
         if has_lasted or not self._raft.status().last_index:
-            self.driver.fail(DataLost(f"{reason}{NOTHING_HERE}"))
+            self.driver.fail(DataLost(f"{reason}{MISSING_DATA_ADVICE}"))
 
     # -- callbacks of the driver ----------------------------------------------------
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.errors import ReconfigurationRefused, Unavailable
+from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import NOBODY, ChangeKind, ConfigChange
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import Applied
@@ -75,6 +75,6 @@ class Promotion:
         self._under_way = False
 
     def _refused(self, failure: Failure) -> None:
-        failure.trap(ReconfigurationRefused, Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
+        failure.trap(ReconfigurationRejected, Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
         self._under_way = False
         self._not_before = self._clock.seconds() + self._pause_seconds

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.histogram import Histogram, doubling
-from kvd.errors import NoRoom
+from kvd.errors import InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
@@ -227,7 +227,7 @@ class Snapshots:
                 await writer.abort()
                 return
             await writer.commit()
-        except NoRoom:
+        except InsufficientDiskSpace:
             self.newest_bytes = max(self.newest_bytes, size)
             self._not_before = self._clock.seconds() + ROOM_WAIT_SECONDS
             self._postpone()

@@ -20,7 +20,7 @@ from zlib import crc32
 
 import attrs
 
-from kvd.errors import Damaged, StorageError, invariant
+from kvd.errors import CorruptionError, StorageError, invariant
 from kvd.replica.storage.disk import Disk, Lock
 from kvd.replica.storage.etcd_files import refuse_etcd_files
 from kvd.replica.storage.folder import (
@@ -174,7 +174,7 @@ class DataDir:
         try:
             return decode_folder(self._disk.read(self.folder_path, 0, FOLDER_BYTES_MAX))
         except ValueError as error:
-            raise Damaged(str(error), path=self.folder_path) from error
+            raise CorruptionError(str(error), path=self.folder_path) from error
 
     def write_folder(self, folder: Folder) -> None:
         """
@@ -218,7 +218,7 @@ class DataDir:
         try:
             identity, self.backup_of = decode_identity(data)
         except ValueError as error:
-            raise Damaged(str(error), path=self.identity_path) from error
+            raise CorruptionError(str(error), path=self.identity_path) from error
         return identity
 
 

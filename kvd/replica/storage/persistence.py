@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import (
+    InsufficientDiskSpace,
     InvariantViolated,
     KvdError,
-    NoRoom,
     StorageError,
     invariant,
 )
@@ -205,12 +205,12 @@ class Storage:
         """
         Check for room before ``size`` bytes of a snapshot are written; on the worker.
 
-        :raises NoRoom: they would not leave enough free.
+        :raises InsufficientDiskSpace: they would not leave enough free.
         """
         free = self._disk.free_bytes(self._data.snap_folder)
         least = least_free_bytes(self._settings.floor_bytes, 4)
         if free - size < least:
-            raise NoRoom(
+            raise InsufficientDiskSpace(
                 f"cannot write {size} bytes: only {free} bytes are free, and {least} "
                 "must stay free"
             )
@@ -241,7 +241,7 @@ class Storage:
             )
         try:
             return job(*args)
-        except NoRoom:
+        except InsufficientDiskSpace:
             self.lacks_room = True
             raise
         except OSError as error:
@@ -403,19 +403,19 @@ class Writer:
         """
         Discard the snapshot if ``size`` bytes have no room, or the disk turns out to be full.
 
-        :raises NoRoom: it was discarded.
+        :raises InsufficientDiskSpace: it was discarded.
         """
         try:
             self._storage.check_room(size)
             yield
-        except NoRoom:
+        except InsufficientDiskSpace:
             self._discard()
             raise
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
             self._discard()
-            raise NoRoom(str(refused(error))) from error
+            raise InsufficientDiskSpace(str(refused(error))) from error
 
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator
 
 import attrs
 
-from kvd.errors import Damaged
+from kvd.errors import CorruptionError
 from kvd.raft.messages import Configuration, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.data_dir import (
     TEMPORARY,
@@ -87,7 +87,7 @@ def recover(
     names = disk.list(data.wal_folder)
     segments = list_segments(data.wal_folder, names)
     if not segments:
-        raise Damaged("the WAL is missing", path=data.wal_folder)
+        raise CorruptionError("the WAL is missing", path=data.wal_folder)
     # The last process may have ended because a sync failed, and left its data in memory only.
     disk.drop_cache(segments[-1].path)
     notes: list[str] = []
@@ -138,14 +138,14 @@ def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotFolder) -> None:
     begun = segment_name(0, 1)
     for name in snapshots.names():
         path = f"{data.snap_folder}/{name}"
-        raise Damaged(
+        raise CorruptionError(
             "found a snapshot, but the member's identity file is missing", path=path
         )
     for name in disk.list(data.wal_folder):
         path = f"{data.wal_folder}/{name}"
         empty = name == begun and disk.size(path) <= SEGMENT_HEADER_BYTES
         if not empty and name not in BESIDE | {begun + TEMPORARY}:
-            raise Damaged(
+            raise CorruptionError(
                 "found a WAL, but the member's identity file is missing", path=path
             )
     for name in (begun, begun + TEMPORARY):
@@ -166,7 +166,7 @@ def reconcile(
     """
     state, meta = replay.state, newest.meta
     if state.base_index > meta.index:
-        raise Damaged(
+        raise CorruptionError(
             f"the WAL depends on the snapshot at index {state.base_index}, which is "
             "missing or corrupt",
             path=snap_folder,
@@ -190,7 +190,7 @@ def reconcile(
         state.raise_commit(meta.index)
         return None
     if newest.own or state.hard_state.commit >= meta.index:
-        raise Damaged(
+        raise CorruptionError(
             f"the WAL does not contain the snapshot's last entry (index {meta.index}, "
             f"term {meta.term}); the WAL ends at index {state.last_index}",
             path=replay.segments[-1].path,

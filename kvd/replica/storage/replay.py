@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final
 
-from kvd.errors import Damaged, InvariantViolated
+from kvd.errors import CorruptionError, InvariantViolated
 from kvd.raft.messages import Entry, HardState
 from kvd.replica.storage.data_dir import TEMPORARY, Identity
 from kvd.replica.storage.disk import Disk, Readable
@@ -61,10 +61,10 @@ class Replay:
         self._read_bytes = 0
         self.segments = list(segments)
         self.entries: list[Entry] = []
-        self.skipped: list[Damaged] = []
+        self.skipped: list[CorruptionError] = []
         # The first skipped record whose hard state, or entries, may still be needed.
-        self._lost_hard_state: Damaged | None = None
-        self._lost_entries: Damaged | None = None
+        self._lost_hard_state: CorruptionError | None = None
+        self._lost_entries: CorruptionError | None = None
         self._is_chain_known = False
         self.term_at_snapshot = -1
         self.torn_at = -1
@@ -94,7 +94,7 @@ class Replay:
         end = self.segments[-1]
         if Position(end.sequence, self.size) < self._tail_seal:
             sequence, offset = self._tail_seal
-            raise Damaged(
+            raise CorruptionError(
                 "the WAL is corrupt or truncated here; it was durable up to offset"
                 f" {offset} of segment {sequence:x}",
                 path=end.path,
@@ -107,7 +107,7 @@ class Replay:
             if self.segments[position].first_index <= wanted:
                 return position
         oldest = self.segments[0]
-        raise Damaged(
+        raise CorruptionError(
             f"entries are missing: the WAL starts at index {oldest.first_index}, but "
             f"the newest readable snapshot ends at index {self._snapshot_index}",
             path=oldest.path,
@@ -137,7 +137,7 @@ class Replay:
             )
         next_progress = PROGRESS_BYTES
         for offset, save in reader.saves(last=last):
-            if isinstance(save, Damaged):
+            if isinstance(save, CorruptionError):
                 self.skipped.append(save)
                 self._lost_hard_state = self._lost_hard_state or save
                 self._lost_entries = self._lost_entries or save
@@ -239,7 +239,7 @@ class Replay:
             self.promised = path
             return
         if not disk.exists(path + TEMPORARY):
-            raise Damaged("this WAL segment is missing", path=path)
+            raise CorruptionError("this WAL segment is missing", path=path)
         # The seal was read, which does not say that it was ever synced.
         file = disk.append_to(sealed.path)
         file.sync()

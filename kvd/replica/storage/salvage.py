@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvd.errors import Damaged, StorageError
+from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Entry, EntryKind, SnapshotMeta
 from kvd.replica.storage.contents import Contents
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
@@ -123,7 +123,7 @@ def _identity(
     """Read the identity file, or the copy of the IDs in a segment header."""
     try:
         return data.identity_there()
-    except Damaged as error:
+    except CorruptionError as error:
         notes.append(str(error))
         for segment in segments:
             with suppress(BadBytes):
@@ -139,7 +139,7 @@ def _newest_intact(
     for path in paths:
         try:
             file = yield from examine(files, path, identity, notes, content=True)
-        except Damaged as error:
+        except CorruptionError as error:
             notes.append(str(error))
             continue
         if file is not None:
@@ -188,13 +188,13 @@ class _SparseLog:
                     f"{segment.path} at offset {offset}: corrected a flipped bit"
                     for offset in reader.repaired
                 )
-            except Damaged as error:
+            except CorruptionError as error:
                 self._add(error)
         if end < tail_seal:
             self._is_end_known = False
 
-    def _add(self, save: Save | Damaged) -> None:
-        if isinstance(save, Damaged):
+    def _add(self, save: Save | CorruptionError) -> None:
+        if isinstance(save, CorruptionError):
             self._notes.append(str(save))
             self._is_after_gap, self._is_end_known = True, False
             return

@@ -16,7 +16,7 @@ from typing import Final
 import attrs
 from zlib_ng.zlib_ng import crc32
 
-from kvd.errors import Damaged, StorageError
+from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import TEMPORARY, Identity, refused
 from kvd.replica.storage.disk import Readable
@@ -97,7 +97,7 @@ def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
             )
         if segments and sequence != segments[-1].sequence + 1:
             missing = segments[-1].sequence + 1
-            raise Damaged(
+            raise CorruptionError(
                 f"the previous WAL segment, {missing:x}, is missing", path=path
             )
         segments.append(Segment(sequence, first_index, path))
@@ -154,12 +154,14 @@ class Window:
             raise StorageError(why, path=self.path, offset=offset) from error
         if len(data) != size:
             if not self._may_shrink:
-                raise Damaged("the file is truncated", path=self.path, offset=offset)
+                raise CorruptionError(
+                    "the file is truncated", path=self.path, offset=offset
+                )
             self.size = offset + len(data)
         return data
 
-    def damaged(self, problem: str, offset: int) -> Damaged:
-        return Damaged(problem, path=self.path, offset=offset)
+    def damaged(self, problem: str, offset: int) -> CorruptionError:
+        return CorruptionError(problem, path=self.path, offset=offset)
 
 
 def is_unused(window: Window, offset: int) -> bool:
@@ -259,7 +261,7 @@ class SegmentReader:
         self.repaired: list[int] = []
         self.sealed = False
 
-    def saves(self, *, last: bool) -> Iterator[tuple[int, Save | Damaged]]:
+    def saves(self, *, last: bool) -> Iterator[tuple[int, Save | CorruptionError]]:
         """
         Yield each save with its offset; afterwards :attr:`end` is the offset of the
         end.
@@ -304,11 +306,11 @@ class SegmentReader:
 
     def _corruption_at(
         self, offset: int, header: RecordHeader | None, *, last: bool
-    ) -> Damaged | None:
+    ) -> CorruptionError | None:
         """Return the error for an invalid record, or None if the log ends here."""
         try:
             self.torn = self._judge_tail(offset, header, last=last)
-        except Damaged as corruption:
+        except CorruptionError as corruption:
             return corruption
         return None
 

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.completion import completion_of
-from kvd.errors import NOTHING_HERE, DataLost, PeerError
+from kvd.errors import MISSING_DATA_ADVICE, DataLost, PeerError
 from kvd.replica.node.interfaces import Persistence
 from kvd.replica.transport.commands import Purpose, Refusal
 from kvd.replica.transport.connector import Connect
@@ -26,7 +26,7 @@ from kvd.store.membership.folders import UNKNOWN, FolderIds, Founders, FounderSt
 from kvd.store.membership.machine import ClusterMachine
 
 _LOST: Final = {
-    Refusal.BOOTSTRAPPED: NOTHING_HERE,
+    Refusal.BOOTSTRAPPED: MISSING_DATA_ADVICE,
     Refusal.REMOVED: (
         "; add the member again if you have not yet done so, then start it with "
         "initial-cluster-state: existing (docs/clusters.rst, Replacing a dead member)"
@@ -102,7 +102,7 @@ class FoundingTransport:
     def ask(self, member_id: int) -> Deferred[FounderState]:
         """
         Fetch the state of another founder; see
-        :class:`kvd.server.bootstrap.agreement.Founding`.
+        :class:`kvd.server.bootstrap.agreement.BootstrapAgreement`.
         """
         return Deferred.fromCoroutine(self._ask(member_id))
 

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
-from kvd.errors import NoRoom, PeerError, StorageError
+from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
 from kvd.replica.node.interfaces import Persistence, SnapshotWriter
 from kvd.replica.transport.accepted_connection import AcceptedConnection
@@ -53,7 +53,7 @@ class SnapshotStream:
     size: int
     _ready: Deferred[None]
     _delivered: Callable[[InstallSnapshot], None]
-    _without_room: Callable[[SnapshotStream, NoRoom], None]
+    _without_room: Callable[[SnapshotStream, InsufficientDiskSpace], None]
     _clock: IReactorTime
     _settings: PeerSettings
 
@@ -203,7 +203,7 @@ class SnapshotStream:
     def _failed(self, failure: Failure, response: Deferred[Values]) -> None:
         """Log that our disk failed; the node learns it from its own saves."""
         self._busy = False
-        if isinstance(failure.value, NoRoom):
+        if isinstance(failure.value, InsufficientDiskSpace):
             self._over = True
             self._without_room(self, failure.value)
             why = f"the receiver does not have enough disk space: {failure.value}"
@@ -300,7 +300,7 @@ class SnapshotReceiver:
             self.ended(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
-    def _without_room(self, stream: SnapshotStream, why: NoRoom) -> None:
+    def _without_room(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """Log it once, not for every attempt."""
         if not self._lacks_room:
             self._lacks_room = True

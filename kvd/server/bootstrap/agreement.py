@@ -30,13 +30,13 @@ from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
 RETRY_SECONDS: Final = 0.25
 """Time between two rounds of questions while a founder is missing."""
 
-AGREE_SECONDS: Final = 0.02
+INITIAL_BACKOFF_SECONDS: Final = 0.02
 """Pause after the first round in which nothing new was heard; twice as long after the next."""
 
-LOG_SECONDS: Final = 10.0
+LOG_INTERVAL_SECONDS: Final = 10.0
 """Time between two log lines that name the missing founders."""
 
-_WAYS_OUT: Final = (
+_MISSING_MEMBER_ADVICE: Final = (
     ". To start without a member, remove it from initial-cluster on all members and "
     "add it later. If the cluster has run before, this member's data is lost or not "
     "mounted (docs/clusters.rst, Replacing a lost disk)"
@@ -44,7 +44,7 @@ _WAYS_OUT: Final = (
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
-class Founding:
+class BootstrapAgreement:
     """
     Asks the other founders, round after round, until this member may begin.
 
@@ -66,18 +66,18 @@ class Founding:
 
     _log = Logger()
 
-    _founders: Founders
-    _folder_id: int
+    _bootstrap_list: Founders
+    _directory_id: int
     _others: Mapping[int, str]
-    _ask: Callable[[int], Deferred[FounderState]]
-    _keep: Callable[[Founders], Awaitable[None]]
-    _waiting: Callable[[str], None]
+    _query: Callable[[int], Deferred[FounderState]]
+    _persist: Callable[[Founders], Awaitable[None]]
+    _on_waiting: Callable[[str], None]
     _clock: IReactorTime
     _member_id: int = attrs.field(init=False)
     _logged_at: float | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        (self._member_id,) = self._founders.folder_ids
+        (self._member_id,) = self._bootstrap_list.folder_ids
 
     async def agree(self) -> Founders:
         """
@@ -85,93 +85,97 @@ class Founding:
 
         :raises DataLost: it must not, ever.
         """
-        pause = AGREE_SECONDS
+        pause = INITIAL_BACKOFF_SECONDS
         while True:
-            silent: dict[int, str] = {}
-            states = await self._round(silent)
+            unreachable: dict[int, str] = {}
+            states = await self._query_all_peers(unreachable)
             for state in states.values():
                 if state.begun:
-                    await self._keep(state.founders)
+                    await self._persist(state.founders)
                     return state.founders
-            if not silent and all(
-                state.founders == self._founders for state in states.values()
+            if not unreachable and all(
+                state.founders == self._bootstrap_list for state in states.values()
             ):
-                return self._founders
-            heard = self._heard(states)
-            if heard is not None and heard != self._founders:
-                await self._keep(heard)
-                self._founders = heard
-                pause = AGREE_SECONDS
+                return self._bootstrap_list
+            merged = self._merge_lists(states)
+            if merged is not None and merged != self._bootstrap_list:
+                await self._persist(merged)
+                self._bootstrap_list = merged
+                pause = INITIAL_BACKOFF_SECONDS
                 continue
-            if silent:
-                self._log_missing(silent)
-            pause = RETRY_SECONDS if silent else min(2 * pause, RETRY_SECONDS)
+            if unreachable:
+                self._log_missing(unreachable)
+            pause = RETRY_SECONDS if unreachable else min(2 * pause, RETRY_SECONDS)
             await deferLater(self._clock, pause)
 
-    def _heard(self, states: Mapping[int, FounderState]) -> Founders | None:
+    def _merge_lists(self, states: Mapping[int, FounderState]) -> Founders | None:
         """
         Put together what all say; None as long as a founder is missing everywhere.
 
         What others know of one that is silent here is good enough: the one that begins
         first has to hear all of them itself.
         """
-        folder_ids: dict[int, int] = {}
-        feature_level = self._founders.feature_level
+        directory_ids: dict[int, int] = {}
+        feature_level = self._bootstrap_list.feature_level
         for state in states.values():
             feature_level = min(feature_level, state.founders.feature_level)
-            for member_id, folder_id in state.founders.folder_ids.items():
-                known = folder_ids.get(member_id, UNKNOWN)
-                folder_ids[member_id] = max(folder_id, known)
+            for member_id, directory_id in state.founders.folder_ids.items():
+                known = directory_ids.get(member_id, UNKNOWN)
+                directory_ids[member_id] = max(directory_id, known)
         for member_id, state in states.items():
-            folder_ids[member_id] = state.founders.folder_ids.get(member_id, UNKNOWN)
-        folder_ids[self._member_id] = self._folder_id
-        if folder_ids.keys() != {self._member_id, *self._others}:
+            directory_ids[member_id] = state.founders.folder_ids.get(member_id, UNKNOWN)
+        directory_ids[self._member_id] = self._directory_id
+        if directory_ids.keys() != {self._member_id, *self._others}:
             return None
-        return Founders(folder_ids, feature_level)
+        return Founders(directory_ids, feature_level)
 
-    async def _round(self, silent: dict[int, str]) -> dict[int, FounderState]:
+    async def _query_all_peers(
+        self, unreachable: dict[int, str]
+    ) -> dict[int, FounderState]:
         """
         Ask all founders once; those without an answer are put into ``silent``, with the
         reason.
         """
         states: dict[int, FounderState] = {}
 
-        def failed(failure: Failure, member_id: int) -> None:
+        def on_failure(failure: Failure, member_id: int) -> None:
             failure.trap(PeerError)
-            silent[member_id] = failure.getErrorMessage()
+            unreachable[member_id] = failure.getErrorMessage()
 
-        questions = [
-            self._ask(member_id)
+        queries = [
+            self._query(member_id)
             .addCallback(partial(states.__setitem__, member_id))
-            .addErrback(failed, member_id)
+            .addErrback(on_failure, member_id)
             for member_id in self._others
         ]
         try:
-            await gatherResults(questions, consumeErrors=True)
+            await gatherResults(queries, consumeErrors=True)
         except FirstError as first:
             first.subFailure.raiseException()
         finally:
-            for question in questions:
-                question.cancel()
+            for query in queries:
+                query.cancel()
         return states
 
-    def _log_missing(self, silent: Mapping[int, str]) -> None:
+    def _log_missing(self, unreachable: Mapping[int, str]) -> None:
         """Log the missing founders, at once and then from time to time."""
         now = self._clock.seconds()
-        if self._logged_at is not None and now - self._logged_at < LOG_SECONDS:
+        if self._logged_at is not None and now - self._logged_at < LOG_INTERVAL_SECONDS:
             return
-        begins = "a new cluster starts only when all of them are running"
+        explanation = "a new cluster starts only when all of them are running"
         log = self._log.info
         if self._logged_at is not None:
             log = self._log.warn
-            begins += _WAYS_OUT
+            explanation += _MISSING_MEMBER_ADVICE
         self._logged_at = now
-        self._waiting(" and ".join(self._others[each] for each in sorted(silent)))
+        self._on_waiting(
+            " and ".join(self._others[peer_id] for peer_id in sorted(unreachable))
+        )
         log(
             "waiting for initial members: {silent}; {begins}",
-            begins=begins,
+            begins=explanation,
             silent=", ".join(
                 f"{self._others[member_id]} ({why})"
-                for member_id, why in sorted(silent.items())
+                for member_id, why in sorted(unreachable.items())
             ),
         )

@@ -25,24 +25,24 @@ def storage_settings(config: Config) -> StorageSettings:
     )
 
 
-def folder_problem(config: Config, error: KvdError) -> str:
+def describe_storage_error(config: Config, error: KvdError) -> str:
     """
     Describe why a member cannot use its files: option, path and reason, each once.
     """
     settings = storage_settings(config)
     path = error.path if isinstance(error, StorageError) else ""
-    folders = [(settings.data_folder, "data-dir")]
+    directories = [(settings.data_folder, "data-dir")]
     if settings.wal_folder:
-        folders.append((settings.wal_folder, "wal-dir"))
+        directories.append((settings.wal_folder, "wal-dir"))
     # The inner one first, should one of them lie in the other.
-    for folder, option in sorted(folders, reverse=True):
-        if _within(path, folder):
+    for directory, option in sorted(directories, reverse=True):
+        if _is_within(path, directory):
             return f"{option}: {error}"
-    for folder, option in folders:
-        if path and _within(folder, path):
-            return f"{option} {folder}: {error}"
+    for directory, option in directories:
+        if path and _is_within(directory, path):
+            return f"{option} {directory}: {error}"
     return f"data-dir {settings.data_folder}: {error}"
 
 
-def _within(path: str, folder: str) -> bool:
-    return path == folder or path.startswith(folder.rstrip("/") + "/")
+def _is_within(path: str, directory: str) -> bool:
+    return path == directory or path.startswith(directory.rstrip("/") + "/")

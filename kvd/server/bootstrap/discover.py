@@ -13,22 +13,22 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.storage.persistence import Storage
-from kvd.server.bootstrap.identity import token_of
+from kvd.server.bootstrap.identity import cluster_token
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
     DiscoveryFailed,
     DuplicateName,
-    Founders,
+    InitialMembers,
 )
 from kvd.server.discovery.registry import Fetch, Registry
-from kvd.server.discovery.srv import Records, SrvDiscovery
+from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
 from kvd.server.discovery.token import TokenDiscovery
 from kvd.server.options.values import Members
 from kvd.store.membership.members import member_id_of
 
 
 @attrs.define(kw_only=True, eq=False)
-class FounderDiscovery:
+class InitialMemberDiscovery:
     """
     Finds the founding members through the discovery service or the DNS.
 
@@ -41,28 +41,28 @@ class FounderDiscovery:
     _config: Config
     _reactor: Reactor
     _fetch: Fetch | None = None
-    _records: Records | None = None
+    _records: DnsLookup | None = None
 
-    async def find(self, *, registrations: Storage, again: bool) -> Config:
+    async def find(self, *, registrations: Storage, is_retry: bool) -> Config:
         """
         Give the same configuration with an ``initial_cluster``. Cancelling ends the
         search.
 
-        :param again: an attempt of this very member was cut short, whatever the notes
+        :param is_retry: an attempt of this very member was cut short, whatever the notes
             say.
         :raises DiscoveryFailed: there is none for this member.
         """
         config = self._config
         if config.discovery:
-            place = f"{self._member_id()} at {config.discovery}"
-            again = again or await registrations.has_registered(place)
-            discovery = self._by_token(
-                again=again, before=partial(registrations.register, place)
+            registration = f"{self._member_id()} at {config.discovery}"
+            is_retry = is_retry or await registrations.has_registered(registration)
+            discovery = self._make_token_discovery(
+                is_retry=is_retry, before=partial(registrations.register, registration)
             )
-            founders = await discovery.join()
+            initial_members = await discovery.join()
         else:
-            founders = await self._by_srv().join()
-        return attrs.evolve(config, initial_cluster=founders)
+            initial_members = await self._make_srv_discovery().join()
+        return attrs.evolve(config, initial_cluster=initial_members)
 
     async def find_peer_urls(self) -> tuple[str, ...]:
         """
@@ -71,30 +71,32 @@ class FounderDiscovery:
         :raises ConfigError: there are none.
         """
         discovery: TokenDiscovery | SrvDiscovery = (
-            self._by_token() if self._config.discovery else self._by_srv()
+            self._make_token_discovery()
+            if self._config.discovery
+            else self._make_srv_discovery()
         )
         try:
             return peer_urls(await discovery.observe())
-        except DiscoveryFailed as failed:
-            raise ConfigError(lines_about(failed, self._config)) from None
+        except DiscoveryFailed as error:
+            raise ConfigError(describe_discovery_failure(error, self._config)) from None
 
     def _member_id(self) -> str:
         urls = self._config.initial_advertise_peer_urls
-        return f"{member_id_of(urls, token_of(self._config)):x}"
+        return f"{member_id_of(urls, cluster_token(self._config)):x}"
 
-    def _by_token(
+    def _make_token_discovery(
         self,
         *,
-        again: bool = False,
+        is_retry: bool = False,
         before: Callable[[], Deferred[None]] = lambda: succeed(None),
     ) -> TokenDiscovery:
         # Few members need Twisted's HTTP client.
-        from kvd.server.discovery.fetch import HttpFetch, agent_of  # noqa: PLC0415
+        from kvd.server.discovery.fetch import HttpFetch, make_agent  # noqa: PLC0415
 
         config = self._config
         urls, proxy = config.initial_advertise_peer_urls, config.discovery_proxy
         fetch = self._fetch or HttpFetch(
-            agent=agent_of(self._reactor, proxy),
+            agent=make_agent(self._reactor, proxy),
             clock=self._reactor,
             is_proxied=bool(proxy),
         )
@@ -111,11 +113,11 @@ class FounderDiscovery:
             member_id=self._member_id(),
             value=Members().show(((config.name, tuple(sorted(urls))),)),
             read=Members().read,
-            may_be_ours=again,
+            may_be_ours=is_retry,
             before=before,
         )
 
-    def _by_srv(self) -> SrvDiscovery:
+    def _make_srv_discovery(self) -> SrvDiscovery:
         from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415 -- few need its DNS
 
         config = self._config
@@ -134,17 +136,17 @@ class FounderDiscovery:
         )
 
 
-def peer_urls(founders: Founders) -> tuple[str, ...]:
+def peer_urls(initial_members: InitialMembers) -> tuple[str, ...]:
     """The peer URLs of all founders."""
-    return tuple(url for _, urls in founders for url in urls)
+    return tuple(url for _, urls in initial_members for url in urls)
 
 
-def lines_about(failed: DiscoveryFailed, config: Config) -> list[str]:
+def describe_discovery_failure(error: DiscoveryFailed, config: Config) -> list[str]:
     """Describe a failed discovery and its remedies, in etcd's words."""
     url = config.discovery
     if not url:
-        return [f"discovery-srv: {failed}"]
-    if isinstance(failed, AlreadyRegistered):
+        return [f"discovery-srv: {error}"]
+    if isinstance(error, AlreadyRegistered):
         advice = (
             f'member "{config.name}" has previously registered with discovery service '
             f"token ({url}).\n"
@@ -153,7 +155,7 @@ def lines_about(failed: DiscoveryFailed, config: Config) -> list[str]:
             "Please check the given data dir path if the previous bootstrap succeeded\n"
             "or use a new discovery token if the previous bootstrap failed."
         )
-    elif isinstance(failed, DuplicateName):
+    elif isinstance(error, DuplicateName):
         advice = (
             "member with duplicated name has registered with discovery service token"
             f"({url}).\n"
@@ -166,4 +168,4 @@ def lines_about(failed: DiscoveryFailed, config: Config) -> list[str]:
             f"discovery token {url} was used, but failed to bootstrap the cluster.\n"
             "please generate a new discovery token and try to bootstrap again."
         )
-    return [f"failed to join discovery cluster ({failed})", *advice.split("\n")]
+    return [f"failed to join discovery cluster ({error})", *advice.split("\n")]

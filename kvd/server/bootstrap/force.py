@@ -1,5 +1,5 @@
 """
-Carries out ``force-new-cluster``: turns one member's data into a cluster of its own.
+Carries out ``force_new_cluster-new-cluster``: turns one member's data into a cluster of its own.
 """
 
 from __future__ import annotations
@@ -18,33 +18,33 @@ from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import Opened
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
+    build_forced_append,
     bump_requests,
-    follow,
     forced_changes,
-    forced_save,
+    replay_membership,
     restore_cluster,
 )
-from kvd.server.bootstrap.identity import Log
+from kvd.server.bootstrap.identity import InitialLog
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.expiry import EARLIEST_NS
 
-FORCED: Final = "force-new-cluster"
+FORCED_MARKER: Final = "force-new-cluster"
 """Name that a forced start registers in the data folder; it stays until a start without force."""
 
 _FALLBACK_INCREMENT: Final = 1_000_000_000  # for a store that is ahead of the clock
 _CLOCK_MICROSECONDS_MAX: Final = 1 << 52  # year 2112; JSON numbers are exact to 2**53
 _READ_BYTES: Final = 1 << 20
-_WAY_OUT: Final = (
+_BACKUP_ADVICE: Final = (
     "; back up its data directory with kvd backup and start from the backup instead "
     "(docs/backup.rst, Making a backup)"
 )
 _log = Logger()
 
 
-def backup_problem(config: Config, member: Identity) -> str:
-    """Describe why a backup does not start without ``force-new-cluster``."""
+def describe_unrestored_backup(config: Config, member: Identity) -> str:
+    """Describe why a backup does not start without ``force_new_cluster-new-cluster``."""
     return (
         f"data-dir {storage_settings(config).data_folder}: this is a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
@@ -53,14 +53,14 @@ def backup_problem(config: Config, member: Identity) -> str:
     )
 
 
-async def force(
+async def force_new_cluster(
     opened: Opened,
     identity: Identity,
     config: Config,
     *,
     time_ns: int,
     feature_level_max: int = NEWEST,
-) -> Log:
+) -> InitialLog:
     """
     Make this member the only one of its cluster, and bump the revisions.
 
@@ -77,17 +77,17 @@ async def force(
     :raises ConfigError: the cluster has removed this member, or no other member could join it.
     :raises UpgradeRequired: the cluster's feature level is higher; nothing was written.
     """
-    found = opened.recovered
-    if found.hard_state.term > TERM_FIRST_MAX:
+    recovered = opened.recovered
+    if recovered.hard_state.term > TERM_FIRST_MAX:
         raise ConfigError(
-            f"force-new-cluster: this member's Raft term ({found.hard_state.term}) is "
-            f"implausibly high, so no other member could ever join it{_WAY_OUT}"
+            f"force-new-cluster: this member's Raft term ({recovered.hard_state.term}) is "
+            f"implausibly high, so no other member could ever join it{_BACKUP_ADVICE}"
         )
     cluster = await read_membership(opened, feature_level_max)
     if identity.member_id in cluster.removed:
         raise ConfigError(
             f"force-new-cluster: member {identity.member_id:x} was removed from its "
-            f"cluster, and its ID cannot be reused{_WAY_OUT}"
+            f"cluster, and its ID cannot be reused{_BACKUP_ADVICE}"
         )
     own = MemberRecord(
         identity.member_id, config.name, config.initial_advertise_peer_urls, ()
@@ -96,14 +96,14 @@ async def force(
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
     changes = forced_changes(cluster, own)
-    requests = _revision_bump(cluster, config.bump_revision, time_ns)
-    hard_state, entries = found.hard_state, found.entries
-    at = found.snapshot.index if found.snapshot is not None else 0
-    last_index = entries[-1].index if entries else at
+    requests = _revision_bump_requests(cluster, config.bump_revision, time_ns)
+    hard_state, entries = recovered.hard_state, recovered.entries
+    snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
+    last_index = entries[-1].index if entries else snapshot_index
     # The removal of the other members may be in the log already, but uncommitted for lack of their
     # votes.
     if changes or requests or hard_state.commit < last_index:
-        hard_state, added = forced_save(
+        hard_state, added = build_forced_append(
             changes,
             requests,
             last_index=last_index,
@@ -112,13 +112,15 @@ async def force(
         )
         await opened.persistence.save(hard_state, added, None)
         entries += added
-    if found.backup_of is not None:
+    if recovered.backup_of is not None:
         await opened.persistence.claim()
     await opened.persistence.new_folder()
-    await opened.persistence.register(FORCED)
+    await opened.persistence.register(FORCED_MARKER)
     _log_bump(bool(requests))
-    _log_result(found.backup_of, changes, names, cluster)
-    return Log(hard_state=hard_state, snapshot=found.snapshot, entries=entries)
+    _log_result(recovered.backup_of, changes, names, cluster)
+    return InitialLog(
+        hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
+    )
 
 
 async def read_membership(opened: Opened, feature_level_max: int) -> ClusterMachine:
@@ -129,12 +131,12 @@ async def read_membership(opened: Opened, feature_level_max: int) -> ClusterMach
     """
     cluster = ClusterMachine(feature_level_max=feature_level_max)
     if opened.recovered.snapshot is not None:
-        await _restore(opened, cluster)
-    follow(cluster, opened.recovered.entries)
+        await _restore_membership(opened, cluster)
+    replay_membership(cluster, opened.recovered.entries)
     return cluster
 
 
-def _revision_bump(
+def _revision_bump_requests(
     cluster: ClusterMachine, increment: int | None, time_ns: int
 ) -> list[Request]:
     """
@@ -170,16 +172,16 @@ def _log_bump(is_bumped: bool) -> None:
         )
 
 
-async def _restore(opened: Opened, cluster: ClusterMachine) -> None:
+async def _restore_membership(opened: Opened, cluster: ClusterMachine) -> None:
     """Restore the machine from the snapshot, of which no more is read than it takes."""
     reader = await opened.persistence.open_snapshot()
     content = b""
     try:
         while not restore_cluster(cluster, content):
-            piece = await reader.read(_READ_BYTES)
-            if not piece:
+            chunk = await reader.read(_READ_BYTES)
+            if not chunk:
                 raise StorageError("the snapshot contains no cluster membership")
-            content += piece
+            content += chunk
     finally:
         reader.close()
 

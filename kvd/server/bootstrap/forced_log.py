@@ -52,7 +52,7 @@ def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
     return False
 
 
-def follow(cluster: ClusterMachine, entries: Iterable[Entry]) -> None:
+def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None:
     """Apply the membership changes of the log, and nothing else of it."""
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE:
@@ -76,39 +76,41 @@ def forced_changes(
         changes out.
     :param own: the record with which this member is added if it is none yet.
     """
-    me = own.member_id
-    invariant(me not in cluster.removed, "a removed member cannot be added again")
-    done: list[ConfigChange] = []
+    own_id = own.member_id
+    invariant(own_id not in cluster.removed, "a removed member cannot be added again")
+    changes: list[ConfigChange] = []
 
     def change(kind: ChangeKind, record: MemberRecord) -> None:
-        made = ConfigChange(kind, record.member_id, encode_record(record))
-        outcome = cluster.change(made)
+        config_change = ConfigChange(kind, record.member_id, encode_record(record))
+        outcome = cluster.change(config_change)
         invariant(
             isinstance(outcome, MemberRecord),
-            f"forced membership change {made} was rejected: {outcome}",
+            f"forced membership change {config_change} was rejected: {outcome}",
         )
-        done.append(made)
+        changes.append(config_change)
 
-    known = cluster.member(me)
-    last = _last_other(cluster, own)
+    known = cluster.member(own_id)
+    last = _voter_to_remove_last(cluster, own)
     if known is not None and known.learner:
         change(ChangeKind.ADD_VOTER, known)
     for record in cluster.members():
-        if record.member_id not in {me, last.member_id if last else me}:
+        if record.member_id not in {own_id, last.member_id if last else own_id}:
             change(ChangeKind.REMOVE, record)
     if last is not None:
         if not set(last.peer_urls).isdisjoint(own.peer_urls):
             # Two members never have one URL, not even for this moment.
-            nowhere = f"http://{last.member_id:x}.invalid:2380"
-            change(ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(nowhere,)))
+            placeholder_url = f"http://{last.member_id:x}.invalid:2380"
+            change(ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(placeholder_url,)))
         change(ChangeKind.ADD_VOTER, own)
         change(ChangeKind.REMOVE, last)
     elif known is None:
         change(ChangeKind.ADD_VOTER, own)
-    return tuple(done)
+    return tuple(changes)
 
 
-def _last_other(cluster: ClusterMachine, own: MemberRecord) -> MemberRecord | None:
+def _voter_to_remove_last(
+    cluster: ClusterMachine, own: MemberRecord
+) -> MemberRecord | None:
     """
     The member that is removed last, once this one is there, since a cluster needs a
     voter; None if this one is there already. Preferably one whose URLs no other member
@@ -119,7 +121,7 @@ def _last_other(cluster: ClusterMachine, own: MemberRecord) -> MemberRecord | No
     voters = [record for record in cluster.members() if not record.learner]
     wanted = set(own.peer_urls)
     return min(
-        voters, key=lambda each: not wanted.isdisjoint(each.peer_urls), default=None
+        voters, key=lambda voter: not wanted.isdisjoint(voter.peer_urls), default=None
     )
 
 
@@ -143,7 +145,7 @@ def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Re
     return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]
 
 
-def forced_save(
+def build_forced_append(
     changes: Sequence[ConfigChange],
     requests: Sequence[Request] = (),
     *,
@@ -167,7 +169,9 @@ def forced_save(
     return HardState(term=term + 1, vote=member_id, commit=commit), entries
 
 
-def removals(entries: Iterable[Entry], *, commit: int) -> tuple[tuple[int, int], ...]:
+def committed_removals(
+    entries: Iterable[Entry], *, commit: int
+) -> tuple[tuple[int, int], ...]:
     """Find index and member of each committed removal in the log that was read."""
     found = []
     for index, _, kind, data in entries:

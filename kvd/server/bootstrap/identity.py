@@ -25,7 +25,7 @@ CLUSTER_VERSION = "3.4.0"
 
 
 @attrs.frozen(kw_only=True)
-class Log:
+class InitialLog:
     """
     The log with which a member starts.
 
@@ -39,7 +39,7 @@ class Log:
     remotes: tuple[MemberRecord, ...] = ()
 
 
-def founders(
+def initial_member_records(
     config: Config,
     member_id_of: Callable[[Iterable[str], str], int] = member_id_of,
 ) -> tuple[MemberRecord, ...]:
@@ -50,14 +50,14 @@ def founders(
     are another cluster. Names may be written differently on each member, so each says its
     own once it runs.
     """
-    token = token_of(config)
+    token = cluster_token(config)
     return tuple(
         MemberRecord(member_id_of(urls, token), "", tuple(sorted(urls)), ())
         for _, urls in config.initial_cluster
     )
 
 
-def token_of(config: Config) -> str:
+def cluster_token(config: Config) -> str:
     """The cluster token, which tells apart clusters with the same URLs."""
     return config.discovery or config.initial_cluster_token
 

@@ -13,12 +13,12 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.gocompat.urls import Place, place_of
 from kvd.config import Config
-from kvd.errors import NOTHING_HERE, ConfigError, PeerError, UpgradeRequired
+from kvd.errors import MISSING_DATA_ADVICE, ConfigError, PeerError, UpgradeRequired
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import ask_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
-from kvd.server.bootstrap.peer_url_check import Lookup, places_of
+from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import founding_problems
 from kvd.store.membership.facts import ClusterFacts
 from kvd.store.membership.feature_level import NEWEST
@@ -27,7 +27,7 @@ from kvd.store.membership.members import MemberRecord
 
 
 @attrs.frozen
-class Joined:
+class JoinResult:
     """
     The identity and the known members with which a joining member begins.
 
@@ -56,12 +56,12 @@ class JoinRequest:
     _connect: Connect
     _lookup: Lookup
     _clock: IReactorTime
-    _begun: Identity | None
+    _stored_identity: Identity | None
     _feature_level_max: int = NEWEST
     # The places of the URLs that were looked up.
-    _known: dict[str, frozenset[Place]] = attrs.field(factory=dict, init=False)
+    _resolved_urls: dict[str, frozenset[Place]] = attrs.field(factory=dict, init=False)
 
-    async def ask(self) -> Joined:
+    async def run(self) -> JoinResult:
         """
         Find this member in the cluster's list.
 
@@ -72,7 +72,7 @@ class JoinRequest:
             the configuration describes it; each line names the option and the way out.
         """
         problems = [*founding_problems(self._config, {})]
-        if problems and self._begun is None:
+        if problems and self._stored_identity is None:
             raise ConfigError(problems)
         urls = [
             url
@@ -80,47 +80,47 @@ class JoinRequest:
             if name != self._config.name
             for url in urls
         ]
-        answers = await self._answers(urls)
-        lists = [each for each in answers if isinstance(each, ClusterFacts)]
-        unreachable = [str(each) for each in answers if isinstance(each, PeerError)]
-        refusals: list[str] = []
-        most = max((facts.index for facts in lists), default=0)
+        responses = await self._query_peers(urls)
+        lists = [item for item in responses if isinstance(item, ClusterFacts)]
+        unreachable = [str(item) for item in responses if isinstance(item, PeerError)]
+        rejections: list[str] = []
+        newest_index = max((facts.index for facts in lists), default=0)
         for facts in lists:
-            if facts.index == most:
+            if facts.index == newest_index:
                 try:
-                    return await self._find_own(facts)
-                except ConfigError as refusal:
-                    refusals += refusal.problems
-        if refusals:
-            raise ConfigError(refusals[-1:])
-        return self._no_answer(
+                    return await self._find_own_member(facts)
+                except ConfigError as rejection:
+                    rejections += rejection.problems
+        if rejections:
+            raise ConfigError(rejections[-1:])
+        return self._handle_no_response(
             "; ".join(unreachable) or "initial-cluster lists no other member"
         )
 
-    async def _answers(self, urls: Sequence[str]) -> list[ClusterFacts | PeerError]:
+    async def _query_peers(self, urls: Sequence[str]) -> list[ClusterFacts | PeerError]:
         try:
-            questions = [Deferred.fromCoroutine(self._answer(url)) for url in urls]
-            return await gatherResults(questions, consumeErrors=True)
+            queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
+            return await gatherResults(queries, consumeErrors=True)
         except FirstError as first:  # cancelled, or an error of ours
             first.subFailure.raiseException()
 
-    async def _answer(self, url: str) -> ClusterFacts | PeerError:
+    async def _query_peer(self, url: str) -> ClusterFacts | PeerError:
         """The answer of the member at this URL, or the reason why there is none."""
         try:
             return await ask_members(self._connect, self._clock, [url])
         except PeerError as error:
             return error
 
-    def _no_answer(self, why: str) -> Joined:
-        if self._begun is not None:
-            return Joined(self._begun, ())
+    def _handle_no_response(self, why: str) -> JoinResult:
+        if self._stored_identity is not None:
+            return JoinResult(self._stored_identity, ())
         raise ConfigError(
             "initial-cluster: cannot fetch cluster info from peer urls: could not "
             f"retrieve cluster information from the given URLs ({why}); list the peer "
             "URLs of running members"
         )
 
-    async def _find_own(self, facts: ClusterFacts) -> Joined:
+    async def _find_own_member(self, facts: ClusterFacts) -> JoinResult:
         """
         Find this member in one list.
 
@@ -138,35 +138,35 @@ class JoinRequest:
                 needed=facts.feature_level, known=self._feature_level_max
             )
             raise ConfigError([f"initial-cluster: {too_old}"])
-        if self._begun is not None:
-            return self._join_again(self._begun, facts)
-        own = await self._match(facts)
+        if self._stored_identity is not None:
+            return self._resume_join(self._stored_identity, facts)
+        own = await self._match_members(facts)
         if own.client_urls:
             raise ConfigError(
                 f"data-dir: member {own.member_id:x} has already been "
-                f"bootstrapped{NOTHING_HERE}"
+                f"bootstrapped{MISSING_DATA_ADVICE}"
             )
-        return Joined(Identity(own.member_id, facts.cluster_id), facts.members)
+        return JoinResult(Identity(own.member_id, facts.cluster_id), facts.members)
 
-    def _join_again(self, begun: Identity, facts: ClusterFacts) -> Joined:
+    def _resume_join(self, stored: Identity, facts: ClusterFacts) -> JoinResult:
         """
         Take over the other members only. Whether this is still one of them its leader
         says: the list may be older than our first start.
         """
-        if facts.cluster_id != begun.cluster_id:
+        if facts.cluster_id != stored.cluster_id:
             raise ConfigError(
-                f"data-dir: the data belongs to member {begun.member_id:x} of cluster "
-                f"{begun.cluster_id:x}, but initial-cluster points to cluster "
+                f"data-dir: the data belongs to member {stored.member_id:x} of cluster "
+                f"{stored.cluster_id:x}, but initial-cluster points to cluster "
                 f"{facts.cluster_id:x}; correct initial-cluster, or move the data "
                 "directory aside and start this member with an empty one"
             )
-        return Joined(begun, facts.members)
+        return JoinResult(stored, facts.members)
 
-    async def _match(self, facts: ClusterFacts) -> MemberRecord:
+    async def _match_members(self, facts: ClusterFacts) -> MemberRecord:
         """Match each member with one of initial-cluster, and the other way round."""
         wanted = dict(self._config.initial_cluster)
         if len(facts.members) != len(wanted):
-            raise self._invalid(
+            raise self._validation_error(
                 facts,
                 "member count is unequal",
                 f"initial-cluster lists {len(wanted)}, but the cluster has "
@@ -176,11 +176,11 @@ class JoinRequest:
         found: dict[str, MemberRecord] = {}
         for record in facts.members:
             for name, urls in wanted.items():
-                if name not in found and await self._same(record.peer_urls, urls):
+                if name not in found and await self._urls_match(record.peer_urls, urls):
                     found[name] = record
                     break
             else:
-                raise self._invalid(
+                raise self._validation_error(
                     facts,
                     "PeerURLs: no match found for existing member "
                     f"({record.member_id:x}, [{' '.join(record.peer_urls)}])",
@@ -189,36 +189,38 @@ class JoinRequest:
                 )
         return found[self._config.name]
 
-    async def _same(self, some: Sequence[str], others: Sequence[str]) -> bool:
+    async def _urls_match(self, urls: Sequence[str], others: Sequence[str]) -> bool:
         """
         True if both lists of URLs lead to the same addresses; names are looked up if
         need be.
         """
-        if set(map(place_of, some)) == set(map(place_of, others)):
+        if set(map(place_of, urls)) == set(map(place_of, others)):
             return True
-        if len(some) != len(others):
+        if len(urls) != len(others):
             return False
-        mine = [await self._places(url) for url in some]
-        theirs = [await self._places(url) for url in others]
+        mine = [await self._resolve(url) for url in urls]
+        theirs = [await self._resolve(url) for url in others]
         return all(any(a & b for b in theirs) for a in mine) and all(
             any(a & b for a in mine) for b in theirs
         )
 
-    async def _places(self, url: str) -> frozenset[Place]:
+    async def _resolve(self, url: str) -> frozenset[Place]:
         """Find the places of a URL; a name without an address is one of its own."""
-        if url not in self._known:
-            found = await places_of(url, self._lookup)
-            self._known[url] = found or frozenset({place_of(url)})
-        return self._known[url]
+        if url not in self._resolved_urls:
+            found = await resolve_url(url, self._lookup)
+            self._resolved_urls[url] = found or frozenset({place_of(url)})
+        return self._resolved_urls[url]
 
-    def _invalid(self, facts: ClusterFacts, words: str, way_out: str) -> ConfigError:
+    def _validation_error(
+        self, facts: ClusterFacts, problem: str, advice: str
+    ) -> ConfigError:
         known = ",".join(
             f"{record.name or f'{record.member_id:x}'}={url}"
             for record in facts.members
             for url in record.peer_urls
         )
         line = f"error validating peerURLs of cluster {facts.cluster_id:x} ({known})"
-        return ConfigError([f"initial-cluster: {line}: {words}; {way_out}"])
+        return ConfigError([f"initial-cluster: {line}: {problem}; {advice}"])
 
 
 def _count_advice(
@@ -237,7 +239,7 @@ def _count_advice(
         ]
         if len(same) > 1:
             return f'{len(same)} members are named "{name}"; give each a unique name'
-    known = {place_of(url) for each in facts.members for url in each.peer_urls}
+    known = {place_of(url) for item in facts.members for url in item.peer_urls}
     unknown = [
         name
         for name, urls in wanted.items()

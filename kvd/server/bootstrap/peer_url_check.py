@@ -27,7 +27,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.options.checks import Places, differences
 
-LOOKUP_SECONDS: Final = 30.0
+LOOKUP_TIMEOUT_SECONDS: Final = 30.0
 """Time limit for looking up all names together, as in etcd."""
 
 RETRY_SECONDS: Final = 1.0
@@ -37,7 +37,7 @@ Lookup = Callable[[str], Deferred[frozenset[str]]]
 
 
 @implementer(IResolutionReceiver)
-class _Receiver:
+class _AddressCollector:
     """
     Collects the addresses of one name.
 
@@ -60,17 +60,17 @@ class _Receiver:
             self.done.callback(frozenset(self._found))
 
 
-def addresses_of(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
+def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
     """
     Look up all addresses of a name, in a thread of the reactor's; none if there are
     none.
     """
-    receiver = _Receiver()
+    receiver = _AddressCollector()
     reactor.nameResolver.resolveHostName(receiver, host)
     return receiver.done
 
 
-async def places_of(url: str, lookup: Lookup) -> frozenset[Place]:
+async def resolve_url(url: str, lookup: Lookup) -> frozenset[Place]:
     """Find all places to which a URL leads, one for each address of its host."""
     place = place_of(url)
     if address_of(place.host):
@@ -80,7 +80,7 @@ async def places_of(url: str, lookup: Lookup) -> frozenset[Place]:
 
 
 @attrs.define(kw_only=True, eq=False)
-class OwnUrls:
+class PeerUrlCheck:
     """
     Compares the advertised peer URLs with those that ``initial-cluster`` has for this member,
     where they are written in different ways and names have to be looked up.
@@ -100,19 +100,21 @@ class OwnUrls:
         advertised = config.initial_advertise_peer_urls
         if sorted(own) == sorted(advertised):
             return
-        self._deadline = self._clock.seconds() + LOOKUP_SECONDS
-        own_places = {url: await self._places(url) for url in own}
-        advertised_places = {url: await self._places(url) for url in advertised}
-        found = differences(config.name, own_places, advertised_places)
+        self._deadline = self._clock.seconds() + LOOKUP_TIMEOUT_SECONDS
+        listed_addresses = {url: await self._resolve_with_retries(url) for url in own}
+        advertised_addresses = {
+            url: await self._resolve_with_retries(url) for url in advertised
+        }
+        found = differences(config.name, listed_addresses, advertised_addresses)
         for option, difference, urls in found:
-            raise ConfigError(f"{option}: {difference} ({_shown(urls)})")
+            raise ConfigError(f"{option}: {difference} ({_describe_addresses(urls)})")
 
-    async def _places(self, url: str) -> frozenset[Place]:
+    async def _resolve_with_retries(self, url: str) -> frozenset[Place]:
         """The addresses of a URL, none if its name cannot be resolved in time."""
         while True:
-            places = await places_of(url, self._lookup)
-            if places:
-                return places
+            addresses = await resolve_url(url, self._lookup)
+            if addresses:
+                return addresses
             if self._clock.seconds() + RETRY_SECONDS > self._deadline:
                 return frozenset()
             self._log.warn(
@@ -125,10 +127,10 @@ class OwnUrls:
             await deferLater(self._clock, RETRY_SECONDS)
 
 
-def _shown(urls: Places) -> str:
+def _describe_addresses(urls: Places) -> str:
     """List the addresses of each name, for the log."""
     shown = []
-    for url, places in urls.items():
-        hosts = sorted(address for _, address, _ in places)
+    for url, addresses in urls.items():
+        hosts = sorted(address for _, address, _ in addresses)
         shown.append(f"{url} resolves to {', '.join(hosts) or 'no address'}")
     return "; ".join(shown)

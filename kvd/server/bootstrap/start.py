@@ -20,13 +20,26 @@ from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.founding_port import FoundingTransport
 from kvd.replica.transport.settings import PeerIdentity
-from kvd.server.bootstrap.agreement import Founding
+from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.server.bootstrap.directories import storage_settings
-from kvd.server.bootstrap.discover import FounderDiscovery, lines_about
-from kvd.server.bootstrap.force import FORCED, backup_problem, force, read_membership
-from kvd.server.bootstrap.identity import Log, bootstrap_log, founders, identity_of
+from kvd.server.bootstrap.discover import (
+    InitialMemberDiscovery,
+    describe_discovery_failure,
+)
+from kvd.server.bootstrap.force import (
+    FORCED_MARKER,
+    describe_unrestored_backup,
+    force_new_cluster,
+    read_membership,
+)
+from kvd.server.bootstrap.identity import (
+    InitialLog,
+    bootstrap_log,
+    identity_of,
+    initial_member_records,
+)
 from kvd.server.bootstrap.join import JoinRequest
-from kvd.server.bootstrap.peer_url_check import OwnUrls, addresses_of
+from kvd.server.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import founding_problems
 from kvd.store.membership.feature_level import NEWEST
@@ -77,14 +90,16 @@ class Bootstrap:
     _wall_time_ns: Callable[[], int]
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST
-    _waiting: Callable[[str], None] = lambda _: None
+    _on_waiting: Callable[[str], None] = lambda _: None
     # The step of the bootstrap that is being waited for, so that it can be cancelled.
-    _search: Deferred[Any] | None = attrs.field(default=None, init=False)
-    _founders: FoundingTransport | None = attrs.field(default=None, init=False)
+    _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
+    _bootstrap_transport: FoundingTransport | None = attrs.field(
+        default=None, init=False
+    )
 
-    async def begin(
+    async def run(
         self, opened: Opened, *, read_seconds: float
-    ) -> tuple[Identity, Log]:
+    ) -> tuple[Identity, InitialLog]:
         """
         Recover an old member, or write the first entries of a new one.
 
@@ -94,74 +109,84 @@ class Bootstrap:
         :raises ClusterIsFull: others founded it; this one may become its proxy.
         :raises DataLost: it has run before.
         """
-        found = opened.recovered
-        for note in found.notes:
+        recovered = opened.recovered
+        for note in recovered.notes:
             self._log.warn("{note}", note=note)
-        if found.identity is not None and (found.snapshot or found.entries):
+        if recovered.identity is not None and (recovered.snapshot or recovered.entries):
             if self._config.discovery:
                 self._log.warn(
                     "discovery: ignoring {url} because this member already belongs to "
                     "a cluster",
                     url=self._config.discovery,
                 )
-            return await self._recovered(opened, found.identity, read_seconds)
+            return await self._recover(opened, recovered.identity, read_seconds)
         if self._config.force_new_cluster:
             raise ConfigError([*founding_problems(self._config, {})])
-        if found.identity is not None:
-            folder = await opened.persistence.folder()
+        if recovered.identity is not None:
+            directory = await opened.persistence.folder()
             if (
-                not folder.founders.folder_ids
+                not directory.founders.folder_ids
             ):  # it joined, and its leader has not come to it yet
                 return await self._join(opened)
         if not self._config.initial_cluster:
-            self._config = await self._find(opened)
+            self._config = await self._discover(opened)
         if self._config.initial_cluster_state == "existing":
             return await self._join(opened)
-        return await self._found(opened)
+        return await self._bootstrap_new_cluster(opened)
 
     def cancel(self) -> None:
         """
-        End the search for other members; :meth:`begin` ends with a CancelledError.
+        End the search for other members; :meth:`run` ends with a CancelledError.
         """
-        if self._search is not None:
-            self._search.cancel()
+        if self._pending_step is not None:
+            self._pending_step.cancel()
 
     def finish(self) -> Deferred[None]:
         """
         Stop answering the other founders; fires when their connections have ended.
         """
-        return succeed(None) if self._founders is None else self._founders.stop()
+        return (
+            succeed(None)
+            if self._bootstrap_transport is None
+            else self._bootstrap_transport.stop()
+        )
 
-    async def _recovered(
+    async def _recover(
         self, opened: Opened, identity: Identity, seconds: float
-    ) -> tuple[Identity, Log]:
-        found = opened.recovered
-        at = f"snapshot at index {found.snapshot.index}, " if found.snapshot else ""
+    ) -> tuple[Identity, InitialLog]:
+        recovered = opened.recovered
+        at = (
+            f"snapshot at index {recovered.snapshot.index}, "
+            if recovered.snapshot
+            else ""
+        )
         self._log.info(
             "recovered from disk in {seconds:.1f} s: {snapshot}{entries} log entries, "
             "term {term}",
             seconds=seconds,
             snapshot=at,
-            entries=len(found.entries),
-            term=found.hard_state.term,
+            entries=len(recovered.entries),
+            term=recovered.hard_state.term,
         )
-        if await self._is_to_be_forced(opened):
-            return identity, await force(
+        if await self._should_force_new_cluster(opened):
+            return identity, await force_new_cluster(
                 opened,
                 identity,
                 self._config,
                 time_ns=self._wall_time_ns(),
                 feature_level_max=self._feature_level_max,
             )
-        if found.backup_of is not None:
-            raise ConfigError([backup_problem(self._config, found.backup_of)])
-        return identity, Log(
-            hard_state=found.hard_state,
-            snapshot=found.snapshot,
-            entries=found.entries,
+        if recovered.backup_of is not None:
+            raise ConfigError(
+                [describe_unrestored_backup(self._config, recovered.backup_of)]
+            )
+        return identity, InitialLog(
+            hard_state=recovered.hard_state,
+            snapshot=recovered.snapshot,
+            entries=recovered.entries,
         )
 
-    async def _is_to_be_forced(self, opened: Opened) -> bool:
+    async def _should_force_new_cluster(self, opened: Opened) -> bool:
         """
         Tell if this start makes the member the only one; an option that was forgotten after one
         that did must not remove the members that were added since.
@@ -169,7 +194,7 @@ class Bootstrap:
         has_option = self._config.force_new_cluster
         if opened.recovered.backup_of is not None:
             return has_option
-        was_forced = await opened.persistence.has_registered(FORCED)
+        was_forced = await opened.persistence.has_registered(FORCED_MARKER)
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
@@ -187,21 +212,21 @@ class Bootstrap:
             await opened.persistence.register("")
         return has_option and not was_forced
 
-    async def _join(self, opened: Opened) -> tuple[Identity, Log]:
+    async def _join(self, opened: Opened) -> tuple[Identity, InitialLog]:
         """Join a running cluster; the log comes from its leader."""
-        begun = opened.recovered.identity
+        existing = opened.recovered.identity
         self._log.info("fetching the member list from the existing cluster")
         self._peer_ports.reject()
         request = JoinRequest(
             config=self._config,
             connect=self._connect,
-            lookup=partial(addresses_of, self._reactor),
+            lookup=partial(resolve_host, self._reactor),
             clock=self._reactor,
-            begun=begun,
+            begun=existing,
             feature_level_max=self._feature_level_max,
         )
-        joined = await self._wait_for(request.ask())
-        if begun is None:
+        joined = await self._run_cancellable(request.run())
+        if existing is None:
             # A new folder id, since this folder may be a copy of another member's.
             await opened.persistence.new_folder()
             await opened.persistence.initialise(joined.identity)
@@ -210,28 +235,30 @@ class Bootstrap:
             cluster_id=joined.identity.cluster_id,
             count=len(joined.members),
         )
-        return joined.identity, Log(
+        return joined.identity, InitialLog(
             hard_state=opened.recovered.hard_state,
             snapshot=None,
             entries=(),
             remotes=joined.members,
         )
 
-    async def _find(self, opened: Opened) -> Config:
+    async def _discover(self, opened: Opened) -> Config:
         self._check_options()
         self._peer_ports.reject()
-        discovery = FounderDiscovery(config=self._config, reactor=self._reactor)
-        begun = opened.recovered.identity is not None
+        discovery = InitialMemberDiscovery(config=self._config, reactor=self._reactor)
+        existing = opened.recovered.identity is not None
         try:
-            config = await self._wait_for(
-                discovery.find(registrations=opened.persistence, again=begun)
+            config = await self._run_cancellable(
+                discovery.find(registrations=opened.persistence, is_retry=existing)
             )
         except DiscoveryFailed as failed:
             # Others founded the cluster, their URLs are known, and a proxy is wanted.
             is_full = isinstance(failed, ClusterIsFull) and failed.founders
             if is_full and self._config.discovery_fallback == "proxy":
                 raise
-            raise ConfigError(lines_about(failed, self._config)) from None
+            raise ConfigError(
+                describe_discovery_failure(failed, self._config)
+            ) from None
         self._log.info(
             "discovered the initial members: {cluster}",
             cluster=",".join(
@@ -240,36 +267,45 @@ class Bootstrap:
         )
         return config
 
-    async def _found(self, opened: Opened) -> tuple[Identity, Log]:
+    async def _bootstrap_new_cluster(
+        self, opened: Opened
+    ) -> tuple[Identity, InitialLog]:
         self._check_options()
         self._peer_ports.reject()
-        own = OwnUrls(
+        own = PeerUrlCheck(
             config=self._config,
-            lookup=partial(addresses_of, self._reactor),
+            lookup=partial(resolve_host, self._reactor),
             clock=self._reactor,
         )
-        await self._wait_for(own.check())
-        members = founders(self._config, self._member_id_of)
+        await self._run_cancellable(own.check())
+        members = initial_member_records(self._config, self._member_id_of)
         identity = identity_of(self._config, members)
-        begun = opened.recovered.identity
-        if begun is not None and begun != identity:
+        existing = opened.recovered.identity
+        if existing is not None and existing != identity:
             raise ConfigError(
                 "initial-cluster: the value has changed since this member's first "
                 "start; restore the previous value, or delete the data directory to "
                 "start over"
             )
-        agreed = await self._ask_founders(identity, members, opened.persistence)
-        if begun is None:
+        agreed = await self._agree_with_initial_members(
+            identity, members, opened.persistence
+        )
+        if existing is None:
             await opened.persistence.initialise(identity)
         hard_state, entries = bootstrap_log(
-            [attrs.evolve(each, feature_level=agreed.feature_level) for each in members]
+            [
+                attrs.evolve(record, feature_level=agreed.feature_level)
+                for record in members
+            ]
         )
         await opened.persistence.save(hard_state, entries, None)
         self._log.info(
             "bootstrapping a new cluster; initial members: {names}",
             names=", ".join(name for name, _ in self._config.initial_cluster),
         )
-        return identity, Log(hard_state=hard_state, snapshot=None, entries=entries)
+        return identity, InitialLog(
+            hard_state=hard_state, snapshot=None, entries=entries
+        )
 
     def _check_options(self) -> None:
         """:raises ConfigError: they do not found a cluster."""
@@ -277,12 +313,12 @@ class Bootstrap:
         if problems:
             raise ConfigError(problems)
 
-    async def _wait_for(self, search: Coroutine[Any, Any, T]) -> T:
+    async def _run_cancellable(self, step: Coroutine[Any, Any, T]) -> T:
         """Wait for other members, or the network; :meth:`cancel` ends that."""
-        self._search = waiting = Deferred.fromCoroutine(search)
+        self._pending_step = waiting = Deferred.fromCoroutine(step)
         return await waiting
 
-    async def _ask_founders(
+    async def _agree_with_initial_members(
         self,
         identity: Identity,
         members: Sequence[MemberRecord],
@@ -293,42 +329,42 @@ class Bootstrap:
         its data must not begin again.
         """
         own = identity.member_id
-        folder = await persistence.folder()
+        directory = await persistence.folder()
         # The folder's id is kept only if other founders may count on it: any other id may be that
         # of the machine from whose image this machine was made.
-        is_known = folder.founders.folder_ids.get(own) == folder.folder_id
+        is_known = directory.founders.folder_ids.get(own) == directory.folder_id
         if not is_known:
-            folder = await persistence.new_folder()
+            directory = await persistence.new_folder()
         if len(members) == 1:
             if is_known:  # it was stopped before its first entries were on the disk
-                return folder.founders
-            alone = Founders({own: folder.folder_id}, self._feature_level_max)
-            await persistence.keep_founders(alone)
-            return alone
+                return directory.founders
+            own_list = Founders({own: directory.folder_id}, self._feature_level_max)
+            await persistence.keep_founders(own_list)
+            return own_list
         self._log.info(
             "checking with the other initial members that this member has not been "
             "bootstrapped before"
         )
-        told = folder.folder_id if is_known else UNKNOWN
-        alone = Founders({own: told}, self._feature_level_max)
-        port = self._founders = FoundingTransport(
+        advertised_id = directory.folder_id if is_known else UNKNOWN
+        own_list = Founders({own: advertised_id}, self._feature_level_max)
+        port = self._bootstrap_transport = FoundingTransport(
             connect=self._connect,
             clock=self._reactor,
-            identity=PeerIdentity(own, identity.cluster_id, told),
+            identity=PeerIdentity(own, identity.cluster_id, advertised_id),
             urls={record.member_id: record.peer_urls for record in members},
-            founders=alone,
+            founders=own_list,
             persistence=persistence,
         )
         port.start()
         self._peer_ports.accept(port.factory)
 
-        async def keep(founders: Founders) -> None:
-            await persistence.keep_founders(founders)
-            port.tell(founders)
+        async def persist(initial_member_records: Founders) -> None:
+            await persistence.keep_founders(initial_member_records)
+            port.tell(initial_member_records)
 
-        founding = Founding(
-            founders=alone,
-            folder_id=folder.folder_id,
+        agreement = BootstrapAgreement(
+            founders=own_list,
+            folder_id=directory.folder_id,
             others={
                 record.member_id: f"{name} at {','.join(record.peer_urls)}"
                 for (name, _), record in zip(
@@ -336,9 +372,9 @@ class Bootstrap:
                 )
                 if record.member_id != own
             },
-            ask=port.ask,
-            keep=keep,
-            waiting=self._waiting,
+            ask=port.run,
+            keep=persist,
+            waiting=self._on_waiting,
             clock=self._reactor,
         )
-        return await self._wait_for(founding.agree())
+        return await self._run_cancellable(agreement.agree())

@@ -23,9 +23,9 @@ from twisted.names.hosts import Resolver as HostsResolver
 
 from kvd.base.reactor import Reactor
 from kvd.server.discovery.failures import LookupFailed, Unreachable
-from kvd.server.discovery.srv import Target
+from kvd.server.discovery.srv import SrvTarget
 
-TRIES_SECONDS: Final = (1, 3, 6)
+QUERY_TIMEOUTS_SECONDS: Final = (1, 3, 6)
 """Time-outs of the attempts for each question to a server."""
 
 _RESOLV_CONF: Final = "/etc/resolv.conf"
@@ -50,7 +50,7 @@ class OneShotResolver(Resolver):
 @attrs.frozen(eq=False)
 class DnsRecords:
     """
-    Implements :class:`kvd.server.discovery.srv.Records`: asks the hosts file, then name
+    Implements :class:`kvd.server.discovery.srv.DnsLookup`: asks the hosts file, then name
     servers.
 
     :param servers: address and port of each; none: those of ``/etc/resolv.conf``.
@@ -63,19 +63,19 @@ class DnsRecords:
     _resolver: Callable[..., ResolverBase] = OneShotResolver
     _hosts: bytes = _HOSTS
 
-    def targets(self, name: str) -> Deferred[Sequence[Target]]:
-        return Deferred.fromCoroutine(self._targets(name))
+    def targets(self, name: str) -> Deferred[Sequence[SrvTarget]]:
+        return Deferred.fromCoroutine(self._look_up_targets(name))
 
     def addresses(self, host: str) -> Deferred[frozenset[str]]:
-        return Deferred.fromCoroutine(self._addresses(host))
+        return Deferred.fromCoroutine(self._resolve_host(host))
 
-    async def _targets(self, name: str) -> Sequence[Target]:
+    async def _look_up_targets(self, name: str) -> Sequence[SrvTarget]:
         answers = await _look_up(name, self._make_resolver().lookupService(name))
         payloads: list[Payload] = [
-            each.payload for each in answers if each.type == dns.SRV
+            record.payload for record in answers if record.type == dns.SRV
         ]
         targets = [
-            Target(
+            SrvTarget(
                 priority=payload.priority,
                 host=payload.target.name.decode("ascii", "backslashreplace").rstrip(
                     "."
@@ -89,7 +89,7 @@ class DnsRecords:
             raise LookupFailed("the DNS lookup found no SRV records")
         return found
 
-    async def _addresses(self, host: str) -> frozenset[str]:
+    async def _resolve_host(self, host: str) -> frozenset[str]:
         with suppress(LookupFailed):
             return await _look_up_addresses(HostsResolver(self._hosts), host)
         return await _look_up_addresses(self._make_resolver(), host)
@@ -99,7 +99,7 @@ class DnsRecords:
         return self._resolver(
             resolv=None if self._servers else _RESOLV_CONF,
             servers=list(self._servers),
-            timeout=TRIES_SECONDS,
+            timeout=QUERY_TIMEOUTS_SECONDS,
             reactor=self._reactor,
         )
 
@@ -119,7 +119,9 @@ async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str
             if not isinstance(problem, Unreachable):
                 problem = error
     payloads: list[tuple[int, Payload]] = [
-        (_FAMILIES[each.type], each.payload) for each in found if each.type in _FAMILIES
+        (_FAMILIES[record.type], record.payload)
+        for record in found
+        if record.type in _FAMILIES
     ]
     addresses = frozenset(
         socket.inet_ntop(family, payload.address) for family, payload in payloads

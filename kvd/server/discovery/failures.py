@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from kvd.errors import KvdError
 
-Founders: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
+InitialMembers: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
 """Name and peer URLs of each founding member, as ``initial-cluster`` has them."""
 
 
@@ -32,12 +32,12 @@ class ClusterIsFull(DiscoveryFailed):
     """
     Raised when other members took all places.
 
-    :ivar founders: the founders, as far as their entries can be read.
+    :ivar initial_members: the founders, as far as their entries can be read.
     """
 
-    def __init__(self, founders: Founders) -> None:
+    def __init__(self, founders: InitialMembers) -> None:
         super().__init__("discovery: cluster is full")
-        self.founders = founders
+        self.initial_members = founders
 
 
 class Unreachable(KvdError):

@@ -40,7 +40,7 @@ from kvd.net.http_client import (
     words_of,
 )
 from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
-from kvd.server.discovery.registry import Fetched
+from kvd.server.discovery.registry import FetchResponse
 
 BYTES_MAX: Final = 1 << 20
 """Limit of a response's body; a hundred members need a tenth of it."""
@@ -51,10 +51,10 @@ REDIRECTS_MAX: Final = 10
 CONNECT_SECONDS: Final = 30.0
 """Time limit for making a connection, as in etcd."""
 
-_MOVED: Final = frozenset({301, 302, 303, 307, 308})
+_REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
 
 
-def agent_of(reactor: Reactor, proxy: str) -> IAgent:
+def make_agent(reactor: Reactor, proxy: str) -> IAgent:
     """
     Make the agent that sends the requests; it keeps no connections.
 
@@ -62,7 +62,7 @@ def agent_of(reactor: Reactor, proxy: str) -> IAgent:
     """
     pool = connection_pool(reactor, persistent=False)
     if not proxy:
-        policy = cast(IPolicyForHTTPS, _Policy())
+        policy = cast(IPolicyForHTTPS, _SystemTrustPolicy())
         agent: IAgent = Agent(reactor, policy, CONNECT_SECONDS, pool=pool)
         return agent
     parts = urlsplit(proxy)
@@ -73,7 +73,7 @@ def agent_of(reactor: Reactor, proxy: str) -> IAgent:
     return proxied
 
 
-class _Policy(BrowserLikePolicyForHTTPS):
+class _SystemTrustPolicy(BrowserLikePolicyForHTTPS):
     """Trusts the authorities of the machine."""
 
     def creatorForNetloc(
@@ -100,36 +100,38 @@ class HttpFetch:
 
     def __call__(
         self, method: str, url: str, *, form: str = "", seconds: float
-    ) -> Deferred[Fetched]:
-        def late(_: object, seconds: float) -> NoReturn:
+    ) -> Deferred[FetchResponse]:
+        def on_timeout(_: object, seconds: float) -> NoReturn:
             raise TimedOut(f"no response within {seconds:g} s")
 
-        def misled(failure: Failure) -> NoReturn:
+        def on_invalid_redirect(failure: Failure) -> NoReturn:
             failure.trap(ValueError)
             raise DiscoveryFailed(
                 f"discovery: redirected to an invalid URL: {failure.value}"
             )
 
-        fetching = Deferred.fromCoroutine(self._follow(method, url, form))
-        fetching.addErrback(misled)
-        return fetching.addTimeout(seconds, self.clock, late)
+        fetching = Deferred.fromCoroutine(self._follow_redirects(method, url, form))
+        fetching.addErrback(on_invalid_redirect)
+        return fetching.addTimeout(seconds, self.clock, on_timeout)
 
-    async def _follow(self, method: str, url: str, form: str) -> Fetched:
+    async def _follow_redirects(
+        self, method: str, url: str, form: str
+    ) -> FetchResponse:
         headers = Headers({b"accept": [b"application/json"]})
         if form:
             headers.addRawHeader(b"content-type", b"application/x-www-form-urlencoded")
         for _ in range(REDIRECTS_MAX + 1):
-            asked = self.agent.request(
+            pending = self.agent.request(
                 method.encode("ascii"),
                 url.encode("ascii"),
                 headers,
                 Body(form.encode("ascii")) if form else None,
             )
-            response = await cancellable(asked, _failure)
+            response = await cancellable(pending, _classify_failure)
             collected = collect_body(response, bytes_max=BYTES_MAX)
-            body = await cancellable(collected, _failure)
-            if response.code not in _MOVED:
-                return Fetched(response.code, _index(response), body)
+            body = await cancellable(collected, _classify_failure)
+            if response.code not in _REDIRECT_CODES:
+                return FetchResponse(response.code, _etcd_index(response), body)
             url = urljoin(url, _header(response, b"location"))
             scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
             if scheme not in {"http", "https"}:
@@ -141,7 +143,7 @@ class HttpFetch:
         raise DiscoveryFailed(f"discovery: too many redirects, the last one to {url}")
 
 
-def _failure(failure: Failure) -> Failure:
+def _classify_failure(failure: Failure) -> Failure:
     """Sort a failed request by whether it may go better later."""
     if failure.check(TooLong):
         why = f"discovery: bad discovery endpoint: {failure.value}"
@@ -156,6 +158,6 @@ def _header(response: IResponse, name: bytes) -> str:
     return values[-1].decode("ascii", "backslashreplace")
 
 
-def _index(response: IResponse) -> int:
+def _etcd_index(response: IResponse) -> int:
     text = _header(response, b"x-etcd-index")
     return int(text) if text.isdecimal() and len(text) < 20 else 0

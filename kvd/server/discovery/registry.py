@@ -36,11 +36,11 @@ SIZE_MAX: Final = 100
 """Members that one token may be for."""
 
 _DIGITS: Final = re.compile(r"[0-9]{1,19}", re.ASCII)
-_SHOWN_MAX: Final = 200
+_LOGGED_CHARS_MAX: Final = 200
 
 
 @attrs.frozen
-class Entry:
+class Registration:
     """The entry of one registered member."""
 
     member_id: str
@@ -49,7 +49,7 @@ class Entry:
 
 
 @attrs.frozen
-class Entries:
+class RegistrySnapshot:
     """
     All registered members, in the order in which they came.
 
@@ -57,11 +57,11 @@ class Entries:
     """
 
     index: int
-    entries: tuple[Entry, ...]
+    entries: tuple[Registration, ...]
 
 
 @attrs.frozen
-class Fetched:
+class FetchResponse:
     """
     The response of the service.
 
@@ -78,7 +78,7 @@ class Fetch(Protocol):
 
     def __call__(
         self, method: str, url: str, *, form: str = "", seconds: float
-    ) -> Deferred[Fetched]:
+    ) -> Deferred[FetchResponse]:
         """
         Send a request; returns any response whatever its status. Cancelling gives up at
         once.
@@ -103,43 +103,43 @@ class Registry:
     def __init__(self, *, url: str, fetch: Fetch) -> None:
         parts = urlsplit(url)
         path = "/".join(filter(None, parts.path.split("/")))
-        self._folder = f"{parts.scheme}://{parts.netloc}/{quote(path, safe='/%')}"
+        self._token_url = f"{parts.scheme}://{parts.netloc}/{quote(path, safe='/%')}"
         self._fetch = fetch
 
     async def size(self) -> int:
         """Number of members that the cluster will have."""
-        answer = await self._ask("GET", "/_config/size")
-        if answer.status != 200:
-            raise _refusal(answer, "discovery: size key not found")
-        text = _text(_node(answer), "value")
+        response = await self._request("GET", "/_config/size")
+        if response.status != 200:
+            raise _error_from_response(response, "discovery: size key not found")
+        text = _string_field(_response_node(response), "value")
         size = int(text) if _DIGITS.fullmatch(text) else 0
         if not 1 <= size <= SIZE_MAX:
             raise DiscoveryFailed(
                 f"discovery: size key is bad: expected a whole number from 1 to "
-                f'{SIZE_MAX}, got "{_shown(text)}"'
+                f'{SIZE_MAX}, got "{_sanitize_for_log(text)}"'
             )
         return size
 
-    async def entries(self) -> Entries:
+    async def entries(self) -> RegistrySnapshot:
         """Read all entries."""
-        answer = await self._ask("GET", "")
-        if answer.status != 200:
-            raise _refusal(answer, "discovery: token not found")
-        nodes = _node(answer).get("nodes", [])
+        response = await self._request("GET", "")
+        if response.status != 200:
+            raise _error_from_response(response, "discovery: token not found")
+        nodes = _response_node(response).get("nodes", [])
         if not isinstance(nodes, list):
-            raise _bad_endpoint(answer)
+            raise _bad_endpoint_error(response)
         entries = [
-            Entry(
-                _text(node, "key").rpartition("/")[2],
-                _text(node, "value"),
-                _number(node, "createdIndex"),
+            Registration(
+                _string_field(node, "key").rpartition("/")[2],
+                _string_field(node, "value"),
+                _int_field(node, "createdIndex"),
             )
             for node in nodes
             if isinstance(node, dict) and not node.get("dir")
         ]
         entries = [each for each in entries if each.member_id != "_config"]
         entries.sort(key=lambda entry: entry.created_index)
-        return Entries(answer.index, tuple(entries))
+        return RegistrySnapshot(response.index, tuple(entries))
 
     async def register(self, member_id: str, value: str) -> int:
         """
@@ -148,12 +148,14 @@ class Registry:
         :raises AlreadyRegistered: there is such an entry.
         """
         form = f"value={quote(value, safe='')}"
-        answer = await self._ask("PUT", f"/{member_id}?prevExist=false", form=form)
-        if answer.status not in {200, 201}:
-            if _error_code(answer) == ErrorCode.KEY_EXISTS:
+        response = await self._request(
+            "PUT", f"/{member_id}?prevExist=false", form=form
+        )
+        if response.status not in {200, 201}:
+            if _error_code(response) == ErrorCode.KEY_EXISTS:
                 raise AlreadyRegistered
-            raise _refusal(answer, "discovery: token not found")
-        return _number(_node(answer), "createdIndex")
+            raise _error_from_response(response, "discovery: token not found")
+        return _int_field(_response_node(response), "createdIndex")
 
     async def wait(self, since: int) -> None:
         """
@@ -162,78 +164,81 @@ class Registry:
         """
         path = f"?wait=true&recursive=true&waitIndex={since}"
         with suppress(TimedOut):
-            await self._ask("GET", path, seconds=WATCH_SECONDS)
+            await self._request("GET", path, seconds=WATCH_SECONDS)
 
-    async def _ask(
+    async def _request(
         self, method: str, path: str, form: str = "", seconds: float = REQUEST_SECONDS
-    ) -> Fetched:
-        answer = await self._fetch(
-            method, f"{self._folder}{path}", form=form, seconds=seconds
+    ) -> FetchResponse:
+        response = await self._fetch(
+            method, f"{self._token_url}{path}", form=form, seconds=seconds
         )
-        if answer.status >= 500:
-            words = _shown(_words(answer))
+        if response.status >= 500:
+            words = _sanitize_for_log(_error_text(response))
             raise Unreachable(
-                f"the server returned HTTP status {answer.status}: {words}"
+                f"the server returned HTTP status {response.status}: {words}"
             )
-        return answer
+        return response
 
 
-def _refusal(answer: Fetched, not_found: str) -> DiscoveryFailed:
+def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFailed:
     """Make the error for an unexpected response."""
-    if _error_code(answer) == ErrorCode.KEY_NOT_FOUND:
+    if _error_code(response) == ErrorCode.KEY_NOT_FOUND:
         return DiscoveryFailed(not_found)
-    if _error_code(answer):
-        return DiscoveryFailed(f"discovery: {_shown(_words(answer))}")
-    return _bad_endpoint(answer)
+    if _error_code(response):
+        return DiscoveryFailed(f"discovery: {_sanitize_for_log(_error_text(response))}")
+    return _bad_endpoint_error(response)
 
 
-def _bad_endpoint(answer: Fetched) -> DiscoveryFailed:
+def _bad_endpoint_error(response: FetchResponse) -> DiscoveryFailed:
     return DiscoveryFailed(
-        f"discovery: bad discovery endpoint: HTTP status {answer.status}, "
-        f'"{_shown(_words(answer))}"'
+        f"discovery: bad discovery endpoint: HTTP status {response.status}, "
+        f'"{_sanitize_for_log(_error_text(response))}"'
     )
 
 
-def _document(answer: Fetched) -> dict[str, object]:
+def _parse_json(response: FetchResponse) -> dict[str, object]:
     try:
-        document = json.loads(answer.body)
+        document = json.loads(response.body)
     except (ValueError, RecursionError):
         return {}
     return document if isinstance(document, dict) else {}
 
 
-def _node(answer: Fetched) -> dict[str, object]:
-    node = _document(answer).get("node")
+def _response_node(response: FetchResponse) -> dict[str, object]:
+    node = _parse_json(response).get("node")
     if not isinstance(node, dict):
-        raise _bad_endpoint(answer)
+        raise _bad_endpoint_error(response)
     return node
 
 
-def _text(node: dict[str, object], name: str) -> str:
+def _string_field(node: dict[str, object], name: str) -> str:
     value = node.get(name)
     return value if isinstance(value, str) else ""
 
 
-def _number(node: dict[str, object], name: str) -> int:
+def _int_field(node: dict[str, object], name: str) -> int:
     value = node.get(name)
     return value if isinstance(value, int) else 0
 
 
-def _error_code(answer: Fetched) -> int:
-    return _number(_document(answer), "errorCode")
+def _error_code(response: FetchResponse) -> int:
+    return _int_field(_parse_json(response), "errorCode")
 
 
-def _words(answer: Fetched) -> str:
+def _error_text(response: FetchResponse) -> str:
     """Error text as etcd's clients print it, or the beginning of whatever came."""
-    document = _document(answer)
-    code, message = _number(document, "errorCode"), _text(document, "message")
+    document = _parse_json(response)
+    code, message = (
+        _int_field(document, "errorCode"),
+        _string_field(document, "message"),
+    )
     if code and message:
-        cause, index = _text(document, "cause"), _number(document, "index")
+        cause, index = _string_field(document, "cause"), _int_field(document, "index")
         return f"{code}: {message} ({cause}) [{index}]"
-    return message or answer.body[: _SHOWN_MAX + 1].decode("utf-8", "replace")
+    return message or response.body[: _LOGGED_CHARS_MAX + 1].decode("utf-8", "replace")
 
 
-def _shown(text: str) -> str:
+def _sanitize_for_log(text: str) -> str:
     """Shorten a text for a log line, without control characters."""
-    cut = text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
+    cut = text if len(text) <= _LOGGED_CHARS_MAX else f"{text[:_LOGGED_CHARS_MAX]}..."
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut.strip())

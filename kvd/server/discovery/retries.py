@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.server.discovery.failures import Founders, Unreachable
+from kvd.server.discovery.failures import InitialMembers, Unreachable
 
 RETRY_EXPONENT_MAX: Final = 8
 """Pauses are 2, 4, ... seconds, and 256 from the eighth on, as etcd's."""
@@ -21,11 +21,11 @@ RETRY_EXPONENT_MAX: Final = 8
 _log = Logger()
 
 
-async def until_reached(
-    attempt: Callable[[], Coroutine[Deferred[None], Any, Founders]],
+async def retry_until_reachable(
+    attempt: Callable[[], Coroutine[Deferred[None], Any, InitialMembers]],
     clock: IReactorTime,
     service: str,
-) -> Founders:
+) -> InitialMembers:
     """
     Repeat an attempt after a pause, as often as it raises ``Unreachable``; returns or
     raises what the first one does that reaches the service.

@@ -16,20 +16,20 @@ from twisted.logger import Logger
 from kvd.base.gocompat.urls import address_of
 from kvd.server.discovery.failures import (
     DiscoveryFailed,
-    Founders,
+    InitialMembers,
     LookupFailed,
     Unreachable,
 )
-from kvd.server.discovery.retries import until_reached
+from kvd.server.discovery.retries import retry_until_reachable
 
 TARGETS_MAX: Final = 100
 """Members that a domain may name."""
 
-_KINDS: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
+_SERVICE_NAMES: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
 
 
 @attrs.frozen(order=True)
-class Target:
+class SrvTarget:
     """The target of an SRV record; the host without its last dot."""
 
     priority: int
@@ -37,10 +37,10 @@ class Target:
     port: int
 
 
-class Records(Protocol):
+class DnsLookup(Protocol):
     """Looks up DNS records."""
 
-    def targets(self, name: str) -> Deferred[Sequence[Target]]:
+    def targets(self, name: str) -> Deferred[Sequence[SrvTarget]]:
         """
         Look up the SRV records of a name.
 
@@ -76,52 +76,54 @@ class SrvDiscovery:
 
     _log = Logger()
 
-    _records: Records
+    _records: DnsLookup
     _clock: IReactorTime
     _domain: str
     _suffix: str
     _name: str
     _advertised: Sequence[str]
-    _read: Callable[[str], Founders]
+    _parse_members: Callable[[str], InitialMembers]
     # The latest question about a target that no name server answered.
-    _unanswered: Unreachable | None = attrs.field(default=None, init=False)
+    _last_lookup_error: Unreachable | None = attrs.field(default=None, init=False)
 
-    async def join(self) -> Founders:
+    async def join(self) -> InitialMembers:
         """
         Find the founders, this member among them.
 
         :raises DiscoveryFailed: there are none, or this one is not among them.
         """
-        return await until_reached(
+        return await retry_until_reachable(
             self._join, self._clock, f"DNS records of {self._domain}"
         )
 
-    async def observe(self) -> Founders:
+    async def observe(self) -> InitialMembers:
         """
         Find the founders for a member or proxy that is none of them.
 
         :raises DiscoveryFailed: there are none.
         """
-        return await until_reached(
-            partial(self._founders, {}), self._clock, f"DNS records of {self._domain}"
+        return await retry_until_reachable(
+            partial(self._look_up_members, {}),
+            self._clock,
+            f"DNS records of {self._domain}",
         )
 
-    async def _join(self) -> Founders:
-        founders = await self._founders(await self._own_addresses())
-        if self._name in dict(founders):
-            return founders
-        if self._unanswered is not None:  # this member may be behind that name
-            raise self._unanswered
+    async def _join(self) -> InitialMembers:
+        members = await self._look_up_members(await self._own_addresses())
+        if self._name in dict(members):
+            return members
+        if self._last_lookup_error is not None:  # this member may be behind that name
+            raise self._last_lookup_error
         raise DiscoveryFailed(
             f'cannot find local etcd member "{self._name}" in SRV records'
         )
 
-    async def _founders(self, own: dict[tuple[str, int], str]) -> Founders:
-        self._unanswered = None
-        pieces: list[str] = []
+    async def _look_up_members(self, own: dict[tuple[str, int], str]) -> InitialMembers:
+        self._last_lookup_error = None
+        specs: list[str] = []
         problems = []
         numbers = (str(n) for n in count() if str(n) != self._name)
-        for scheme, service in _KINDS:
+        for scheme, service in _SERVICE_NAMES:
             if self._suffix:
                 service += f"-{self._suffix}"  # noqa: PLW2901 -- with its suffix
             try:
@@ -131,29 +133,29 @@ class SrvDiscovery:
                     f"error querying DNS SRV records for _{service}: {error}"
                 )
                 continue
-            named = len(pieces) + len(targets)
+            named = len(specs) + len(targets)
             if named > TARGETS_MAX:  # to look them up would take hours
                 raise DiscoveryFailed(
                     f"the SRV records of {self._domain} list {named} members, but at "
                     f"most {TARGETS_MAX} are allowed"
                 )
             for target in targets:
-                pieces.append(await self._piece(target, scheme, own, numbers))
+                specs.append(await self._member_spec(target, scheme, own, numbers))
                 self._log.info(
-                    "found member {piece} in the DNS SRV records", piece=pieces[-1]
+                    "found member {piece} in the DNS SRV records", piece=specs[-1]
                 )
-        if not pieces:
+        if not specs:
             raise DiscoveryFailed("; ".join(problems))
         try:
-            return self._read(",".join(pieces))
+            return self._parse_members(",".join(specs))
         except ValueError as error:
             raise DiscoveryFailed(
                 f"invalid member list in the SRV records of {self._domain}: {error}"
             ) from None
 
-    async def _piece(
+    async def _member_spec(
         self,
-        target: Target,
+        target: SrvTarget,
         scheme: str,
         own: dict[tuple[str, int], str],
         numbers: Iterator[str],
@@ -177,17 +179,19 @@ class SrvDiscovery:
             addresses = frozenset()
         except Unreachable as error:
             self._log.warn("{error}", error=error)
-            self._unanswered = error
+            self._last_lookup_error = error
             addresses = frozenset()
-        mine = [
-            own[each, target.port] for each in addresses if (each, target.port) in own
+        own_urls = [
+            own[address, target.port]
+            for address in addresses
+            if (address, target.port) in own
         ]
-        if mine and urlsplit(mine[0]).scheme != scheme:
+        if own_urls and urlsplit(own_urls[0]).scheme != scheme:
             raise DiscoveryFailed(
                 f"bootstrap at {url} from DNS has scheme mismatch with expected peer "
-                f"{mine[0]}"
+                f"{own_urls[0]}"
             )
-        return f"{self._name if mine else next(numbers)}={url}"
+        return f"{self._name if own_urls else next(numbers)}={url}"
 
     async def _own_addresses(self) -> dict[tuple[str, int], str]:
         own: dict[tuple[str, int], str] = {}
@@ -200,7 +204,7 @@ class SrvDiscovery:
                     f"initial-advertise-peer-urls: {url}: cannot resolve "
                     f"{parts.hostname}: {error}"
                 ) from None
-            own |= {(each, parts.port or 0): url for each in addresses}
+            own |= {(address, parts.port or 0): url for address in addresses}
         return own
 
     async def _addresses(self, host: str) -> frozenset[str]:

@@ -19,12 +19,12 @@ from kvd.server.discovery.failures import (
     ClusterIsFull,
     DiscoveryFailed,
     DuplicateName,
-    Founders,
+    InitialMembers,
 )
-from kvd.server.discovery.registry import Entries, Entry, Registry
-from kvd.server.discovery.retries import until_reached
+from kvd.server.discovery.registry import Registration, Registry, RegistrySnapshot
+from kvd.server.discovery.retries import retry_until_reachable
 
-AGAIN_SECONDS: Final = 1.0
+REREAD_DELAY_SECONDS: Final = 1.0
 """Pause before the keys are read again when a watch ended without a change."""
 
 
@@ -65,14 +65,14 @@ class TokenDiscovery:
     _url: str
     _member_id: str
     _value: str
-    _read: Callable[[str], Founders]
-    _may_be_ours: bool = False
-    _before: Callable[[], Deferred[None]] = lambda: succeed(None)
+    _parse_members: Callable[[str], InitialMembers]
+    _may_be_registered: bool = False
+    _before_register: Callable[[], Deferred[None]] = lambda: succeed(None)
     _registered: bool = attrs.field(default=False, init=False)
     # Index at which our entry was created, 0 when it is not known.
     _created_index: int = attrs.field(default=0, init=False)
 
-    async def join(self) -> Founders:
+    async def join(self) -> InitialMembers:
         """
         Register this member; returns once all founders are there. Cancelling takes
         nothing back.
@@ -80,66 +80,68 @@ class TokenDiscovery:
         :raises ClusterIsFull: others took all places.
         :raises DiscoveryFailed: the id is taken, or what is registered is unusable.
         """
-        return await until_reached(
+        return await retry_until_reachable(
             self._join, self._clock, f"discovery service at {self._url}"
         )
 
-    async def observe(self) -> Founders:
+    async def observe(self) -> InitialMembers:
         """
         Wait for all founders without being one of them.
 
         :raises DiscoveryFailed: what is registered is unusable.
         """
-        return await until_reached(
+        return await retry_until_reachable(
             self._observe, self._clock, f"discovery service at {self._url}"
         )
 
-    async def _observe(self) -> Founders:
+    async def _observe(self) -> InitialMembers:
         size = await self._registry.size()
-        found = await self._registry.entries()
-        while len(found.entries) < size:
-            found = await self._changed(found, size)
-        return self._distinct(found.entries[:size])
+        snapshot = await self._registry.entries()
+        while len(snapshot.entries) < size:
+            snapshot = await self._wait_for_change(snapshot, size)
+        return self._parse_distinct_members(snapshot.entries[:size])
 
-    async def _join(self) -> Founders:
+    async def _join(self) -> InitialMembers:
         size = await self._registry.size()
-        found = await self._registry.entries()
+        snapshot = await self._registry.entries()
         if not self._registered:
-            await self._register(found, size)
-            found = await self._registry.entries()
+            await self._register(snapshot, size)
+            snapshot = await self._registry.entries()
         while True:
-            founders = self._complete(found, size)
-            if founders is not None:
-                return founders
-            found = await self._changed(found, size)
+            members = self._members_if_complete(snapshot, size)
+            if members is not None:
+                return members
+            snapshot = await self._wait_for_change(snapshot, size)
 
-    async def _changed(self, found: Entries, size: int) -> Entries:
+    async def _wait_for_change(
+        self, snapshot: RegistrySnapshot, size: int
+    ) -> RegistrySnapshot:
         """Wait for the next change, or for a while, and read the entries again."""
-        self._log_progress(found, size)
+        self._log_progress(snapshot, size)
         # A member of the service that lags may not have our own entry yet.
-        await self._registry.wait(max(found.index + 1, self._created_index))
+        await self._registry.wait(max(snapshot.index + 1, self._created_index))
         now = await self._registry.entries()
-        if now != found:
+        if now != snapshot:
             return now
-        await deferLater(self._clock, AGAIN_SECONDS)
+        await deferLater(self._clock, REREAD_DELAY_SECONDS)
         return await self._registry.entries()
 
-    async def _register(self, found: Entries, size: int) -> None:
-        own = self._own(found)
+    async def _register(self, snapshot: RegistrySnapshot, size: int) -> None:
+        own = self._own_registration(snapshot)
         if own is None:
-            if len(found.entries) >= size:
-                raise self._full(found, size)
-            await self._before()
+            if len(snapshot.entries) >= size:
+                raise self._cluster_full_error(snapshot, size)
+            await self._before_register()
             # The answer may be lost after the entry was made: then it is there, and ours.
-            ours_if_taken, self._may_be_ours = self._may_be_ours, True
+            is_retry, self._may_be_registered = self._may_be_registered, True
             try:
                 self._created_index = await self._registry.register(
                     self._member_id, self._value
                 )
             except AlreadyRegistered:
-                if not ours_if_taken:
+                if not is_retry:
                     raise
-        elif not self._may_be_ours or own.value != self._value:
+        elif not self._may_be_registered or own.value != self._value:
             raise AlreadyRegistered
         self._registered = True
         self._log.info(
@@ -148,58 +150,68 @@ class TokenDiscovery:
             member_id=self._member_id,
         )
 
-    def _complete(self, found: Entries, size: int) -> Founders | None:
+    def _members_if_complete(
+        self, snapshot: RegistrySnapshot, size: int
+    ) -> InitialMembers | None:
         """The founders, if all are there; else None."""
-        first = found.entries[:size]
-        own = self._own(found)
+        first = snapshot.entries[:size]
+        own = self._own_registration(snapshot)
         if own in first and len(first) == size:
-            return self._distinct(first)
-        if len(first) == size and (own is not None or self._is_current(found)):
-            raise self._full(found, size)
-        if own is None and self._created_index and self._is_current(found):
+            return self._parse_distinct_members(first)
+        if len(first) == size and (
+            own is not None or self._includes_own_write(snapshot)
+        ):
+            raise self._cluster_full_error(snapshot, size)
+        if own is None and self._created_index and self._includes_own_write(snapshot):
             raise DiscoveryFailed(
                 f"discovery: this member's entry ({self._member_id}) was removed from "
                 "the discovery service"
             )
         return None
 
-    def _is_current(self, found: Entries) -> bool:
+    def _includes_own_write(self, snapshot: RegistrySnapshot) -> bool:
         """
         True if the service knows our entry: a member of it that lags may not have it
         yet.
         """
-        return found.index >= self._created_index
+        return snapshot.index >= self._created_index
 
-    def _full(self, found: Entries, size: int) -> ClusterIsFull:
+    def _cluster_full_error(
+        self, snapshot: RegistrySnapshot, size: int
+    ) -> ClusterIsFull:
         try:
-            founders = self._founders(found.entries[:size])
+            members = self._parse_entries(snapshot.entries[:size])
         except DiscoveryFailed:
-            founders = ()
-        return ClusterIsFull(founders)
+            members = ()
+        return ClusterIsFull(members)
 
-    def _distinct(self, entries: Sequence[Entry]) -> Founders:
-        founders = self._founders(entries)
-        if len(founders) != len(entries):
+    def _parse_distinct_members(
+        self, entries: Sequence[Registration]
+    ) -> InitialMembers:
+        members = self._parse_entries(entries)
+        if len(members) != len(entries):
             raise DuplicateName
-        return founders
+        return members
 
-    def _founders(self, entries: Sequence[Entry]) -> Founders:
+    def _parse_entries(self, entries: Sequence[Registration]) -> InitialMembers:
         try:
-            return self._read(",".join(entry.value for entry in entries))
+            return self._parse_members(",".join(entry.value for entry in entries))
         except ValueError as error:
             raise DiscoveryFailed(f"discovery: invalid URL: {error}") from None
 
-    def _own(self, found: Entries) -> Entry | None:
-        own = (each for each in found.entries if each.member_id == self._member_id)
+    def _own_registration(self, snapshot: RegistrySnapshot) -> Registration | None:
+        own = (
+            entry for entry in snapshot.entries if entry.member_id == self._member_id
+        )
         return next(own, None)
 
-    def _log_progress(self, found: Entries, size: int) -> None:
-        there = len(found.entries)
+    def _log_progress(self, snapshot: RegistrySnapshot, size: int) -> None:
+        registered = len(snapshot.entries)
         self._log.info(
             "discovery service {url}: {there} of {size} members have registered; "
             "waiting for {missing} more",
             url=self._url,
-            there=there,
+            there=registered,
             size=size,
-            missing=size - there,
+            missing=size - registered,
         )

@@ -9,7 +9,7 @@ import pytest
 from twisted.logger import LogLevel, globalLogPublisher
 
 from kvd.base.gocompat import json_struct
-from kvd.errors import ReconfigurationRefused, Unavailable, UnavailableReason
+from kvd.errors import ReconfigurationRejected, Unavailable, UnavailableReason
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.node.interfaces import Applied
 from kvd.store.membership.codec import decode_record, encode_record
@@ -217,7 +217,7 @@ def test_the_last_voter_and_unknown_members_are_not_removed(ask, warnings):
 
 FAILURES = [
     (
-        ReconfigurationRefused("another membership change is in progress"),
+        ReconfigurationRejected("another membership change is in progress"),
         "another membership change is in progress; nothing was changed",
     ),
     (
@@ -252,7 +252,7 @@ def test_only_the_log_says_why_a_change_failed(
 
 
 def test_the_log_names_the_client_of_a_change(port, warnings):
-    port.member.refusal = ReconfigurationRefused("no leader")
+    port.member.refusal = ReconfigurationRejected("no leader")
     remove = "DELETE /v2/members/a1 HTTP/1.1\r\nHost: k\r\n"
     port.connect("10.0.0.9").send(f"{remove}\r\n")
     port.settle()
@@ -275,7 +275,7 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
 
 def test_a_change_during_another_one_is_refused_and_not_tried_again(port, ask):
     """M02"""
-    port.member.refusal = ReconfigurationRefused("another change is not yet applied")
+    port.member.refusal = ReconfigurationRejected("another change is not yet applied")
     assert ask() == (500, "Internal Server Error")
     port.member.refusal = None
     port.clock.advance(60)

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvd.errors import (
-    ReconfigurationRefused,
+    ReconfigurationRejected,
     RequestError,
     Unavailable,
     UnavailableReason,
@@ -39,11 +39,11 @@ def test_every_reason_of_a_member_has_its_words():
 
 def test_a_membership_change_that_is_refused_for_a_moment_may_be_tried_again():
     for reason in ChangeRefusal:
-        refusal = refusal_of(ReconfigurationRefused(reason.value))
+        refusal = refusal_of(ReconfigurationRejected(reason.value))
         assert refusal.text.startswith("etcdserver: ")
         if reason.value in refusal.text:
             assert refusal.status == Status.UNAVAILABLE
-    unhealthy = ReconfigurationRefused(ChangeRefusal.UNHEALTHY.value)
+    unhealthy = ReconfigurationRejected(ChangeRefusal.UNHEALTHY.value)
     assert refusal_of(unhealthy) == refusals.UNHEALTHY
 
 

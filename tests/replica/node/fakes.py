@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
-from kvd.errors import NoRoom, PeerError, StorageError
+from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.core import Raft
 from kvd.raft.messages import HardState, InstallSnapshot, RaftConfig, SnapshotMeta
@@ -38,7 +38,7 @@ class MemoryWriter:
 
     def _written(self, _):
         if not self.disk.free or self.disk.quota:
-            raise NoRoom("Disk quota exceeded")
+            raise InsufficientDiskSpace("Disk quota exceeded")
 
     def commit(self):
         self.done(self.meta, b"".join(self.chunks))

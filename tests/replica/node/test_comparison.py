@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.errors import StateDiffers, StorageError
+from kvd.errors import StateDiverged, StorageError
 from kvd.raft.messages import EntryKind, Propose
 from kvd.replica.apply.checksums import NAME, QUESTION, encode_answer
 from kvd.replica.apply.request import Request, RequestId, encode_request
@@ -68,7 +68,7 @@ def test_a_member_that_differs_from_two_others_stops_after_a_second_comparison(
     ask(odd)
     world.run(2.0)
     (error,) = odd.fatal
-    assert isinstance(error, StateDiffers)
+    assert isinstance(error, StateDiverged)
     assert "2 of 3 voting members agree on a different checksum" in str(error)
     assert odd.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
     told = "\n".join(errors(log_lines))
@@ -132,7 +132,7 @@ def test_one_of_three_does_not_stop_while_another_is_away(log_lines):
     assert len(errors(log_lines)) == 2
     away.start()
     world.run(LONG_PERIOD + 10)
-    assert isinstance(odd.fatal[0], StateDiffers)
+    assert isinstance(odd.fatal[0], StateDiverged)
     assert away.fatal == []
 
 
@@ -228,7 +228,7 @@ def test_it_stops_also_when_the_disk_cannot_take_a_note_of_it():
     world.run_until(lambda: odd.applier.checksums.doubted)
     odd.disk.quarantine = lambda why: odd.disk.later(None).addCallback(_fail)
     world.run(2.0)
-    assert isinstance(odd.fatal[0], StateDiffers)
+    assert isinstance(odd.fatal[0], StateDiverged)
 
 
 def _fail(_):

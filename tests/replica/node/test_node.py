@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from kvd.errors import (
     InvariantViolated,
     PeerError,
-    ReconfigurationRefused,
+    ReconfigurationRejected,
     RequestError,
     StorageError,
     Unavailable,
@@ -1140,7 +1140,7 @@ def test_a_promotion_that_is_refused_is_tried_again():
     promotion.tick()
     promotion.tick()
     assert asked == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
-    first.errback(ReconfigurationRefused("another one is on its way"))
+    first.errback(ReconfigurationRejected("another one is on its way"))
     promotion.tick()
     assert len(asked) == 1, "after a while"
     world.run(1.0)
@@ -1166,7 +1166,7 @@ def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
     results = [world.result(answer) for answer in answers]
     assert world.clock.seconds() - began < 1.0
     (refused,) = [each for each in results if not isinstance(each, Applied)]
-    assert isinstance(refused, ReconfigurationRefused)
+    assert isinstance(refused, ReconfigurationRejected)
     assert "another membership change" in str(refused)
 
 
@@ -1179,7 +1179,7 @@ def test_a_change_during_a_handover_is_refused_at_its_asker():
     leader.node.transfer_leadership(target.member_id)
     _, change = learner_9()
     refused = world.result(asker.node.reconfigure(change))
-    assert isinstance(refused, ReconfigurationRefused)
+    assert isinstance(refused, ReconfigurationRejected)
     assert "transferred" in str(refused)
 
 
@@ -1224,7 +1224,7 @@ def test_one_config_change_in_flight():
         )
     )
     second = leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 9))
-    assert isinstance(world.result(second), ReconfigurationRefused)
+    assert isinstance(world.result(second), ReconfigurationRejected)
     assert isinstance(world.result(first), Applied)
 
 

@@ -8,7 +8,7 @@ from zlib import crc32
 
 import pytest
 
-from kvd.errors import Damaged, StorageError
+from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.records import RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES
 from kvd.replica.storage.tail import flipped_bit
@@ -94,12 +94,12 @@ def files(machine):
 
 
 def check_all_or_nothing(machine, expected, what):
-    """Return whether the member starts. ``Damaged`` is reported with the remedy."""
-    with contextlib.suppress(Damaged):
+    """Return whether the member starts. ``CorruptionError`` is reported with the remedy."""
+    with contextlib.suppress(CorruptionError):
         assert backed_up(machine) == expected[0], what
     try:
         assert started(machine) == expected, what
-    except Damaged:
+    except CorruptionError:
         return False
     return True
 
@@ -157,7 +157,7 @@ def test_corruption_of_an_unsealed_vote_is_rejected(before_boundary):
     for at in range(start, end):
         other = clone(machine)
         other.bytes_of(path)[at] ^= 0x20
-        with pytest.raises(Damaged, match="not a torn write"):
+        with pytest.raises(CorruptionError, match="not a torn write"):
             other.look()
 
 
@@ -166,7 +166,7 @@ def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
     for at in range(500, end - 8, 5):
         other = clone(machine)
         other.bytes_of(path)[at : at + 8] = b"garbage!"
-        with pytest.raises(Damaged, match="not a torn write"):
+        with pytest.raises(CorruptionError, match="not a torn write"):
             other.look()
 
 
@@ -199,7 +199,7 @@ def test_what_looks_torn_is_rejected_once_the_tail_is_sealed(end, fill):
         data = other.bytes_of(path)
         data[at:] = fill * (len(data) - at)
         for read in (backed_up, started):
-            with pytest.raises(Damaged):
+            with pytest.raises(CorruptionError):
                 read(other)
 
 
@@ -264,7 +264,7 @@ def test_zeros_over_all_covered_records_do_not_block_a_start():
 def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
     machine, path, starts = with_snapshot(3, last=5)
     corrupt_value(machine, index)
-    with pytest.raises(Damaged) as caught:
+    with pytest.raises(CorruptionError) as caught:
         machine.look()
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
 
@@ -277,7 +277,7 @@ def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
     machine.persistence.mark = lambda meta: None
     machine.write_snapshot(meta_at(2, 4))
     corrupt_value(machine, 1)
-    with pytest.raises(Damaged):
+    with pytest.raises(CorruptionError):
         machine.reopen()
 
 
@@ -288,7 +288,7 @@ def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
     machine.save(state(2), entries(3, 3, term=2))
     machine.save(state(2, commit=3), entries(4, 4, term=2))
     corrupt_value(machine, 3)
-    with pytest.raises(Damaged):
+    with pytest.raises(CorruptionError):
         machine.reopen()
 
 
@@ -306,7 +306,7 @@ def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted
         assert machine.reopen().recovered.entries == ()
     else:
         machine.persistence._snapshots.adopt(meta)
-        with pytest.raises(Damaged):
+        with pytest.raises(CorruptionError):
             machine.reopen()
 
 

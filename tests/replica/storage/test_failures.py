@@ -5,7 +5,7 @@ import errno
 
 import pytest
 
-from kvd.errors import InvariantViolated, NoRoom, StorageError
+from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError
 from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.records import EMPTY_SAVE, RecordType, Save, encode_save
@@ -272,7 +272,7 @@ def test_a_snapshot_without_room_leaves_nothing_and_stops_no_save(received):
     for room in range(size):
         machine = started()
         machine.disk.capacity = used + room
-        with pytest.raises(NoRoom):
+        with pytest.raises(InsufficientDiskSpace):
             machine.write_snapshot(meta_at(9), content, received=received)
         assert machine.persistence.lacks_room
         assert machine.disk.list(SNAP) == []
@@ -289,7 +289,7 @@ def test_a_leaders_snapshot_is_not_begun_unless_all_of_it_leaves_a_quarter_of_th
     machine.disk.capacity = machine.disk.used + 1000 + 99
     machine.disk.calls.clear()
     with pytest.raises(
-        NoRoom, match="cannot write 100 bytes: only 1099 bytes are free"
+        InsufficientDiskSpace, match="cannot write 100 bytes: only 1099 bytes are free"
     ):
         machine.write_snapshot(meta_at(9), b"z" * 100, received=True)
     assert machine.disk.calls == []
@@ -301,7 +301,7 @@ def test_a_snapshot_is_given_up_when_something_else_takes_the_room():
     writer = machine.persistence.receive_snapshot(meta_at(9), 300)
     machine.do(writer.write(b"z" * 100))
     machine.disk.capacity -= 8800
-    with pytest.raises(NoRoom):
+    with pytest.raises(InsufficientDiskSpace):
         machine.do(writer.write(b"z" * 100))
     assert machine.disk.list(SNAP) == []
     machine.do(writer.abort())
@@ -352,7 +352,7 @@ def test_below_the_floor_files_go_that_are_kept_for_nothing_but_caution(keep):
 def test_a_quota_that_is_used_up_is_no_room_either(call):
     machine = started()
     machine.disk.failing = {call: OSError(errno.EDQUOT, "Disk quota exceeded")}
-    with pytest.raises(NoRoom, match="Disk quota exceeded"):
+    with pytest.raises(InsufficientDiskSpace, match="Disk quota exceeded"):
         machine.write_snapshot(meta_at(2))
     machine.disk.failing = {}
     machine.save(None, entries(4, 4))

@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.base.after_reading import AfterReading
-from kvd.errors import NoRoom, StorageError
+from kvd.errors import InsufficientDiskSpace, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
@@ -284,7 +284,7 @@ class Disk:
             if self.broken and may_fail:
                 done.errback(StorageError("broken"))
             elif self.full and may_fail:
-                done.errback(NoRoom("7 bytes are free"))
+                done.errback(InsufficientDiskSpace("7 bytes are free"))
             else:
                 done.callback(act())
 

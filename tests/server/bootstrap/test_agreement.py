@@ -12,7 +12,11 @@ from twisted.internet.task import Clock
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.errors import DataLost, PeerError
-from kvd.server.bootstrap.agreement import LOG_SECONDS, RETRY_SECONDS, Founding
+from kvd.server.bootstrap.agreement import (
+    LOG_INTERVAL_SECONDS,
+    RETRY_SECONDS,
+    BootstrapAgreement,
+)
 from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
 
 SILENT = PeerError("no response within 3 seconds")
@@ -41,7 +45,7 @@ class Asking:
         self.kept = []
         self.waiting = []
         self.result = None
-        founding = Founding(
+        founding = BootstrapAgreement(
             founders=alone(1).founders,
             folder_id=0xF1,
             others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
@@ -181,7 +185,7 @@ def test_the_log_names_the_missing_founders_at_once_and_again():
         assert asking.waiting == ["two at http://m2:2380"]
         # All members of a new cluster say it, so it gives no advice yet.
         assert "lost" not in lines[0][1]
-        asking.run(3 * LOG_SECONDS)
+        asking.run(3 * LOG_INTERVAL_SECONDS)
         assert lines[1][1].endswith(
             "not mounted (docs/clusters.rst, Replacing a lost disk)"
         )
@@ -225,7 +229,7 @@ class Founder:
             {self.member_id: self.folder_id if is_known else UNKNOWN},
             self.world.random.randint(1, 3),
         )
-        asking = Founding(
+        asking = BootstrapAgreement(
             founders=self.told,
             folder_id=self.folder_id,
             others=others,
@@ -357,16 +361,16 @@ def test_no_founder_begins_that_has_forgotten_what_another_remembers():
 
 
 def test_a_founder_that_takes_silence_for_a_yes_would_be_noticed(monkeypatch):
-    heard = Founding._heard
+    heard = BootstrapAgreement._merge_lists
 
     async def agree(self):
-        states = await self._round({})
+        states = await self._query_all_peers({})
         states = {each: alone(each, 1) for each in self._others} | states
         founders = heard(self, states)
-        await self._keep(founders)
+        await self._persist(founders)
         return founders
 
-    monkeypatch.setattr(Founding, "agree", agree)
+    monkeypatch.setattr(BootstrapAgreement, "agree", agree)
     _, forgotten, _ = storm()
     assert forgotten > 0
 
@@ -387,18 +391,18 @@ def test_a_folder_whose_id_is_known_before_all_are_there_would_be_noticed(monkey
 
 def test_a_founder_that_does_not_ask_what_others_know_would_be_noticed(monkeypatch):
     """Then two may begin with different founders, and with different feature levels."""
-    agree = Founding.agree
+    agree = BootstrapAgreement.agree
 
     async def without_asking(self):
-        self._round = partial(believes, self, self._round)
+        self._query_all_peers = partial(believes, self, self._query_all_peers)
         return await agree(self)
 
     async def believes(self, ask, silent):
         states = await ask(silent)
-        heard = self._heard(states)
+        heard = self._merge_lists(states)
         if (
             not silent
-            and heard == self._founders
+            and heard == self._bootstrap_list
             and UNKNOWN not in heard.folder_ids.values()
         ):
             return {
@@ -407,6 +411,6 @@ def test_a_founder_that_does_not_ask_what_others_know_would_be_noticed(monkeypat
             }
         return states
 
-    monkeypatch.setattr(Founding, "agree", without_asking)
+    monkeypatch.setattr(BootstrapAgreement, "agree", without_asking)
     _, _, differing = storm()
     assert differing > 0

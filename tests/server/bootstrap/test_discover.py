@@ -10,8 +10,11 @@ from twisted.internet.testing import MemoryReactorClock
 
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
-from kvd.server.bootstrap.discover import FounderDiscovery, lines_about
-from kvd.server.bootstrap.identity import founders, identity_of
+from kvd.server.bootstrap.discover import (
+    InitialMemberDiscovery,
+    describe_discovery_failure,
+)
+from kvd.server.bootstrap.identity import identity_of, initial_member_records
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
     DiscoveryFailed,
@@ -47,8 +50,8 @@ class Disk:
 
 def found(config, *, again=False, registrations=None, **seams):
     results = []
-    finding = FounderDiscovery(config=config, reactor=Clock(), **seams)
-    finding = finding.find(registrations=registrations or Disk(), again=again)
+    finding = InitialMemberDiscovery(config=config, reactor=Clock(), **seams)
+    finding = finding.find(registrations=registrations or Disk(), is_retry=again)
     Deferred.fromCoroutine(finding).addBoth(results.append)
     assert results, "it waits"
     return getattr(results[0], "value", results[0])
@@ -72,7 +75,7 @@ def test_the_discovery_url_is_the_token_of_the_cluster(service):
             ("b", ("http://10.0.0.2:2380",)),
         ),
     )
-    assert identity_of(config, founders(config)).member_id == own
+    assert identity_of(config, initial_member_records(config)).member_id == own
 
 
 def test_several_urls_are_registered_in_order(service):
@@ -122,11 +125,13 @@ def test_the_founders_of_a_domain_are_the_same_on_every_member():
         records=Dns(),
     )
     assert config.initial_cluster != other.initial_cluster
-    assert founders(config) == founders(other)
-    one, two = (identity_of(each, founders(each)) for each in (config, other))
+    assert initial_member_records(config) == initial_member_records(other)
+    one, two = (
+        identity_of(each, initial_member_records(each)) for each in (config, other)
+    )
     assert one.cluster_id == two.cluster_id
     assert {one.member_id, two.member_id} == {
-        record.member_id for record in founders(config)
+        record.member_id for record in initial_member_records(config)
     }
     assert one.member_id == member_id_of(
         ["http://infra1.example.com:2380"], "etcd-cluster"
@@ -135,10 +140,10 @@ def test_the_founders_of_a_domain_are_the_same_on_every_member():
 
 def test_without_seams_the_network_is_asked():
     reactor = MemoryReactorClock()
-    finding = FounderDiscovery(
+    finding = InitialMemberDiscovery(
         config=attrs.evolve(ME, discovery_proxy="http://10.0.0.9:3128"), reactor=reactor
     )
-    looking = Deferred.fromCoroutine(finding.find(registrations=Disk(), again=False))
+    looking = Deferred.fromCoroutine(finding.find(registrations=Disk(), is_retry=False))
     looking.addErrback(lambda _: None)
     assert [client[1] for client in reactor.tcpClients] == [3128]
     looking.cancel()
@@ -177,19 +182,21 @@ def test_without_seams_the_network_is_asked():
     ],
 )
 def test_a_failure_says_what_to_do(failed, texts):
-    lines = lines_about(failed, ME)
+    lines = describe_discovery_failure(failed, ME)
     assert len(lines) == len(texts)
     for line, text in zip(lines, texts, strict=True):
         assert text in line
 
 
 def test_a_failure_of_the_dns_names_its_option():
-    assert lines_about(DiscoveryFailed("why"), SRV) == ["discovery-srv: why"]
+    assert describe_discovery_failure(DiscoveryFailed("why"), SRV) == [
+        "discovery-srv: why"
+    ]
 
 
 def looked(config, **seams):
     results = []
-    finding = FounderDiscovery(config=config, reactor=Clock(), **seams)
+    finding = InitialMemberDiscovery(config=config, reactor=Clock(), **seams)
     Deferred.fromCoroutine(finding.find_peer_urls()).addBoth(results.append)
     return getattr(results[0], "value", results[0])
 

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
-from kvd.server.bootstrap.discover import FounderDiscovery
-from kvd.server.discovery.srv import Target
+from kvd.server.bootstrap.discover import InitialMemberDiscovery
+from kvd.server.discovery.srv import SrvTarget
 from tests.server.discovery.service import URL, Service
 from tests.server.discovery.test_srv import HTTP, Dns
 from tests.server.test_service import CONFIG, House
@@ -37,8 +37,8 @@ def discovery(monkeypatch):
     """A discovery service that the member of the house asks."""
     service = Service(Clock(), "1")
     monkeypatch.setattr(
-        "kvd.server.bootstrap.start.FounderDiscovery",
-        partial(FounderDiscovery, fetch=service),
+        "kvd.server.bootstrap.start.InitialMemberDiscovery",
+        partial(InitialMemberDiscovery, fetch=service),
     )
     return service
 
@@ -159,10 +159,12 @@ def test_a_joining_member_ignores_discovery(house, discovery):
 
 
 def test_a_joining_member_may_find_the_others_in_the_dns(house, monkeypatch):
-    records = Dns({HTTP: [Target(0, "localhost", 2380), Target(0, "10.0.0.9", 2380)]})
+    records = Dns(
+        {HTTP: [SrvTarget(0, "localhost", 2380), SrvTarget(0, "10.0.0.9", 2380)]}
+    )
     monkeypatch.setattr(
-        "kvd.server.bootstrap.start.FounderDiscovery",
-        partial(FounderDiscovery, records=records),
+        "kvd.server.bootstrap.start.InitialMemberDiscovery",
+        partial(InitialMemberDiscovery, records=records),
     )
     house.start(
         attrs.evolve(

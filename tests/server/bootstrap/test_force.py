@@ -1,4 +1,4 @@
-"""``force-new-cluster``: on a member's own data, on a backup, and where it must not."""
+"""``force_new_cluster-new-cluster``: on a member's own data, on a backup, and where it must not."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import Opened
 from kvd.replica.transport.accepted_connection import HelloFields
 from kvd.replica.transport.commands import Purpose, Refusal
-from kvd.server.bootstrap.force import force
-from kvd.server.bootstrap.forced_log import follow
+from kvd.server.bootstrap.force import force_new_cluster
+from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
 from kvd.store.membership.codec import encode_level, encode_publish, encode_record
 from kvd.store.membership.facts import decode_facts
@@ -425,7 +425,9 @@ def forced(machine, time_ns=NOW, **options):
     identity = machine.recovered.identity
     config = Config(data_dir=machine.settings.data_folder, **options)
     return machine.do(
-        Deferred.fromCoroutine(force(opened, identity, config, time_ns=time_ns))
+        Deferred.fromCoroutine(
+            force_new_cluster(opened, identity, config, time_ns=time_ns)
+        )
     )
 
 
@@ -436,7 +438,7 @@ def at_the_end(machine):
         for member in three():
             kind, id_ = ChangeKind.ADD_VOTER, member.member_id
             cluster.change(ConfigChange(kind, id_, encode_record(member)))
-    follow(cluster, machine.recovered.entries)
+    replay_membership(cluster, machine.recovered.entries)
     return [record.member_id for record in cluster.members()]
 
 

@@ -23,10 +23,10 @@ from kvd.replica.apply.request import (
     tag_change,
 )
 from kvd.server.bootstrap.forced_log import (
-    follow,
+    build_forced_append,
+    committed_removals,
     forced_changes,
-    forced_save,
-    removals,
+    replay_membership,
     restore_cluster,
 )
 from kvd.store.membership.codec import encode_publish, encode_record
@@ -148,14 +148,16 @@ def test_of_any_members_only_this_one_is_left_and_can_vote(kinds, shared, me):
 
 def test_one_save_commits_all_there_is_in_a_term_of_its_own():
     changes = [ConfigChange(ChangeKind.REMOVE, 1), ConfigChange(ChangeKind.REMOVE, 2)]
-    hard_state, entries = forced_save(changes, last_index=7, member_id=3, term=4)
+    hard_state, entries = build_forced_append(
+        changes, last_index=7, member_id=3, term=4
+    )
     assert hard_state == HardState(term=5, vote=3, commit=9)
     assert [(each.index, each.term) for each in entries] == [(8, 5), (9, 5)]
     cluster = cluster_of(record(1), record(2), record(3))
-    follow(cluster, entries)
+    replay_membership(cluster, entries)
     assert cluster.members() == (record(3),)
-    assert removals(entries, commit=9) == ((8, 1), (9, 2))
-    assert removals(entries, commit=8) == ((8, 1),)
+    assert committed_removals(entries, commit=9) == ((8, 1), (9, 2))
+    assert committed_removals(entries, commit=8) == ((8, 1),)
 
 
 def entry(index, kind, data):
@@ -170,7 +172,7 @@ def test_of_the_log_what_concerns_members_is_followed():
     def request(machine):
         return encode_request(Request(machine, RequestId(1, 1), 0, told))
 
-    follow(
+    replay_membership(
         cluster,
         [
             entry(1, EntryKind.CHANGE, change),
@@ -182,7 +184,7 @@ def test_of_the_log_what_concerns_members_is_followed():
     )
     (member,) = cluster.members()
     assert (member.name, member.client_urls) == ("new", ("http://127.0.0.1:2379",))
-    assert removals([entry(1, EntryKind.CHANGE, change)], commit=1) == ()
+    assert committed_removals([entry(1, EntryKind.CHANGE, change)], commit=1) == ()
 
 
 def test_the_cluster_is_read_from_the_beginning_of_a_snapshot():

@@ -6,14 +6,18 @@ import attrs
 import pytest
 
 from kvd.config import Config
-from kvd.server.bootstrap.identity import bootstrap_log, founders, identity_of
+from kvd.server.bootstrap.identity import (
+    bootstrap_log,
+    identity_of,
+    initial_member_records,
+)
 
 A, B, C = (f"http://10.0.0.{number}:2380" for number in (1, 2, 3))
 CONFIG = Config(name="a", initial_cluster=(("a", (A, B)), ("c", (C,))))
 
 
 def first_entries(config):
-    return bootstrap_log(founders(config))
+    return bootstrap_log(initial_member_records(config))
 
 
 @pytest.mark.parametrize(
@@ -45,5 +49,7 @@ def test_founders_that_write_one_cluster_differently_begin_with_one_log(cluster)
 def test_founders_whose_first_entries_differ_are_of_different_clusters(changes):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
-    ours, theirs = (identity_of(each, founders(each)) for each in (CONFIG, other))
+    ours, theirs = (
+        identity_of(each, initial_member_records(each)) for each in (CONFIG, other)
+    )
     assert ours.cluster_id != theirs.cluster_id

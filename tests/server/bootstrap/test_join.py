@@ -8,7 +8,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.member_query import ASK_SECONDS
-from kvd.server.bootstrap.join import Joined, JoinRequest
+from kvd.server.bootstrap.join import JoinRequest, JoinResult
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
@@ -46,7 +46,7 @@ def asked(world, config=CONFIG, begun=None, looked_up=None):
         begun=begun,
     )
     found = []
-    Deferred.fromCoroutine(joining.ask()).addBoth(found.append)
+    Deferred.fromCoroutine(joining.run()).addBoth(found.append)
     world.run(ASK_SECONDS + 0.1)
     return getattr(found[0], "value", found[0])
 
@@ -66,7 +66,7 @@ def refusal(*args, **kwargs):
 
 
 def test_the_cluster_says_which_member_it_is():
-    assert asked(running(ONE, TWO, NEW)) == Joined(IDENTITY, (ONE, TWO, NEW))
+    assert asked(running(ONE, TWO, NEW)) == JoinResult(IDENTITY, (ONE, TWO, NEW))
 
 
 @pytest.mark.parametrize("behind", [0, 1])
@@ -187,7 +187,7 @@ def test_joining_again_after_a_crash_is_the_same_member():
     assert asked(world, begun=IDENTITY).identity == IDENTITY
     for member in world.members:
         world.network.unreachable.add(member.url)
-    assert asked(world, begun=IDENTITY) == Joined(IDENTITY, ())
+    assert asked(world, begun=IDENTITY) == JoinResult(IDENTITY, ())
 
 
 def test_a_member_that_has_joined_is_not_compared_with_its_options_again():
@@ -196,7 +196,7 @@ def test_a_member_that_has_joined_is_not_compared_with_its_options_again():
     moved = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
         world = running(*members)
-        assert asked(world, begun=IDENTITY) == Joined(IDENTITY, members)
+        assert asked(world, begun=IDENTITY) == JoinResult(IDENTITY, members)
         assert isinstance(asked(world), ConfigError), "not so at the first start"
     other_name = attrs.evolve(CONFIG, name="new-name")
     assert (

@@ -8,7 +8,11 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
 
 from kvd.config import Config
-from kvd.server.bootstrap.peer_url_check import LOOKUP_SECONDS, OwnUrls, addresses_of
+from kvd.server.bootstrap.peer_url_check import (
+    LOOKUP_TIMEOUT_SECONDS,
+    PeerUrlCheck,
+    resolve_host,
+)
 
 HOSTS = {"one.example": {"10.0.0.1", "fd::1"}, "two.example": {"10.0.0.2"}}
 
@@ -24,7 +28,7 @@ class Comparison:
             initial_cluster=(("me", own), ("other", ("http://10.0.0.9:1",))),
             initial_advertise_peer_urls=advertised,
         )
-        urls = OwnUrls(config=config, lookup=self.lookup, clock=self.clock)
+        urls = PeerUrlCheck(config=config, lookup=self.lookup, clock=self.clock)
         self.comparing = Deferred.fromCoroutine(urls.check())
         self.comparing.addBoth(self.ended)
 
@@ -107,7 +111,7 @@ def test_a_name_that_is_not_known_yet_is_waited_for():
 
 def test_looking_up_a_name_has_a_time_limit():
     comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
-    for _ in range(int(LOOKUP_SECONDS)):
+    for _ in range(int(LOOKUP_TIMEOUT_SECONDS)):
         assert comparison.found is None
         comparison.clock.advance(1)
     (line,) = comparison.found
@@ -135,7 +139,7 @@ class Resolver:
 
 def test_all_addresses_of_a_name_are_told_at_once():
     reactor = Resolver()
-    looking = addresses_of(reactor, "one.example")
+    looking = resolve_host(reactor, "one.example")
     for address in (
         IPv4Address("TCP", "10.0.0.1", 0),
         IPv6Address("TCP", "fd::1", 0),
@@ -151,7 +155,7 @@ def test_all_addresses_of_a_name_are_told_at_once():
 
 def test_an_answer_after_the_time_limit_is_dropped():
     reactor = Resolver()
-    looking = addresses_of(reactor, "one.example")
+    looking = resolve_host(reactor, "one.example")
     looking.addErrback(lambda _: None)
     looking.cancel()
     reactor.receiver.addressResolved(IPv4Address("TCP", "10.0.0.1", 0))

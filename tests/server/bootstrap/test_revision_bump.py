@@ -7,7 +7,7 @@ import pytest
 
 from kvd.errors import ConfigError
 from kvd.server import service
-from kvd.server.bootstrap.forced_log import follow
+from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.options.values import AutoOrWhole
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
@@ -117,11 +117,11 @@ def test_a_later_start_replays_the_same_bump(house):
 def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():
     machine = founded().reopen()
     cluster = ClusterMachine()
-    follow(cluster, machine.recovered.entries)
+    replay_membership(cluster, machine.recovered.entries)
     assert cluster.feature_level < REVISION_BUMP
     *entries, bump = forced(machine).entries
     cluster = ClusterMachine()
-    follow(cluster, entries)
+    replay_membership(cluster, entries)
     assert cluster.feature_level == REVISION_BUMP
     assert b"revision-bump" in bump.data
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 from twisted.internet.defer import Deferred, fail, succeed
 
 from kvd.server.discovery.failures import TimedOut
-from kvd.server.discovery.registry import Fetched
+from kvd.server.discovery.registry import FetchResponse
 
 HOST = "http://d.example:2379"
 FOLDER = "/v2/keys/_etcd/registry/T"
@@ -50,7 +50,7 @@ class Service:
                 self.watches.append((since, watch))
 
     def answer(self, status, document):
-        return Fetched(status, self.index, json.dumps(document).encode())
+        return FetchResponse(status, self.index, json.dumps(document).encode())
 
     def error(self, code, message="Message", status=404):
         return self.answer(

@@ -17,7 +17,7 @@ from twisted.names.error import (
 
 from kvd.server.discovery.dns_client import DnsRecords, OneShotResolver
 from kvd.server.discovery.failures import LookupFailed, Unreachable
-from kvd.server.discovery.srv import Target
+from kvd.server.discovery.srv import SrvTarget
 
 
 class Answers(ResolverBase):
@@ -88,8 +88,8 @@ class Asked:
 def test_targets_come_in_the_order_of_their_priority(tmp_path):
     ask = Asked(tmp_path)
     assert ask("targets", "s") == [
-        Target(1, "infra0.example.com", 2381),
-        Target(5, "infra1.example.com", 2380),
+        SrvTarget(1, "infra0.example.com", 2381),
+        SrvTarget(5, "infra1.example.com", 2380),
     ]
 
 

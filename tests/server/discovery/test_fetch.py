@@ -24,8 +24,8 @@ from kvd.server.discovery.fetch import (
     BYTES_MAX,
     REDIRECTS_MAX,
     HttpFetch,
-    _Policy,
-    agent_of,
+    _SystemTrustPolicy,
+    make_agent,
 )
 
 
@@ -210,7 +210,7 @@ def test_a_mistake_of_ours_is_not_hidden():
 def connecting(proxy):
     """The port that a request goes to; names all lead to one address here."""
     reactor = MemoryReactorClock()
-    agent = agent_of(reactor, proxy)
+    agent = make_agent(reactor, proxy)
     assert isinstance(agent, ProxyAgent if proxy else Agent)
     requested: Deferred = agent.request(b"GET", b"http://10.0.0.7:99/a")
     requested.addErrback(lambda _: None)
@@ -219,7 +219,7 @@ def connecting(proxy):
 
 
 def test_the_certificate_of_a_service_is_checked_as_a_members():
-    assert isinstance(_Policy().creatorForNetloc(b"d", 443), HostCheck)
+    assert isinstance(_SystemTrustPolicy().creatorForNetloc(b"d", 443), HostCheck)
 
 
 class Dialling:
@@ -227,7 +227,7 @@ class Dialling:
 
     def __init__(self, proxy, url="http://10.0.0.7:99/a"):
         self.reactor = MemoryReactorClock()
-        fetch = HttpFetch(agent=agent_of(self.reactor, proxy), clock=self.reactor)
+        fetch = HttpFetch(agent=make_agent(self.reactor, proxy), clock=self.reactor)
         self.outcomes = []
         self.fetching = fetch("GET", url, seconds=5)
         self.fetching.addBoth(self.outcomes.append)

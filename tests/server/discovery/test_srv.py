@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from kvd.server.discovery.failures import DiscoveryFailed, LookupFailed, Unreachable
-from kvd.server.discovery.srv import TARGETS_MAX, SrvDiscovery, Target
+from kvd.server.discovery.srv import TARGETS_MAX, SrvDiscovery, SrvTarget
 from kvd.server.options.values import Members
 
 HTTP = "_etcd-server._tcp.example.com"
@@ -15,7 +15,10 @@ HOSTS = {
     "infra0.example.com": {"10.0.0.1"},
     "infra1.example.com": {"10.0.0.2", "fd::2"},
 }
-TWO = [Target(0, "infra0.example.com", 2380), Target(0, "infra1.example.com", 2380)]
+TWO = [
+    SrvTarget(0, "infra0.example.com", 2380),
+    SrvTarget(0, "infra1.example.com", 2380),
+]
 
 
 class Dns:
@@ -88,14 +91,14 @@ def test_an_ipv6_address_is_compared_whatever_its_spelling():
 
 
 def test_addresses_may_stand_in_the_records_themselves():
-    dns = Dns({HTTP: [Target(0, "fd::7", 1), Target(0, "localhost", 2)]})
+    dns = Dns({HTTP: [SrvTarget(0, "fd::7", 1), SrvTarget(0, "localhost", 2)]})
     assert asked(dns, own=("http://127.0.0.1:2",)) == (
         "0=http://[fd::7]:1,me=http://localhost:2"
     )
 
 
 def test_the_port_belongs_to_it():
-    dns = Dns({HTTP: [Target(0, "localhost", 1), Target(0, "localhost", 2)]})
+    dns = Dns({HTTP: [SrvTarget(0, "localhost", 1), SrvTarget(0, "localhost", 2)]})
     assert asked(dns, own=("http://localhost:2",)) == (
         "0=http://localhost:1,me=http://localhost:2"
     )
@@ -210,7 +213,7 @@ def test_a_silent_answer_about_another_member_does_not_matter():
 
 
 def test_records_are_bounded():
-    many = [Target(0, "127.0.0.1", port) for port in range(1, TARGETS_MAX + 2)]
+    many = [SrvTarget(0, "127.0.0.1", port) for port in range(1, TARGETS_MAX + 2)]
     error = asked(Dns({HTTP: many}))
     assert "list 101 members, but at most 100 are allowed" in str(error)
     assert asked(Dns({HTTP: many[:-1]}), own=("http://127.0.0.1:1",)).startswith("me=")
@@ -223,5 +226,5 @@ def test_of_too_many_records_none_is_looked_up():
 
 
 def test_a_target_that_is_no_host_is_refused():
-    error = asked(Dns({HTTP: [Target(0, "a b", 1)]}), look=True)
+    error = asked(Dns({HTTP: [SrvTarget(0, "a b", 1)]}), look=True)
     assert "the SRV records of example.com: expected a URL without spaces" in str(error)

@@ -8,8 +8,8 @@ from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed, Unreachable
-from kvd.server.discovery.registry import WATCH_SECONDS, Fetched, Registry
-from kvd.server.discovery.token import AGAIN_SECONDS, TokenDiscovery
+from kvd.server.discovery.registry import WATCH_SECONDS, FetchResponse, Registry
+from kvd.server.discovery.token import REREAD_DELAY_SECONDS, TokenDiscovery
 from kvd.server.options.values import Members
 from tests.server.discovery.service import FOLDER, URL, Service
 
@@ -109,7 +109,7 @@ def test_a_member_too_many_is_told_the_founders(service):
         Member(service, f"{name}1", value)
     late = Member(service, "d4", D)
     assert late.failure == "discovery: cluster is full"
-    assert Members().show(late.result.founders) == f"{A},{B},{C}"
+    assert Members().show(late.result.initial_members) == f"{A},{B},{C}"
     assert "d4" not in service.keys
 
 
@@ -122,7 +122,7 @@ def test_a_member_that_registered_too_late_is_no_founder(service):
     service.answers = [None, before]  # the size; who was there a moment ago
     late = Member(service)
     assert late.failure == "discovery: cluster is full"
-    assert [name for name, _ in late.result.founders] == ["x", "y", "b"]
+    assert [name for name, _ in late.result.initial_members] == ["x", "y", "b"]
 
 
 def test_a_full_cluster_may_be_unreadable(service):
@@ -130,7 +130,7 @@ def test_a_full_cluster_may_be_unreadable(service):
         service.put(name, "nonsense")
     late = Member(service)
     assert isinstance(late.result, ClusterIsFull)
-    assert late.result.founders == ()
+    assert late.result.initial_members == ()
 
 
 def test_an_id_is_registered_once(service):
@@ -235,7 +235,7 @@ def test_a_lost_answer_of_a_service_that_lags_is_ours_too(service):
     one = Member(service)
     one.clock.advance(2)
     Member(service, "c3", C)
-    one.pass_seconds(AGAIN_SECONDS + WATCH_SECONDS)
+    one.pass_seconds(REREAD_DELAY_SECONDS + WATCH_SECONDS)
     assert one.text == f"{B},{A},{C}"
 
 
@@ -271,7 +271,7 @@ def test_entries_of_others_may_go_and_come(service):
 def test_a_watch_without_news_looks_again(service, log_lines):
     one = Member(service)
     asked = len(service.asked)
-    one.pass_seconds(WATCH_SECONDS + AGAIN_SECONDS)
+    one.pass_seconds(WATCH_SECONDS + REREAD_DELAY_SECONDS)
     assert asked < len(service.asked) < asked + 5
     assert sum("1 of 3" in line for line in log_lines) == 2
     Member(service, "b2", B)
@@ -286,7 +286,7 @@ def test_a_watch_that_ends_at_once_is_not_repeated_without_a_pause(service):
         service.answers += [index_cleared, None, None]
     one = Member(service)
     asked = len(service.asked)
-    one.pass_seconds(5 * AGAIN_SECONDS)
+    one.pass_seconds(5 * REREAD_DELAY_SECONDS)
     assert len(service.asked) - asked <= 20
     assert one.result is None
 
@@ -323,7 +323,7 @@ def test_a_stop_ends_the_pause(service):
 )
 @pytest.mark.parametrize("at", [0, 1])
 def test_an_unexpected_answer_is_from_no_discovery_service(service, body, at):
-    service.answers = [None] * at + [Fetched(200, 4, body)]
+    service.answers = [None] * at + [FetchResponse(200, 4, body)]
     one = Member(service)
     if at == 0 and b"nodes" in body:
         assert one.failure.startswith("discovery: size key is bad")
@@ -343,7 +343,7 @@ def test_a_refusal_is_told_as_it_came(service):
     assert Member(service).failure == "discovery: token not found"
     service.answers = [None, None, service.error(110, "Insufficient credentials", 401)]
     assert "Insufficient credentials" in Member(service).failure
-    service.answers = [Fetched(404, 0, b"404 page not found\n")]
+    service.answers = [FetchResponse(404, 0, b"404 page not found\n")]
     assert Member(service).failure == (
         'discovery: bad discovery endpoint: HTTP status 404, "404 page not found"'
     )
