@@ -413,7 +413,7 @@ class Port:
             after_reading=AfterReading(self.clock),
         )
         if is_open:
-            self.site.start_answering()
+            self.site.start_serving()
 
     def make_root(self, site: ClientPort):
         return HttpApi(site, self.ui, self.randbelow).app.resource()

@@ -31,19 +31,19 @@ class AfterReading:
         self._is_reading = False
         self._is_scheduled = False
 
-    def call(self, do: Callable[[], None]) -> None:
+    def call(self, function: Callable[[], None]) -> None:
         """Call a function after the reading, or in the next turn if there is none now."""
-        self._waiting.append(do)
+        self._waiting.append(function)
         if not (self._is_reading or self._is_scheduled):
             self._is_scheduled = True
-            self._clock.callLater(0, self._next_turn)
+            self._clock.callLater(0, self._on_next_iteration)
 
     def read(self, read: Callable[[], None]) -> None:
         """Call ``read``, and then the functions that it has given to :meth:`call`."""
         self._waiting.appendleft(read)
         self._call_all()
 
-    def _next_turn(self) -> None:
+    def _on_next_iteration(self) -> None:
         self._is_scheduled = False
         self._call_all()
 
@@ -53,9 +53,9 @@ class AfterReading:
         waiting = self._waiting
         try:
             while waiting:
-                do = waiting.popleft()
+                function = waiting.popleft()
                 try:
-                    do()
+                    function()
                 except Exception:  # noqa: BLE001 -- a bug of ours: others have their turn
                     _log.failure(
                         "internal error in a callback that ran after reading from "

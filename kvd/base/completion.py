@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 
 def completion_of(
-    waited: Deferred[Any],
+    deferred: Deferred[Any],
 ) -> Deferred[None]:  # Any: whatever it fires with
     """Fires when another Deferred has fired, and leaves its result to its owner."""
     done: Deferred[None] = Deferred()
@@ -17,5 +17,5 @@ def completion_of(
         done.callback(None)
         return result
 
-    waited.addBoth(pass_on)
+    deferred.addBoth(pass_on)
     return done

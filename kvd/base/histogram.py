@@ -52,6 +52,6 @@ class Peak:
         return highest
 
 
-def doubling(first: float, count: int) -> tuple[float, ...]:
+def exponential_bounds(first: float, count: int) -> tuple[float, ...]:
     """Make ``count`` bounds, each twice the one before."""
     return tuple(first * (1 << step) for step in range(count))

@@ -30,7 +30,7 @@ class SortedMap(Generic[K, V]):
     __slots__ = (
         "_before",
         "_found_at",
-        "_found_place",
+        "_found_offset",
         "_keys",
         "_lasts",
         "_size",
@@ -45,7 +45,7 @@ class SortedMap(Generic[K, V]):
         # The number of keys before each run, or None until a count needs it.
         self._before: list[int] | None = None
         # Where get has found a key last, which is often put next; it may have moved since.
-        self._found_at = self._found_place = 0
+        self._found_at = self._found_offset = 0
 
     def __len__(self) -> int:
         return self._size
@@ -56,22 +56,22 @@ class SortedMap(Generic[K, V]):
         if at == len(self._lasts):
             return None
         keys = self._keys[at]
-        place = bisect_left(keys, key)
-        if keys[place] != key:
+        offset = bisect_left(keys, key)
+        if keys[offset] != key:
             return None
-        self._found_at, self._found_place = at, place
-        return self._values[at][place]
+        self._found_at, self._found_offset = at, offset
+        return self._values[at][offset]
 
     def put(self, key: K, value: V) -> None:
         """Set the value of a key that may be there already."""
         lasts = self._lasts
-        at, place = self._found_at, self._found_place
+        at, offset = self._found_at, self._found_offset
         if (
             at < len(lasts)
-            and place < len(self._keys[at])
-            and self._keys[at][place] == key
+            and offset < len(self._keys[at])
+            and self._keys[at][offset] == key
         ):
-            self._values[at][place] = value
+            self._values[at][offset] = value
             return
         # Keys often come in order, above all from a snapshot.
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
@@ -90,12 +90,12 @@ class SortedMap(Generic[K, V]):
             lasts[at] = key
         else:
             keys = self._keys[at]
-            place = bisect_left(keys, key)
-            if keys[place] == key:
-                self._values[at][place] = value
+            offset = bisect_left(keys, key)
+            if keys[offset] == key:
+                self._values[at][offset] = value
                 return
-            keys.insert(place, key)
-            self._values[at].insert(place, value)
+            keys.insert(offset, key)
+            self._values[at].insert(offset, value)
         self._size += 1
         self._before = None
         if len(keys) > _RUN_MAX:
@@ -115,24 +115,24 @@ class SortedMap(Generic[K, V]):
         if at == len(lasts):
             return None
         keys = self._keys[at]
-        place = bisect_left(keys, key)
-        if keys[place] != key:
+        offset = bisect_left(keys, key)
+        if keys[offset] != key:
             return None
-        del keys[place]
-        value = self._values[at].pop(place)
+        del keys[offset]
+        value = self._values[at].pop(offset)
         self._size -= 1
         self._before = None
         if not keys:
             del self._keys[at]
             del self._values[at]
             del lasts[at]
-        elif place == len(keys):
+        elif offset == len(keys):
             lasts[at] = keys[-1]
         return value
 
-    def count(self, least: K, end: K | None) -> int:
+    def count(self, start: K, end: K | None) -> int:
         """
-        Count the keys from ``least`` on that are below ``end``; None: all of them.
+        Count the keys from ``start`` on that are below ``end``; None: all of them.
 
         The time depends on changes since the last count, not on what is counted.
         """
@@ -140,10 +140,10 @@ class SortedMap(Generic[K, V]):
         if before is None:
             before = [0, *accumulate([len(keys) for keys in self._keys])]
             self._before = before
-        below = self._size if end is None else self._below(end, before)
-        return max(0, below - self._below(least, before))
+        below = self._size if end is None else self._count_below(end, before)
+        return max(0, below - self._count_below(start, before))
 
-    def _below(self, key: K, before: list[int]) -> int:
+    def _count_below(self, key: K, before: list[int]) -> int:
         at = bisect_left(self._lasts, key)
         if at == len(self._lasts):
             return self._size
@@ -153,12 +153,12 @@ class SortedMap(Generic[K, V]):
         """Return the smallest key, or None if the map is empty."""
         return self._keys[0][0] if self._keys else None
 
-    def from_(self, least: K) -> Iterator[K]:
-        """Yield the keys from ``least`` upward. The map must not change meanwhile."""
-        at = bisect_left(self._lasts, least)
+    def iter_from(self, start: K) -> Iterator[K]:
+        """Yield the keys from ``start`` upward. The map must not change meanwhile."""
+        at = bisect_left(self._lasts, start)
         if at < len(self._keys):
             run = self._keys[at]
-            yield from run[bisect_left(run, least) :]
+            yield from run[bisect_left(run, start) :]
             for later in self._keys[at + 1 :]:
                 yield from later
 
@@ -166,41 +166,41 @@ class SortedMap(Generic[K, V]):
         """Return all keys as ascending runs, which the caller must not modify."""
         return self._keys
 
-    def some(self, least: K, end: K | None, most: int) -> tuple[list[K], list[V]]:
+    def some(self, start: K, end: K | None, limit: int) -> tuple[list[K], list[V]]:
         """
-        The first keys from ``least`` on that are below ``end``, and their values.
+        The first keys from ``start`` on that are below ``end``, and their values.
 
         :param end: the first key that does not count; None: there is none.
-        :param most: maximum number of keys, 1 or more.
+        :param limit: maximum number of keys, 1 or more.
         """
-        at = bisect_left(self._lasts, least)
+        at = bisect_left(self._lasts, start)
         if at == len(self._lasts):
             return [], []
-        place = bisect_left(self._keys[at], least)
+        offset = bisect_left(self._keys[at], start)
         keys: list[K] = []
         values: list[V] = []
-        while at < len(self._keys) and len(keys) < most:
+        while at < len(self._keys) and len(keys) < limit:
             run = self._keys[at]
-            stop = min(len(run), place + most - len(keys))
+            stop = min(len(run), offset + limit - len(keys))
             if end is not None and run[stop - 1] >= end:
-                stop = bisect_left(run, end, place, stop)
-                most = 0
-            keys += run[place:stop]
-            values += self._values[at][place:stop]
+                stop = bisect_left(run, end, offset, stop)
+                limit = 0
+            keys += run[offset:stop]
+            values += self._values[at][offset:stop]
             at += 1
-            place = 0
+            offset = 0
         return keys, values
 
-    def remove_between(self, least: K, end: K | None) -> None:
-        """Remove all keys from ``least`` on that are below ``end``; whole runs at once."""
+    def remove_between(self, start: K, end: K | None) -> None:
+        """Remove all keys from ``start`` on that are below ``end``; whole runs at once."""
         lasts = self._lasts
-        at = bisect_left(lasts, least)
+        at = bisect_left(lasts, start)
         if at == len(lasts):
             return
         first = at
-        place = bisect_left(self._keys[at], least)
-        if place:
-            stop = self._cut(at, place, end)
+        offset = bisect_left(self._keys[at], start)
+        if offset:
+            stop = self._remove_from_run(at, offset, end)
             if stop < 0:
                 return
             first += 1
@@ -212,7 +212,7 @@ class SortedMap(Generic[K, V]):
         self._size -= removed
         self._before = None
         if first < len(lasts):
-            self._cut(first, 0, end)
+            self._remove_from_run(first, 0, end)
 
     def without(self, keys: list[K]) -> Generator[None, None, SortedMap[K, V]]:
         """
@@ -231,10 +231,11 @@ class SortedMap(Generic[K, V]):
                 continue
             gone = set(keys[at:stop])
             at = stop
-            kept = [place for place, key in enumerate(run) if key not in gone]
+            kept = [offset for offset, key in enumerate(run) if key not in gone]
             if kept:
                 left.add_run(
-                    [run[place] for place in kept], [values[place] for place in kept]
+                    [run[offset] for offset in kept],
+                    [values[offset] for offset in kept],
                 )
             yield
         return left
@@ -255,21 +256,21 @@ class SortedMap(Generic[K, V]):
         self._size += len(keys)
         self._before = None
 
-    def _cut(self, at: int, place: int, end: K | None) -> int:
+    def _remove_from_run(self, at: int, offset: int, end: K | None) -> int:
         """
         Remove a part of a run that does not become empty by it.
 
         :returns: where the removed part ended, or -1 if the run goes on behind it.
         """
         keys = self._keys[at]
-        stop = len(keys) if end is None else bisect_left(keys, end, place)
-        goes_on = stop < len(keys)
-        self._size -= stop - place
+        stop = len(keys) if end is None else bisect_left(keys, end, offset)
+        continues = stop < len(keys)
+        self._size -= stop - offset
         self._before = None
-        del keys[place:stop]
-        del self._values[at][place:stop]
+        del keys[offset:stop]
+        del self._values[at][offset:stop]
         self._lasts[at] = keys[-1]
-        return -1 if goes_on else stop
+        return -1 if continues else stop
 
     def free_run(self) -> bool:
         """

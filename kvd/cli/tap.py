@@ -23,9 +23,9 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 import twisted
-from kvd.base.gocompat.flags import FlagError, NotAFlag, take, undefined
+from kvd.base.gocompat.flags import FlagError, NotAFlag, pop_flag, undefined_flag_error
 from kvd.base.process.logs import Logs
-from kvd.base.process.systemd import NOT_AGAIN, notify
+from kvd.base.process.systemd import EXIT_NO_RESTART, notify
 from kvd.errors import ConfigError, StorageError
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import refuse_etcd_files
@@ -148,7 +148,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
     flags = []
     rest = list(arguments)
     while rest:
-        name, text = take(rest, _takes_value)
+        name, text = pop_flag(rest, _takes_value)
         name = _SHORT.get(name, name)
         if text is None:
             text = "true" if _SWITCHES.get(name_of_today(name)) else ""
@@ -164,7 +164,7 @@ def _takes_value(name: str) -> bool:
     if is_switch is None:
         near = nearest(name)
         hint = f", did you mean --{near}?" if near else ""
-        raise undefined(name, f"{hint} (kvd --help lists all options)")
+        raise undefined_flag_error(name, f"{hint} (kvd --help lists all options)")
     return not is_switch
 
 
@@ -295,5 +295,5 @@ def _exit_with_errors(
         more = len(problems) - _PROBLEMS_SHOWN_MAX
         sys.stderr.write(f"kvd: and {more} more\n")
     if "NOTIFY_SOCKET" in os.environ and not may_pass:
-        status = NOT_AGAIN
+        status = EXIT_NO_RESTART
     raise SystemExit(status)

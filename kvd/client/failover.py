@@ -21,7 +21,11 @@ from kvd.client.errors import (
 from kvd.client.hold import closing
 from kvd.client.limits import Limits
 from kvd.client.wire import Answer, Request, Wire
-from kvd.net.http_client import Lost, NotSent, TooLong
+from kvd.net.http_client import (
+    RequestNotSentError,
+    ResponseLostError,
+    ResponseTooLargeError,
+)
 
 T = TypeVar("T")
 
@@ -115,13 +119,13 @@ class Failover:
                 self._observe(endpoint, request)
             try:
                 answer = await self._wire.ask(endpoint, request)
-            except NotSent as problem:
+            except RequestNotSentError as problem:
                 self.endpoints.failed(endpoint)
                 attempts.append(Attempt(endpoint, str(problem)))
                 continue
-            except TooLong as problem:
+            except ResponseTooLargeError as problem:
                 raise BadResponse(endpoint, str(problem)) from None
-            except Lost as problem:
+            except ResponseLostError as problem:
                 self.endpoints.failed(endpoint)
                 attempts.append(Attempt(endpoint, str(problem)))
             else:

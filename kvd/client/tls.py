@@ -24,7 +24,7 @@ from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvd.base.deprecation import renamed
-from kvd.net.http_client import HostCheck
+from kvd.net.http_client import HostnameVerifier
 
 
 @renamed(authorities="ca_certificates")
@@ -88,7 +88,7 @@ class Policy:
         options = optionsForClientTLS(
             host, trustRoot=self._trust, extraCertificateOptions=self._own
         )
-        return HostCheck(options, host)
+        return HostnameVerifier(options, host)
 
 
 def _own(tls: TLS) -> dict[str, Any]:

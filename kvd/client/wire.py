@@ -26,7 +26,12 @@ from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS, Policy
-from kvd.net.http_client import Body, answered, collect_body, connection_pool
+from kvd.net.http_client import (
+    BytesProducer,
+    classify_failures,
+    collect_body,
+    connection_pool,
+)
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
@@ -158,13 +163,13 @@ class Wire:
             connectTimeout=self._limits.connect_seconds,
             pool=pool,
         )
-        return cast(Http, _HttpClient(agent, data_to_body_producer=Body))
+        return cast(Http, _HttpClient(agent, data_to_body_producer=BytesProducer))
 
     async def ask(self, endpoint: str, request: Request) -> Answer:
         """
         Send a request once, to one endpoint.
 
-        :raises NotSent:
+        :raises RequestNotSentError:
         :raises Lost: also an answer that is cut off, too late, or too long.
         """
         clock = self._clock
@@ -184,7 +189,7 @@ class Wire:
             unbuffered=True,
             reactor=clock,
         )
-        response = await answered(asked, clock, seconds)
+        response = await classify_failures(asked, clock, seconds)
         if request.read_body is not None and response.code == 200:
             reading = request.read_body(response)
         else:
@@ -197,7 +202,7 @@ class Wire:
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
         )
-        body = await answered(
+        body = await classify_failures(
             reading,
             clock,
             None if is_endless else seconds,

@@ -23,7 +23,7 @@ from kvd.client.endpoints import endpoint_of
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED, Call, CallRequest, header_lines
 from kvd.net.http.exchange import Client, Response
-from kvd.net.http_client import Lost, NotSent
+from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
@@ -72,7 +72,7 @@ class InProcess:
         scheme, _, rest = url.partition("://")
         authority, slash, target = rest.partition("/")
         if f"{scheme}://{authority}" not in self._endpoints:
-            return fail(NotSent(_ELSEWHERE))
+            return fail(RequestNotSentError(_ELSEWHERE))
         headers = {"Host": "localhost", **(options.get("headers") or {})}
         data: bytes = options.get("data") or b""
         request = CallRequest(
@@ -137,12 +137,12 @@ class InProcessResponse:
         self._reason = Failure(ResponseDone())
         self._set_outcome(self)
 
-    def write_head(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- the same
+    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- the same
         """See ``ResponseSink``."""
         self._head(status, headers)
         self._set_outcome(self)
 
-    def write_piece(self, piece: bytes) -> None:
+    def write_chunk(self, piece: bytes) -> None:
         """See ``ResponseSink``."""
         self._pieces.append(piece)
         self._deliver()
@@ -154,12 +154,12 @@ class InProcessResponse:
 
     def refuse(self, why: str) -> None:
         """See ``ResponseSink``."""
-        self._set_outcome(Failure(NotSent(why)))
+        self._set_outcome(Failure(RequestNotSentError(why)))
 
     def abort(self) -> None:
         """See ``ResponseSink``."""
         if self._fired is None:
-            self._set_outcome(Failure(Lost(STOPPED)))
+            self._set_outcome(Failure(ResponseLostError(STOPPED)))
         else:
             self._reason = Failure(ConnectionLost(STOPPED))
             self._deliver()
@@ -218,7 +218,7 @@ class InProcessResponse:
         has_begun = self.call.has_begun
         self.call.cancel()
         if not has_begun:
-            outcome.errback(NotSent(_NOT_YET))
+            outcome.errback(RequestNotSentError(_NOT_YET))
 
     def _deliver(self) -> None:
         protocol = self._protocol

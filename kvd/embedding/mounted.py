@@ -102,13 +102,13 @@ class MountedCall:
         self._request.write(response.body)
         self._request.finish()
 
-    def write_head(self, status: int, headers: bytes, cors: bytes) -> None:
+    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """See ``ResponseSink``."""
         self._head(status, cors + headers)
         self._request.registerProducer(self, True)
         self._request.write(b"")
 
-    def write_piece(self, piece: bytes) -> None:
+    def write_chunk(self, piece: bytes) -> None:
         """See ``ResponseSink``."""
         self._request.write(piece)
 
@@ -189,7 +189,7 @@ def _call_request(request: Request, client: Client) -> CallRequest:
         body=body,
         client=client,
         prefix=b"".join(b"/" + name for name in names[:above]),
-        old=request.clientproto == b"HTTP/1.0",
+        is_http10=request.clientproto == b"HTTP/1.0",
         trusted=request.isSecure(),
         web_request=request,
     )

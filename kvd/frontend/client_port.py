@@ -29,13 +29,13 @@ from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
 from kvd.frontend.v3.gateway import Gateway
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.common_responses import NOT_FOUND
-from kvd.net.http.exchange import Answer, Client, Handler, Request
+from kvd.net.http.exchange import AnyResponse, Client, Handler, Request
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.port import HttpPort, empty, foreign_write, not_found
+from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin_write
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import RequestLine
 from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.connection import Http2Connection, Http2Shares
+from kvd.net.http2.connection import Http2Connection, Http2SharedResources
 from kvd.net.http2.places import ALL_COUNT
 
 if TYPE_CHECKING:
@@ -109,7 +109,7 @@ class ClientPort(HttpPort):
         self._make_root = make_root
         self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)
-        self._http2_shares = Http2Shares(
+        self._http2_shares = Http2SharedResources(
             ClientShares(ALL_COUNT), AnswerMemory(), after_reading
         )
         self.gateway: Gateway | None = None
@@ -137,7 +137,7 @@ class ClientPort(HttpPort):
         self._audited = _unaudited if audit is None else audit.wrap
         self.keys = self._audited(self._keys.answer, is_for_keys=True)
         self._render_audited = self._audited(self.render)
-        self._foreign_write = self._audited(foreign_write)
+        self._foreign_write = self._audited(reject_cross_origin_write)
 
     def identify(self, client: Client, transport: object) -> Client:
         """Add the names in the certificate that the client has shown."""
@@ -161,7 +161,7 @@ class ClientPort(HttpPort):
         path = line.path
         # The flag is tested here: most requests need no more, and a call would cost as much as the
         # rest of the routing.
-        refused = None if self.any_host else self.foreign_host_handler(line, fields)
+        refused = None if self.any_host else self.disallowed_host_handler(line, fields)
         if refused is not None:
             return path, refused, 0
         if line.method == "OPTIONS" and path != "*":
@@ -200,7 +200,7 @@ class ClientPort(HttpPort):
 
     def render(
         self, request: Request, web_request: server.Request | None = None
-    ) -> Deferred[Answer]:
+    ) -> Deferred[AnyResponse]:
         """
         Pass a request to the root resource.
 
@@ -210,7 +210,7 @@ class ClientPort(HttpPort):
 
     async def _render(
         self, request: Request, web_request: server.Request | None
-    ) -> Answer:
+    ) -> AnyResponse:
         has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
         if len(request.path) > _PATH_LENGTH_MAX and not has_key:
             return NOT_FOUND
@@ -245,7 +245,7 @@ class ClientPort(HttpPort):
         ):
             return False
         is_checked = self.authorization.protects_writes and path != _LOG_LEVEL
-        return not (is_checked and fields.authorization) and self.is_foreign(
+        return not (is_checked and fields.authorization) and self.is_cross_origin(
             line, fields
         )
 

@@ -12,7 +12,7 @@ from cryptography.x509.oid import NameOID
 
 # The errors of cryptography for data that is no certificate or list, or a damaged one.
 # OpenSSL reads some that are not well-formed, and parts are looked at when asked for.
-UNREADABLE: Final = (
+PARSE_ERRORS: Final = (
     TypeError,
     ValueError,
     UnsupportedAlgorithm,
@@ -33,12 +33,12 @@ def read_common_name(certificate: x509.Certificate) -> str:
     """
     try:
         found = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return ""
     return str(found[-1].value) if found else ""
 
 
-def read_name(certificate: x509.Certificate | None) -> str:
+def display_name(certificate: x509.Certificate | None) -> str:
     """
     Read the owner's name for the log: its common name, or its whole subject.
 
@@ -48,7 +48,7 @@ def read_name(certificate: x509.Certificate | None) -> str:
         return _NO_NAME
     try:
         name = read_common_name(certificate) or certificate.subject.rfc4514_string()
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return _NO_NAME
     shown = "".join(char if char.isprintable() else "?" for char in name)
     return shown[:_NAME_MAX] or _NO_NAME
@@ -61,8 +61,11 @@ def name_key(name: x509.Name) -> NameKey:
     """
     return tuple(
         frozenset(
-            (each.oid.dotted_string, " ".join(str(each.value).lower().split()))
-            for each in part
+            (
+                attribute.oid.dotted_string,
+                " ".join(str(attribute.value).lower().split()),
+            )
+            for attribute in part
         )
         for part in name.rdns
     )
@@ -74,7 +77,7 @@ def dns_names(certificate: x509.Certificate) -> list[str]:
     return names.get_values_for_type(x509.DNSName) if names is not None else []
 
 
-def is_for(certificate: x509.Certificate, host: str) -> bool:
+def is_valid_for_host(certificate: x509.Certificate, host: str) -> bool:
     """
     True if a certificate is for a host, by its name or its address (RFC 9525).
 
@@ -89,16 +92,18 @@ def is_for(certificate: x509.Certificate, host: str) -> bool:
     with suppress(ValueError):
         name = host.encode("idna").decode("ascii").lower().removesuffix(".")
         wanted = {name, f"*.{name.partition('.')[2]}"}
-        return not wanted.isdisjoint(each.lower() for each in dns_names(certificate))
+        return not wanted.isdisjoint(
+            dns_name.lower() for dns_name in dns_names(certificate)
+        )
     return False
 
 
-def hosts_of(certificate: x509.Certificate) -> list[str]:
+def certificate_hosts(certificate: x509.Certificate) -> list[str]:
     """The host names and IP addresses of a certificate, in their order."""
     return [
-        str(each.value)
-        for each in _alternative_names(certificate) or ()
-        if isinstance(each, x509.DNSName | x509.IPAddress)
+        str(name.value)
+        for name in _alternative_names(certificate) or ()
+        if isinstance(name, x509.DNSName | x509.IPAddress)
     ]
 
 
@@ -109,5 +114,5 @@ def _alternative_names(
         return certificate.extensions.get_extension_for_class(
             x509.SubjectAlternativeName
         ).value
-    except (x509.ExtensionNotFound, *UNREADABLE):
+    except (x509.ExtensionNotFound, *PARSE_ERRORS):
         return None

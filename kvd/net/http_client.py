@@ -43,9 +43,9 @@ from zope.interface import implementer
 from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import guard_responses
 from kvd.errors import KvdError
-from kvd.net.certificate_names import is_for, read_name
+from kvd.net.certificate_names import display_name, is_valid_for_host
 
-HEAD_BYTES_MAX: Final = 1 << 20
+HEADER_BYTES_MAX: Final = 1 << 20
 """Size limit of what comes before the body of an answer."""
 
 T = TypeVar("T")
@@ -56,22 +56,23 @@ _REJECTION: Final = re.compile(
 """Matches, in lower case, OpenSSL's errors for a connection that never carried a request."""
 
 
-class NotSent(KvdError):
+class RequestNotSentError(KvdError):
     """The other end has certainly not seen the request."""
 
 
-class Lost(KvdError):
+class ResponseLostError(KvdError):
     """The other end may have taken the request, but its answer did not come."""
 
 
-class TooLong(Lost):
+class ResponseTooLargeError(ResponseLostError):
     """
     The answer is longer than the client takes; it would be the same a second time.
     """
 
 
 def cancellable(
-    asked: Deferred[T], failed: Callable[[Failure], Failure] = lambda failure: failure
+    deferred: Deferred[T],
+    failed: Callable[[Failure], Failure] = lambda failure: failure,
 ) -> Deferred[T]:
     """
     Fires as this Deferred does, but fails with a plain ``CancelledError`` once cancelled.
@@ -86,15 +87,15 @@ def cancellable(
     def cancel(_: Deferred[T]) -> None:
         nonlocal is_cancelled
         is_cancelled = True
-        asked.cancel()
+        deferred.cancel()
 
-    def over(result: T | Failure) -> None:
+    def on_result(result: T | Failure) -> None:
         if not is_cancelled:
             shown = failed(result) if isinstance(result, Failure) else result
             outcome.callback(cast(T, shown))
 
     outcome: Deferred[T] = Deferred(cancel)
-    asked.addBoth(over)
+    deferred.addBoth(on_result)
     return outcome
 
 
@@ -105,12 +106,12 @@ def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnect
     :param persistent: whether they are used again.
     """
     pool = HTTPConnectionPool(reactor, persistent=persistent)
-    guard_responses(pool, HEAD_BYTES_MAX)
+    guard_responses(pool, HEADER_BYTES_MAX)
     return pool
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-class HostCheck:
+class HostnameVerifier:
     """
     Makes the TLS connections of Twisted's options, and checks itself that a certificate is for
     the host.
@@ -127,13 +128,19 @@ class HostCheck:
         protocol = ref(tlsProtocol)
 
         def verify(_: Connection, shown: X509, __: int, depth: int, ok: int) -> bool:
-            if depth or not ok or is_for(shown.to_cryptography(), self._host):
+            if (
+                depth
+                or not ok
+                or is_valid_for_host(shown.to_cryptography(), self._host)
+            ):
                 return bool(ok)
             connected = protocol()
             if connected is not None:
-                whose = read_name(shown.to_cryptography())
-                why = f"the certificate of {whose} is not valid for host {self._host}"
-                connected.failVerification(Failure(NotSent(why)))
+                owner = display_name(shown.to_cryptography())
+                message = (
+                    f"the certificate of {owner} is not valid for host {self._host}"
+                )
+                connected.failVerification(Failure(RequestNotSentError(message)))
             return False
 
         connection.set_verify(VERIFY_PEER, verify)
@@ -141,7 +148,7 @@ class HostCheck:
 
 
 @implementer(IBodyProducer)
-class Body:
+class BytesProducer:
     """A request's body that is in memory and written at once."""
 
     def __init__(self, data: bytes) -> None:
@@ -163,27 +170,29 @@ def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
     """
     Read the body of an answer. Cancelling ends the connection.
 
-    :raises TooLong: more than so many bytes.
+    :raises ResponseTooLargeError: more than so many bytes.
     """
-    collector = _Collector(bytes_max)
+    collector = _BodyCollector(bytes_max)
     response.deliverBody(cast(IProtocol, collector))
     return collector.body
 
 
-class _Collector(Protocol):
+class _BodyCollector(Protocol):
     """Collects an answer's body, up to a limit."""
 
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
-        self._pieces = bytearray()
+        self._data = bytearray()
         self.body: Deferred[bytes] = Deferred(lambda _: self._drop())
 
     def dataReceived(self, data: bytes) -> None:
         if self.body.called:
             return
-        self._pieces += data
-        if len(self._pieces) > self._max:
-            self.body.errback(TooLong(f"the response is larger than {self._max} bytes"))
+        self._data += data
+        if len(self._data) > self._max:
+            self.body.errback(
+                ResponseTooLargeError(f"the response is larger than {self._max} bytes")
+            )
             self._drop()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -191,7 +200,7 @@ class _Collector(Protocol):
             return
         # PotentialDataLoss: a body without a length; its JSON shows whether it is whole.
         if reason.check(ResponseDone, PotentialDataLoss):
-            self.body.callback(bytes(self._pieces))
+            self.body.callback(bytes(self._data))
         else:
             self.body.errback(reason)
 
@@ -200,73 +209,73 @@ class _Collector(Protocol):
             self.transport.loseConnection()
 
 
-def answered(
-    asked: Deferred[T],
+def classify_failures(
+    deferred: Deferred[T],
     clock: IReactorTime,
     seconds: float | None,
     *,
     spent_seconds: float = 0.0,
 ) -> Deferred[T]:
     """
-    Turn every failure of a request into :class:`NotSent` or :class:`Lost`, but for a
+    Turn every failure of a request into :class:`RequestNotSentError` or :class:`ResponseLostError`, but for a
     cancellation and for errors that are kvd's own already.
 
     :param seconds: time limit for the answer; None: there is none.
     :param spent_seconds: part of that time that has passed already.
     """
 
-    def failed(failure: Failure, why: str = "") -> Failure:
+    def failed(failure: Failure, message: str = "") -> Failure:
         if isinstance(failure.value, KvdError):
             return failure
-        error = NotSent if not_sent(failure) else Lost
-        return Failure(error(why or words_of(failure)))
+        error = RequestNotSentError if was_not_sent(failure) else ResponseLostError
+        return Failure(error(message or describe_failure(failure)))
 
-    def late(outcome: T | Failure, _: float) -> T | Failure:
-        why = f"no response within {seconds:g} s"
-        return failed(outcome, why) if isinstance(outcome, Failure) else outcome
+    def on_timeout(outcome: T | Failure, _: float) -> T | Failure:
+        message = f"no response within {seconds:g} s"
+        return failed(outcome, message) if isinstance(outcome, Failure) else outcome
 
     if seconds is not None:
-        asked.addTimeout(max(0.0, seconds - spent_seconds), clock, late)
-    return cancellable(asked, failed)
+        deferred.addTimeout(max(0.0, seconds - spent_seconds), clock, on_timeout)
+    return cancellable(deferred, failed)
 
 
-def not_sent(failure: Failure) -> bool:
+def was_not_sent(failure: Failure) -> bool:
     """
     True if the other end has certainly not seen a request that failed with this reason.
     """
-    causes = [failure.value, *(each.value for each in _reasons(failure))]
+    causes = [failure.value, *(reason.value for reason in _reasons(failure))]
     return any(map(_is_before_sending, causes))
 
 
-def words_of(failure: Failure) -> str:
+def describe_failure(failure: Failure) -> str:
     """Describe a failure by the reasons that Twisted has wrapped in it, if any."""
-    return "; ".join(map(_words, _reasons(failure)))
+    return "; ".join(map(_describe_reason, _reasons(failure)))
 
 
 def _reasons(failure: Failure) -> list[Failure]:
     return getattr(failure.value, "reasons", None) or [failure]
 
 
-def _words(failure: Failure) -> str:
+def _describe_reason(failure: Failure) -> str:
     if isinstance(failure.value, OpenSslError):
-        return _openssl(failure.value)
+        return _describe_openssl_error(failure.value)
     return failure.getErrorMessage() or type(failure.value).__name__
 
 
 def _is_before_sending(cause: BaseException | None) -> bool:
     if isinstance(cause, OpenSslError):
-        return _REJECTION.search(_openssl(cause).lower()) is not None
+        return _REJECTION.search(_describe_openssl_error(cause).lower()) is not None
     return isinstance(
         cause,
         ConnectError
         | ConnectingCancelledError
         | DNSLookupError
-        | NotSent
+        | RequestNotSentError
         | RequestNotSent,
     )
 
 
-def _openssl(error: OpenSslError) -> str:
+def _describe_openssl_error(error: OpenSslError) -> str:
     try:
         return "TLS: " + ", ".join(reason for _, _, reason in error.args[0])
     except (IndexError, TypeError, ValueError):

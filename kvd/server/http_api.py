@@ -31,7 +31,7 @@ from kvd.frontend.v2.imports import Imports
 from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import METRICS, method_not_allowed
-from kvd.net.http.exchange import Answer, PendingAnswer, Reply, Response
+from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
 from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
 from kvd.server.web_ui import WebPage
 
@@ -71,7 +71,9 @@ class HttpApi:
 
     @app.route("/v2/keys", branch=True, strict_slashes=False)
     @endpoint
-    def keys(self, request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
+    def keys(
+        self, request: Request
+    ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
         """Read, write or watch keys. kvd's listener calls the operation directly."""
         return self._port.keys(parsed(request))
 
@@ -99,13 +101,13 @@ class HttpApi:
 
     @app.route("/v2/import/", branch=True, methods=["PUT"])
     @endpoint
-    def import_key(self, request: Request) -> Reply:
+    def import_key(self, request: Request) -> RouteResult:
         """Store a key with given indexes."""
         return self._imports.answer(parsed(request))
 
     @app.route("/new", methods=["GET", "PUT", "POST"])
     @endpoint
-    def new_discovery_token(self, request: Request) -> Reply:
+    def new_discovery_token(self, request: Request) -> RouteResult:
         """Create a discovery token for a new cluster."""
         return self._tokens.answer(parsed(request))
 
@@ -115,7 +117,7 @@ class HttpApi:
     @app.route("/v3beta/", branch=True)
     @app.route("/v3alpha/", branch=True)
     @endpoint
-    def gateway(self, request: Request) -> Reply:
+    def gateway(self, request: Request) -> RouteResult:
         """Call a gRPC method with JSON. kvd's listener calls the gateway directly."""
         if self._port.gateway is None:
             raise NotFound
@@ -131,21 +133,21 @@ class HttpApi:
 
     @app.route("/health", methods=["GET"])
     @endpoint
-    def health(self, request: Request) -> Reply:
+    def health(self, request: Request) -> RouteResult:
         """Run etcd's health check."""
         return self._status.health(parsed(request))
 
     @app.route("/livez")
     @app.route("/livez/<check>")
     @endpoint
-    def livez(self, request: Request, check: str = "") -> Reply:
+    def livez(self, request: Request, check: str = "") -> RouteResult:
         """Run all liveness checks, or a single one."""
         return _reject_writes(request) or alive(self._member, parsed(request), check)
 
     @app.route("/readyz")
     @app.route("/readyz/<check>")
     @endpoint
-    def readyz(self, request: Request, check: str = "") -> Reply:
+    def readyz(self, request: Request, check: str = "") -> RouteResult:
         """Run all readiness checks, or a single one."""
         return _reject_writes(request) or ready(self._member, parsed(request), check)
 

@@ -18,7 +18,7 @@ from kvd.base.completion import completion_of
 from kvd.base.process.host import Process
 from kvd.base.process.late_imports import LateImports
 from kvd.base.process.logs import EMBEDDING
-from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import (
@@ -33,7 +33,7 @@ from kvd.errors import (
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED
-from kvd.net.listeners.listeners import Ports
+from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.disk import Disk, RealDisk
@@ -107,7 +107,7 @@ class KvdService(PortService):
         tls = self._tls
         # Client ports, log and peer ports share one AfterReading, since a write passes them all.
         self._after_reading = after_reading = AfterReading(reactor)
-        self._client_ports = Ports(
+        self._client_ports = ListenerGroup(
             reactor,
             "listen-client-urls",
             config.client_urls,
@@ -115,14 +115,14 @@ class KvdService(PortService):
             after_reading=after_reading,
             speaks_http2=True,
         )
-        self._peer_ports = Ports(
+        self._peer_ports = ListenerGroup(
             reactor,
             "listen-peer-urls",
             config.listen_peer_urls,
             tls.peer,
             after_reading=after_reading,
         )
-        self._metrics_ports = Ports(
+        self._metrics_ports = ListenerGroup(
             reactor,
             "listen-metrics-urls",
             config.listen_metrics_urls,
@@ -182,7 +182,7 @@ class KvdService(PortService):
         self._bootstrap.finish()
         self._client_ports.accept(parts.site)
         self.calls.connect(parts.site)
-        parts.metrics.start_answering()
+        parts.metrics.start_serving()
         self._metrics_ports.accept(parts.metrics)
         parts.v3_api.start()
         if parts.page is not None:
@@ -298,7 +298,7 @@ class KvdService(PortService):
     def _serve(self, parts: Parts) -> None:
         if self._stopping:
             return
-        parts.site.start_answering()
+        parts.site.start_serving()
         self._late_imports.start()
         self._announce()
 
@@ -341,7 +341,7 @@ class KvdService(PortService):
             reason=reason,
             data=storage_settings(self.config).data_folder,
         )
-        self._end(NOT_AGAIN)
+        self._end(EXIT_NO_RESTART)
 
     def _end(self, status: int = 1) -> None:
         self._failed = True

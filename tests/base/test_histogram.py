@@ -1,10 +1,10 @@
 """Values and the ranges that they fall into."""
 
-from kvd.base.histogram import Histogram, Peak, doubling
+from kvd.base.histogram import Histogram, Peak, exponential_bounds
 
 
 def test_each_bound_is_twice_the_one_before():
-    assert doubling(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
+    assert exponential_bounds(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
 
 
 def test_a_value_on_a_bound_belongs_below_it():

@@ -82,7 +82,7 @@ def compare(changes, least, end, most):
         assert keys == found[:most]
         assert values == [model[key] for key in keys]
         assert subject.first() == min(model, default=None)
-        assert list(subject.from_(least)) == between(model, least, None)
+        assert list(subject.iter_from(least)) == between(model, least, None)
         assert [key for run in subject.runs() for key in run] == sorted(model)
         assert all(1 <= len(run) <= 3 for run in subject.runs())
     assert [subject.get(key) for key in range(32)] == [

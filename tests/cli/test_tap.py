@@ -16,7 +16,7 @@ from twisted.python.usage import UsageError
 from twisted.scripts import twistd
 
 from kvd.base.gocompat.flags import FlagError
-from kvd.base.gocompat.urls import address_of
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import release, standard_error
 from kvd.cli import command, tap
 from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
@@ -307,7 +307,7 @@ def test_a_member_on_all_interfaces_advertises_the_default_route(monkeypatch):
 
 
 def test_the_default_route_has_an_address_or_there_is_none(monkeypatch):
-    assert address_of(tap._default_host() or "127.0.0.1")
+    assert normalize_ip(tap._default_host() or "127.0.0.1")
     monkeypatch.setattr(tap, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
     assert tap._default_host() == ""
 

@@ -166,7 +166,7 @@ def test_requests_wait_until_the_member_serves_clients():
     first, second = client.set("/a", "1"), client.create("/a", "2")
     inside.settle()
     assert waiting(first)
-    inside.site.start_answering()
+    inside.site.start_serving()
     assert inside.settle(first).node.value == "1"
     with pytest.raises(KeysError):
         inside.settle(second)
@@ -179,7 +179,7 @@ def test_a_request_that_waited_too_long_has_changed_nothing():
     with pytest.raises(NoResponse, match="is not serving requests yet"):
         result(late)
     assert not inside.site.calls
-    inside.site.start_answering()
+    inside.site.start_serving()
     assert not inside.member.proposals
 
 
@@ -497,7 +497,7 @@ def test_a_call_whose_sink_raises_leaves_others_alone(logged_failures):
 
     inside.site.submit(Call(CallRequest(method=b"GET", target=b"/version"), Broken()))
     asked = inside.client().get("/a")
-    inside.site.start_answering()
+    inside.site.start_serving()
     with pytest.raises(KeyNotFound):
         inside.settle(asked)
     assert not inside.site.calls

@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred  # noqa: E402
 from twisted.internet.task import LoopingCall  # noqa: E402
 
 from kvd.frontend.v3.calls import Caller, LongMessage, ResponseOutlet, Rpc  # noqa: E402
-from kvd.net.listeners.listeners import Ports  # noqa: E402
+from kvd.net.listeners.listeners import ListenerGroup  # noqa: E402
 from kvd.store.mvcc import messages as pb  # noqa: E402
 from tests.client_port import Port  # noqa: E402
 
@@ -81,7 +81,7 @@ def main() -> None:
             )
         },
     )
-    ports = Ports(reactor, "test", (f"http://127.0.0.1:{sys.argv[1]}",))
+    ports = ListenerGroup(reactor, "test", (f"http://127.0.0.1:{sys.argv[1]}",))
     if ports.open():
         raise SystemExit("the port is taken")
     ports.accept(port.site)

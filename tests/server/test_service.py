@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.descriptors import ConnectionLimits
-from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.config import Config, TokenSigning
 from kvd.errors import (
     MISSING_DATA_ADVICE,
@@ -1200,7 +1200,7 @@ def test_a_removed_member_ends_and_says_what_to_do(house):
     house.start()
     house.run()
     house.service._parts.node._removed("it was removed")
-    assert house.process.said == ["prepare", "recovered", "serving", NOT_AGAIN]
+    assert house.process.said == ["prepare", "recovered", "serving", EXIT_NO_RESTART]
     house.line(level="critical", text="Move its data directory /data")
     house.stop()
 

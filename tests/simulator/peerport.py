@@ -59,7 +59,7 @@ class Wire(Line):
 
 class PeerPort:
     """
-    The peer port of one run of a member; as :class:`kvd.net.listeners.listeners.Ports`.
+    The peer port of one run of a member; as :class:`kvd.net.listeners.listeners.ListenerGroup`.
 
     A connection to a process that is gone is refused, one to a process that does not
     accept yet waits, and one over a link that is cut hears nothing.

@@ -12,7 +12,7 @@ from typing import Final
 _DURATION: Final = re.compile(
     r"[+-]?(?:(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:ns|us|µs|μs|ms|s|m|h))++"
 )
-_PIECE: Final = re.compile(r"([0-9.]+)([^0-9.]+)")
+_DURATION_PART: Final = re.compile(r"([0-9.]+)([^0-9.]+)")
 _UNITS: Final = {
     "ns": 1e-9,
     "us": 1e-6,
@@ -34,17 +34,19 @@ class NotAFlag(FlagError):
     """Raised for a word that belongs to no flag."""
 
 
-def undefined(name: str, hint: str = "") -> FlagError:
+def undefined_flag_error(name: str, hint: str = "") -> FlagError:
     """The error for a flag that a command does not have."""
     return FlagError(f"flag provided but not defined: -{name}{hint}")
 
 
-def take(words: list[str], needs_text: Callable[[str], bool]) -> tuple[str, str | None]:
+def pop_flag(
+    words: list[str], needs_text: Callable[[str], bool]
+) -> tuple[str, str | None]:
     """
     Take the first flag off the words: its name, and its text if it has one.
 
     :param needs_text: tells of a name whether a word follows it; raises
-        :func:`undefined` for one that is not known.
+        :func:`undefined_flag_error` for one that is not known.
     :raises FlagError: it cannot be read.
     """
     word = words.pop(0)
@@ -71,7 +73,9 @@ def duration_seconds(text: str) -> float:
         return 0.0
     if not _DURATION.fullmatch(text):
         raise ValueError("parse error")
-    seconds = sum(float(amount) * _UNITS[unit] for amount, unit in _PIECE.findall(text))
+    seconds = sum(
+        float(amount) * _UNITS[unit] for amount, unit in _DURATION_PART.findall(text)
+    )
     if seconds >= _DURATION_SECONDS_MAX:
         raise ValueError("parse error")
     return -seconds if text[0] == "-" else seconds

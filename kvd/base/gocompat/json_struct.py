@@ -14,7 +14,7 @@ from typing import Any, TypeAlias, cast
 
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.?+[^"\\]*+)*+"?', re.DOTALL)
 _BRACKETS = re.compile(rb"[\[\]{}]")
-_NO_CHARACTER = re.compile("[\ud800-\udfff]")
+_SURROGATE = re.compile("[\ud800-\udfff]")
 _BLANKS = " \t\r\n"
 # What takes time in a document is the number of its values, names and escapes; each has
 # one of these at least.
@@ -59,7 +59,7 @@ def read_first(data: bytes, *, depth_max: int) -> object:
     return _read(data, depth_max)[0]
 
 
-def fields_of(document: object, struct: Struct) -> Fields:
+def unmarshal_struct(document: object, struct: Struct) -> Fields:
     """
     Read a document into a struct.
 
@@ -88,7 +88,7 @@ def _read(data: bytes, depth_max: int) -> tuple[object, str]:
     return document, text[end:]
 
 
-def _no_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a valid JSON value")
 
 
@@ -96,15 +96,15 @@ _READER = json.JSONDecoder(
     object_pairs_hook=Object,
     parse_int=lambda _: 0,  # no struct has numbers, and long ones take their time
     parse_float=lambda _: 0,
-    parse_constant=_no_constant,
+    parse_constant=_reject_constant,
 )
 
 
-def _fill(fields: Fields, document: object, struct: Struct, place: str) -> None:
+def _fill(fields: Fields, document: object, struct: Struct, path: str) -> None:
     if not isinstance(document, Object):
-        raise BadDocumentError(f"{place}: expected an object")
+        raise BadDocumentError(f"{path}: expected an object")
     for given, value in document:
-        name = _name(given, struct)
+        name = _match_field_name(given, struct)
         if not name:
             continue
         kind = struct[name]
@@ -112,14 +112,14 @@ def _fill(fields: Fields, document: object, struct: Struct, place: str) -> None:
             if kind is not str:
                 fields.pop(name, None)
         elif kind is str:
-            fields[name] = _text(value, name)
+            fields[name] = _decode_string(value, name)
         elif kind is list:
-            fields[name] = _texts(value, fields.get(name, []), name)
+            fields[name] = _decode_string_list(value, fields.get(name, []), name)
         else:
             _fill(fields.setdefault(name, {}), value, cast(Struct, kind), name)
 
 
-def _name(given: str, struct: Struct) -> str:
+def _match_field_name(given: str, struct: Struct) -> str:
     """The field of this name, else the one of the same letters; empty for none."""
     if given in struct:
         return given
@@ -130,18 +130,18 @@ def _name(given: str, struct: Struct) -> str:
     return ""
 
 
-def _text(value: object, place: str) -> str:
+def _decode_string(value: object, path: str) -> str:
     if not isinstance(value, str):
-        raise BadDocumentError(f"{place}: expected a string")
-    return _NO_CHARACTER.sub("\ufffd", value)
+        raise BadDocumentError(f"{path}: expected a string")
+    return _SURROGATE.sub("\ufffd", value)
 
 
-def _texts(value: object, before: list[str], place: str) -> list[str]:
+def _decode_string_list(value: object, before: list[str], path: str) -> list[str]:
     """A ``null`` in a list is what was there before, when the name comes twice."""
     if not isinstance(value, list) or isinstance(value, Object):
-        raise BadDocumentError(f"{place}: expected a list of strings")
+        raise BadDocumentError(f"{path}: expected a list of strings")
     kept = dict(enumerate(before))
     return [
-        kept.get(at, "") if each is None else _text(each, place)
-        for at, each in enumerate(value)
+        kept.get(at, "") if item is None else _decode_string(item, path)
+        for at, item in enumerate(value)
     ]

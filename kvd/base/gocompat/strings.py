@@ -41,8 +41,8 @@ class _Escapes(NamedTuple):
     @classmethod
     def except_for(cls, as_is: bytes) -> _Escapes:
         escapes = [
-            b"\0\0%c" % each if each in as_is else b"%%%02X" % each
-            for each in range(256)
+            b"\0\0%c" % byte if byte in as_is else b"%%%02X" % byte
+            for byte in range(256)
         ]
         signs, high, low = (bytes(column) for column in zip(*escapes, strict=True))
         return cls(as_is, signs, high, low)
@@ -75,11 +75,11 @@ class MediaTypeError(ValueError):
     """A Content-Type that is none."""
 
 
-def unescape(data: bytes, came: bytes = b"") -> bytes:
+def unescape(data: bytes, original: bytes = b"") -> bytes:
     """
     Percent escapes to bytes, in one pass.
 
-    :param came: the data as it came, if it is shown otherwise than it is read.
+    :param original: the data as it came, if it is shown otherwise than it is read.
     :raises BadEscapeError: naming the first bad one.
     """
     if _PERCENT not in data:
@@ -87,22 +87,22 @@ def unescape(data: bytes, came: bytes = b"") -> bytes:
     # Quoted-printable has "=41" for "%41". Its reader leaves a bad escape as it is,
     # which shows in the length, except before a line end, where it is a soft break.
     escaped = data.replace(b"=", b"%3D")
-    meant = a2b_qp(escaped.translate(_QUOTED_PRINTABLE))
+    decoded = a2b_qp(escaped.translate(_QUOTED_PRINTABLE))
     if (
-        len(meant) == len(escaped) - 2 * escaped.count(b"%")
+        len(decoded) == len(escaped) - 2 * escaped.count(b"%")
         and data.find(b"%\n") < 0
         and data.find(b"%\r") < 0
     ):
-        return meant
+        return decoded
     bad = _BAD_ESCAPE.search(data)
     at = bad.start() if bad else len(data)
-    shown = (came or data)[at : at + 3]
+    shown = (original or data)[at : at + 3]
     raise BadEscapeError(f"invalid URL escape {quote(shown)}")
 
 
-def unescape_query(data: bytes, came: bytes = b"") -> bytes:
+def unescape_query(data: bytes, original: bytes = b"") -> bytes:
     """Unescape a query or form, in which a plus sign is a blank; see :func:`unescape`."""
-    return unescape(data.replace(b"+", b" "), came or data)
+    return unescape(data.replace(b"+", b" "), original or data)
 
 
 def escape_path(path: bytes) -> str:

@@ -40,7 +40,7 @@ _PEER_URL = re.compile(
 )
 
 
-class Place(NamedTuple):
+class UrlAddress(NamedTuple):
     """
     The place to which a URL leads: two URLs with equal ones reach the same port.
 
@@ -52,7 +52,7 @@ class Place(NamedTuple):
     port: int | None
 
 
-def place_of(url: str) -> Place:
+def parse_address(url: str) -> UrlAddress:
     """
     Find where a URL leads; a name is not looked up.
 
@@ -61,10 +61,10 @@ def place_of(url: str) -> Place:
     parts = urlsplit(url)
     # A zone, as in [fe80::5%25eth0], begins with an escaped percent sign (RFC 6874).
     host = (parts.hostname or "").replace("%25", "%", 1)
-    return Place(parts.scheme, address_of(host) or host, parts.port)
+    return UrlAddress(parts.scheme, normalize_ip(host) or host, parts.port)
 
 
-def address_of(host: str) -> str:
+def normalize_ip(host: str) -> str:
     """
     The address that a host is, in its usual form; empty for a name that has to be looked
     up, as all names have but localhost.
@@ -106,14 +106,16 @@ def _peer_url(text: str) -> str:
         )
     scheme, user, host, query, fragment = found.groups("")
     if found["user"] is not None:
-        parts = [_escaped(part, "$&+,;=") for part in user.split(":", maxsplit=1)]
+        parts = [
+            _normalize_escapes(part, "$&+,;=") for part in user.split(":", maxsplit=1)
+        ]
         user = f"{':'.join(parts)}@"
-    host = _escaped(host, "!$&'()*+,;=:[]<>\"")
+    host = _normalize_escapes(host, "!$&'()*+,;=:[]<>\"")
     if fragment:
         fragment = f"#{quote(fragment, safe='$&+,/:;=?@!()*[]%')}"
     return f"{scheme.lower()}://{user}{host}{query}{fragment}"
 
 
-def _escaped(part: str, as_is: str) -> str:
+def _normalize_escapes(part: str, as_is: str) -> str:
     """A part of a URL with the escapes that it needs, and no others."""
     return quote(unquote_to_bytes(part), safe=as_is)

@@ -15,10 +15,10 @@ LARGE_BYTES: Final = 1 << 20
 KEPT_BYTES: Final = 8 << 20
 """Maximum size of the free memory that is kept at the end of the heap."""
 
-SEARCH_SECONDS_MAX: Final = 0.025
+TRIM_SECONDS_MAX: Final = 0.025
 """Duration of a search for gaps above which a large process leaves out the next ones."""
 
-SKIPPED_SEARCHES: Final = 100
+SKIPPED_TRIMS: Final = 100
 """Number of searches that are left out then; new entries may have filled the gaps afterwards."""
 
 SMALL_BYTES: Final = 256 << 20
@@ -29,7 +29,7 @@ _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
 
 
-def give_large_pieces_back() -> None:
+def configure_malloc() -> None:
     """
     Set glibc's limits for the whole process, where the C library is glibc.
 
@@ -44,7 +44,7 @@ def give_large_pieces_back() -> None:
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
 
 
-class HeapGaps:
+class HeapTrimmer:
     """
     Returns free pages amid the heap to the system, where the C library is glibc.
 
@@ -65,7 +65,7 @@ class HeapGaps:
         self._small_bytes = small_bytes
         self._skips = 0
 
-    def give_back(self) -> None:
+    def trim_heap(self) -> None:
         """Return the pages, unless the process is large and the last search for them was slow."""
         trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         if trim is None:
@@ -73,10 +73,10 @@ class HeapGaps:
         if self._skips and resident_bytes() > self._small_bytes:
             self._skips -= 1
             return
-        began = self._seconds()
+        started = self._seconds()
         trim(ctypes.c_size_t(0))
-        is_slow = self._seconds() - began > SEARCH_SECONDS_MAX
-        self._skips = SKIPPED_SEARCHES if is_slow else 0
+        is_slow = self._seconds() - started > TRIM_SECONDS_MAX
+        self._skips = SKIPPED_TRIMS if is_slow else 0
 
 
 def resident_bytes() -> int:

@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-OWN_DESCRIPTORS: Final = 500
+RESERVED_DESCRIPTORS: Final = 500
 """
 Number of descriptors for everything but clients: files, ports, other members, the reactor,
 clients that are told that there is no room, connections without a Hello on the peer port, and
@@ -45,7 +45,7 @@ class ConnectionLimits:
     handshakes: int
 
 
-def allow_descriptors(wanted: int, limits: Limits) -> int:
+def raise_descriptor_limit(wanted: int, limits: Limits) -> int:
     """
     Raise the soft limit as far as it is needed and the hard one lets us.
 
@@ -64,16 +64,16 @@ def allow_descriptors(wanted: int, limits: Limits) -> int:
 
 
 def divide_descriptors(
-    had: int, *, clients: int, handshakes: int, sockets_each: int
+    available: int, *, clients: int, handshakes: int, sockets_per_client: int
 ) -> ConnectionLimits:
     """
     Divide too few descriptors: half of them are the member's own, but no more than it
     ever needs.
 
-    :param sockets_each: number of sockets that a client takes.
+    :param sockets_per_client: number of sockets that a client takes.
     """
-    rest = had - min(OWN_DESCRIPTORS, had // 2)
+    rest = available - min(RESERVED_DESCRIPTORS, available // 2)
     fitting = rest - (rest // (_CLIENTS_TO_HANDSHAKES + 1) if handshakes else 0)
-    clients = max(min(clients, fitting // sockets_each), 1)
-    left = rest - clients * sockets_each
+    clients = max(min(clients, fitting // sockets_per_client), 1)
+    left = rest - clients * sockets_per_client
     return ConnectionLimits(clients=clients, handshakes=max(min(handshakes, left), 1))

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 
-PAUSE_SECONDS = doubling(0.0005, 13)
+PAUSE_SECONDS = exponential_bounds(0.0005, 13)
 _GENERATIONS = 3
 LONG_SECONDS: Final = 0.008
 """Duration of a collection from which on the next one comes sooner."""
@@ -32,7 +32,7 @@ class GcPauses:
     that takes a millisecond. But while a million keys are loaded, most are lists with hundreds of
     keys, and it looks at each key: 30 ms and more. So it has to come sooner as long as it takes
     long. A restore or a compaction makes only 2,000 such lists, too few to start a collection; the
-    next one would take 100 ms. :meth:`catch_up` prevents that.
+    next one would take 100 ms. :meth:`collect_if_overdue` prevents that.
 
     :param work_seconds: returns the processor time of the event loop's thread.
     :ivar seconds: durations of the collections of each generation.
@@ -47,14 +47,14 @@ class GcPauses:
         self._work_seconds = work_seconds
         # Processor time from which catch_up counts; None after a collection: from its next call.
         self._collected_at: float | None = None
-        self._began = 0.0
+        self._started_at = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
 
     def begin(self) -> None:
         """Begin to measure, for the whole process."""
         gc.callbacks.append(self._observe)
 
-    def catch_up(self) -> None:
+    def collect_if_overdue(self) -> None:
         """
         Collect, if much was computed without a collection; to be called a few times a second.
 
@@ -72,9 +72,9 @@ class GcPauses:
 
     def _observe(self, phase: str, info: Mapping[str, Any]) -> None:  # Any: gc's own
         if phase == "start":
-            self._began = self._clock()
+            self._started_at = self._clock()
         else:
-            seconds = self._clock() - self._began
+            seconds = self._clock() - self._started_at
             self.seconds[info["generation"]].observe(seconds)
             if info["generation"]:  # else the survivors are looked at once more
                 self._collected_at = None

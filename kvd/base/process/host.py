@@ -24,20 +24,20 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.logger import Logger
 
 from kvd.base.deprecation import renamed
-from kvd.base.histogram import Histogram, Peak, doubling
+from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.base.process import main_loop
-from kvd.base.process.allocator import HeapGaps, give_large_pieces_back
+from kvd.base.process.allocator import HeapTrimmer, configure_malloc
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.descriptors import (
-    OWN_DESCRIPTORS,
+    RESERVED_DESCRIPTORS,
     ConnectionLimits,
     Limits,
-    allow_descriptors,
     divide_descriptors,
+    raise_descriptor_limit,
 )
 from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauses
 from kvd.base.process.logs import Logs
-from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.process.watchdog import Watchdog
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers, align_timers
@@ -48,8 +48,8 @@ _SWITCH_SECONDS: Final = 0.0005
 _GC_MIDDLE: Final = 1
 # Its third: a full collection after so many of those, of which a busy member has five a second.
 _GC_OLD: Final = 30_000
-_GC_LOOK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
-_LAG_SECONDS: Final = doubling(0.001, 12)
+_GC_CHECK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
+_LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 
 
 class Process(Protocol):
@@ -59,7 +59,7 @@ class Process(Protocol):
         """
         Prepare the process once, at start, before anything is scheduled.
 
-        :param sockets_each: number of sockets that a client takes: two at a proxy, which
+        :param sockets_per_client: number of sockets that a client takes: two at a proxy, which
             connects to a member for it.
         :returns: how many connections there are descriptors for, if not for all that
             are configured.
@@ -87,7 +87,7 @@ class Process(Protocol):
         """
         End the process with this status, because the member has ended.
 
-        :param status: ``NOT_AGAIN`` if a supervisor must not start it again.
+        :param status: ``EXIT_NO_RESTART`` if a supervisor must not start it again.
         """
 
     def set_log_level(self, level: str) -> bool:
@@ -210,7 +210,7 @@ class Standalone:
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauses()
-        self._gaps = HeapGaps()
+        self._trimmer = HeapTrimmer()
         self._status = 0
         self._prepared = False
         self._hangups: list[Callable[[], None]] = [self._logs.reopen]
@@ -218,19 +218,19 @@ class Standalone:
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
         if self._prepared:  # a member that became a proxy
-            return self._take_descriptors(sockets_each)
+            return self._reserve_descriptors(sockets_each)
         self._prepared = True
         problems: tuple[str, ...] = ()
         try:
             self._logs.begin()
         except ConfigError as error:
             problems = error.problems
-        room = self._take_descriptors(sockets_each)
+        connection_limits = self._reserve_descriptors(sockets_each)
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
-        self._take_signals()
+        self._install_signal_handlers()
         # Twisted puts its own handlers in their place when the reactor begins to run.
-        self._reactor.callWhenRunning(self._take_signals)
+        self._reactor.callWhenRunning(self._install_signal_handlers)
         if self._hang_seconds:
             Watchdog(self._reactor, seconds=self._hang_seconds).start()
         atexit.register(self._set_exit_status)
@@ -242,18 +242,18 @@ class Standalone:
         # imports have made stays, and need not be looked at.
         gc.freeze()
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
-        give_large_pieces_back()
+        configure_malloc()
         self._pauses.begin()
         timers = Timers(
             self._reactor,
             partial(self._log.failure, "internal error during garbage collection"),
         )
-        timers.every(_GC_LOOK_SECONDS, self._pauses.catch_up)
+        timers.every(_GC_CHECK_SECONDS, self._pauses.collect_if_overdue)
         main_loop.dispatch_directly(self._reactor)
-        self.turns = main_loop.measure_turns(self._reactor)
+        self.turns = main_loop.measure_iterations(self._reactor)
         if problems:
             raise ConfigError(problems)
-        return room
+        return connection_limits
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
         self._hangups.append(callback)
@@ -272,15 +272,15 @@ class Standalone:
 
         :meta private:
         """
-        self._gaps.give_back()
+        self._trimmer.trim_heap()
 
     def waiting(self, what: str) -> None:
-        self._tell_supervisor(f"STATUS=waiting for {what}")
+        self._notify_supervisor(f"STATUS=waiting for {what}")
 
     def serving(self) -> None:
-        self._tell_supervisor("READY=1\nSTATUS=serving client requests")
+        self._notify_supervisor("READY=1\nSTATUS=serving client requests")
 
-    def _tell_supervisor(self, message: str) -> None:
+    def _notify_supervisor(self, message: str) -> None:
         if self._notify is None:
             return
         try:
@@ -300,7 +300,7 @@ class Standalone:
         return self._pauses.seconds
 
     def end(self, status: int) -> None:
-        if status == NOT_AGAIN and self._notify is None:
+        if status == EXIT_NO_RESTART and self._notify is None:
             status = 1
         self._status = self._status or status
         self._reactor.callWhenRunning(self._stop_reactor)
@@ -309,7 +309,7 @@ class Standalone:
         with suppress(ReactorNotRunning):  # it is stopping already
             self._reactor.stop()
 
-    def _take_signals(self) -> None:
+    def _install_signal_handlers(self) -> None:
         """
         Handle signals in place of Twisted, whose handlers end the process *by* the
         signal; an orderly stop is exit status 0.
@@ -318,16 +318,16 @@ class Standalone:
             signal.signal(number, self._signal_received)
         signal.signal(signal.SIGHUP, self._sighup_received)
 
-    def _take_descriptors(self, sockets_each: int) -> ConnectionLimits | None:
+    def _reserve_descriptors(self, sockets_each: int) -> ConnectionLimits | None:
         clients, handshakes = self._connections_max, self._handshakes_max
-        wanted = clients * sockets_each + handshakes + OWN_DESCRIPTORS
-        had = allow_descriptors(wanted, self._limits)
+        wanted = clients * sockets_each + handshakes + RESERVED_DESCRIPTORS
+        had = raise_descriptor_limit(wanted, self._limits)
         if had >= wanted:
             return None
-        room = divide_descriptors(
-            had, clients=clients, handshakes=handshakes, sockets_each=sockets_each
+        connection_limits = divide_descriptors(
+            had, clients=clients, handshakes=handshakes, sockets_per_client=sockets_each
         )
-        if room.clients < clients:
+        if connection_limits.clients < clients:
             self._log.warn(
                 "connections-max: {clients} clients need {wanted} file descriptors, "
                 "but the process limit is {had}, which allows {fitting} clients; "
@@ -336,9 +336,9 @@ class Standalone:
                 clients=clients,
                 wanted=wanted,
                 had=had,
-                fitting=room.clients,
+                fitting=connection_limits.clients,
             )
-        return room
+        return connection_limits
 
     def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- what signal gives
         self._reactor.callFromThread(self._stop_reactor)

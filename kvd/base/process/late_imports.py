@@ -27,8 +27,8 @@ RELEASED_MAX: Final = 32
 """Maximum number of waiting requests that go on in one turn; each connection may have one."""
 
 
-def _in_thread(do: Callable[[], None]) -> None:
-    Thread(target=do, name="kvd-imports").start()
+def _in_thread(function: Callable[[], None]) -> None:
+    Thread(target=function, name="kvd-imports").start()
 
 
 @attrs.define(eq=False)
@@ -65,7 +65,7 @@ class LateImports:
                 self._run(self._load_all)
             except RuntimeError:
                 # No thread is to be had: each request imports what it needs.
-                self._ended()
+                self._release_waiters()
 
     def wait(self) -> Deferred[None]:
         """Fires when the imports have ended, at once if they have; begins them if need be."""
@@ -86,9 +86,9 @@ class LateImports:
                 if self._waiting or not self._is_stopped:
                     self._load(module)
         finally:  # a request that needs a missing module fails at its own import
-            self._call_from_thread(self._ended)
+            self._call_from_thread(self._release_waiters)
 
-    def _ended(self) -> None:
+    def _release_waiters(self) -> None:
         self._modules = ()
         for _ in range(RELEASED_MAX):
             if not self._waiting:
@@ -96,4 +96,4 @@ class LateImports:
             done = next(iter(self._waiting))
             del self._waiting[done]
             done.callback(None)
-        self._call_from_thread(self._ended)  # in the next turn
+        self._call_from_thread(self._release_waiters)  # in the next turn

@@ -125,7 +125,7 @@ def _open_to_append(path: str) -> IO[str]:
     return open(path, "a", encoding="utf-8")
 
 
-def _open_again(path: str, file: IO[str]) -> None:
+def _reopen_file(path: str, file: IO[str]) -> None:
     """Reopen a file in one step, so that no thread meets a closed one."""
     with _open_to_append(path) as new:
         os.dup2(new.fileno(), file.fileno(), inheritable=False)
@@ -148,7 +148,7 @@ class Outputs:
         }
     )
     open: Callable[[str], IO[str]] = _open_to_append
-    open_again: Callable[[str, IO[str]], None] = _open_again
+    open_again: Callable[[str, IO[str]], None] = _reopen_file
 
 
 def standard_error() -> ILogObserver:
@@ -159,7 +159,7 @@ def standard_error() -> ILogObserver:
     a warning: a member's own lines come first.
     """
     # ``sys.__stderr__`` is None if the process was started without standard error.
-    lines = Lines(sys.__stderr__ or _open_to_append(os.devnull))
+    lines = LineObserver(sys.__stderr__ or _open_to_append(os.devnull))
     levels = LogLevelFilterPredicate(LogLevel.debug)
     for chatter in ("twisted.scripts", "log_legacy"):
         levels.setLogLevelForNamespace(chatter, LogLevel.warn)
@@ -176,7 +176,7 @@ _PRIORITIES: Final = {
 
 
 @implementer(ILogObserver)
-class Lines:
+class LineObserver:
     """
     Writes an event as a line: time, level, part of the program, and message.
 
@@ -246,7 +246,7 @@ class Logs:
         self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:
-            self._set(package, _LEVELS[word])
+            self._set_package_level(package, _LEVELS[word])
 
     def begin(self) -> None:
         """
@@ -257,7 +257,10 @@ class Logs:
         """
         before = log_observers(self._publisher)
         keep = _DEFAULT in self._outputs and not self._structured
-        observers = [*map(_OneLine, before if keep else ()), *self._opened()]
+        observers = [
+            *map(_ControlCharacterEscaper, before if keep else ()),
+            *self._open_outputs(),
+        ]
         for observer in before:
             self._publisher.removeObserver(observer)
         for observer in observers:
@@ -287,7 +290,7 @@ class Logs:
         others = LogLevel.info if level == LogLevel.debug else max(level, LogLevel.warn)
         self._levels.setLogLevelForNamespace("", others)
 
-    def _set(self, package: str, level: _Level) -> None:
+    def _set_package_level(self, package: str, level: _Level) -> None:
         if package == _EVERY_PACKAGE:
             names = ["", "kvd"]
         elif package.partition(".")[0] in {"kvd", "twisted"}:
@@ -298,7 +301,7 @@ class Logs:
         for name in names:
             self._levels.setLogLevelForNamespace(name, level)
 
-    def _opened(self) -> list[ILogObserver]:
+    def _open_outputs(self) -> list[ILogObserver]:
         observers: list[ILogObserver] = []
         problems = []
         for output in dict.fromkeys(self._outputs):
@@ -314,9 +317,9 @@ class Logs:
                 )
                 continue
             observers.append(
-                FileLogObserver(file, structured)
+                FileLogObserver(file, format_json_event)
                 if self._structured
-                else _OneLine(Lines(file))
+                else _ControlCharacterEscaper(LineObserver(file))
             )
         if problems:
             raise ConfigError(problems)
@@ -329,7 +332,7 @@ class Logs:
 
 @implementer(ILogObserver)
 @attrs.frozen
-class _OneLine:
+class _ControlCharacterEscaper:
     """Passes events on, without control characters in their text."""
 
     _observer: ILogObserver
@@ -342,7 +345,7 @@ class _OneLine:
         self._observer(event)
 
 
-def structured(event: LogEvent) -> str:
+def format_json_event(event: LogEvent) -> str:
     """Format an event as a JSON object on a line, with zap's names."""
     fields = {
         "level": event["log_level"].name,
@@ -368,9 +371,9 @@ def release() -> str:
 
     A wheel that a clone made has the commit in its version.
     """
-    movements = Path(kvd.__file__).parent.parent / ".git" / "logs" / "HEAD"
+    reflog = Path(kvd.__file__).parent.parent / ".git" / "logs" / "HEAD"
     try:
-        _, commit, *_ = movements.read_bytes().splitlines()[-1].split()
+        _, commit, *_ = reflog.read_bytes().splitlines()[-1].split()
     except (OSError, IndexError, ValueError):
         return kvd.__version__
     return f"{kvd.__version__}+g{commit[:8].decode()}"

@@ -9,13 +9,13 @@ from typing import Final
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import Logger
 
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import epoll_internals
 
 _log: Final = Logger(__name__)
 _READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
-TURN_SECONDS: Final = doubling(0.0015625, 10)  # one of the bounds is 0.1
+ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)  # one of the bounds is 0.1
 
 
 def dispatch_directly(reactor: Reactor) -> None:
@@ -54,7 +54,7 @@ def dispatch_directly(reactor: Reactor) -> None:
     reactor.doIteration = poll
 
 
-def measure_turns(
+def measure_iterations(
     reactor: Reactor, seconds: Callable[[], float] = time.thread_time
 ) -> Histogram:
     """
@@ -65,16 +65,16 @@ def measure_turns(
     :param seconds: the processor time of this thread: waiting does not count, be it for
         clients or for a processor that others use.
     """
-    turns = Histogram(TURN_SECONDS)
+    iterations = Histogram(ITERATION_SECONDS)
     poll, ended = reactor.doIteration, 0.0
 
     def measured(delay: float | None) -> None:
         nonlocal ended
         now = seconds()
         if ended:
-            turns.observe(now - ended)
+            iterations.observe(now - ended)
         ended = now
         poll(delay)
 
     reactor.doIteration = measured
-    return turns
+    return iterations

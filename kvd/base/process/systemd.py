@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-NOT_AGAIN: Final = 78
+EXIT_NO_RESTART: Final = 78
 """
 Exit status of a process that only an operator can help, ``EX_CONFIG`` of ``sysexits.h``: with
 ``RestartPreventExitStatus=78`` systemd does not start it again.

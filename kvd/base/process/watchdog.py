@@ -32,16 +32,16 @@ from kvd.base.timers import Timers
 STATUS: Final = int(signal.SIGABRT)
 """Exit status of a process that hung; from glibc 2.41 on this signal kills it instead."""
 
-_TURNS: Final = 10  # number of restarts of the timer within its time limit
+_RESETS_PER_TIMEOUT: Final = 10  # number of restarts of the timer within its time limit
 # The time that the calling thread spends on its own code, as Linux numbers this clock
 # (CPUCLOCK_PERTHREAD_MASK and CPUCLOCK_VIRT of thread 0). It is counted in ticks, so that
 # no clock that leaps while a machine is moved is taken for work.
-_OWN_TIME: Final = (~0 << 3) | 4 | 1
+_THREAD_CPU_CLOCK: Final = (~0 << 3) | 4 | 1
 _SIGEV_THREAD: Final = 2
 _SECOND_NS: Final = 1_000_000_000
 
 
-class _Event(ctypes.Structure):
+class _SigEvent(ctypes.Structure):
     """``struct sigevent``: what is called when a timer runs out, and with what."""
 
     _fields_ = (
@@ -54,7 +54,7 @@ class _Event(ctypes.Structure):
     )
 
 
-class _Times(ctypes.Structure):
+class _ITimerSpec(ctypes.Structure):
     """``struct itimerspec``: seconds and nanoseconds of the interval and of the delay."""
 
     _fields_ = tuple(
@@ -62,7 +62,7 @@ class _Times(ctypes.Structure):
     )
 
 
-def exit_on(number: int) -> None:
+def exit_on_signal(number: int) -> None:
     """
     Let a signal end the process at once, with its number as exit status.
 
@@ -87,7 +87,7 @@ class Watchdog:
         self._seconds = seconds
         self._timer = ctypes.c_void_p()
         # The kernel may call at any time, so that this text must stay in memory.
-        self._words = ctypes.create_string_buffer(
+        self._message = ctypes.create_string_buffer(
             f"kvd: the event loop has been blocked for {seconds:g} s of CPU time "
             "(hang-timeout); exiting with the following stack trace".encode()
         )
@@ -108,30 +108,32 @@ class Watchdog:
                 why=error,
             )
             return
-        exit_on(signal.SIGABRT)  # with which Py_FatalError ends
+        exit_on_signal(signal.SIGABRT)  # with which Py_FatalError ends
         # Stop the timer at exit: the interpreter's shutdown is no turn of the event loop, and it
-        # frees ``_words``.
+        # frees ``_message``.
         atexit.register(self._set_timer, 0)
-        self._timers.every(self._seconds / _TURNS, self._begin_anew, now=True)
+        self._timers.every(
+            self._seconds / _RESETS_PER_TIMEOUT, self._reset_timer, now=True
+        )
 
     def _make_timer(self) -> None:
         libc = ctypes.CDLL(None, use_errno=True)
         self._set: Any = libc.timer_settime  # any: ctypes has no types for functions
-        event = _Event(
-            argument=ctypes.addressof(self._words),
+        event = _SigEvent(
+            argument=ctypes.addressof(self._message),
             how=_SIGEV_THREAD,
             function=ctypes.cast(ctypes.pythonapi.Py_FatalError, ctypes.c_void_p),
         )
         made = libc.timer_create(
-            _OWN_TIME, ctypes.byref(event), ctypes.byref(self._timer)
+            _THREAD_CPU_CLOCK, ctypes.byref(event), ctypes.byref(self._timer)
         )
         if made != 0:
             raise OSError(ctypes.get_errno(), "cannot create a CPU-time timer")
 
-    def _begin_anew(self) -> None:
+    def _reset_timer(self) -> None:
         self._set_timer(round(self._seconds * _SECOND_NS))
 
     def _set_timer(self, delay_ns: int) -> None:
         """Let the timer run out after a delay; with 0 it never does."""
-        times = _Times(0, 0, *divmod(delay_ns, _SECOND_NS))
+        times = _ITimerSpec(0, 0, *divmod(delay_ns, _SECOND_NS))
         self._set(self._timer, 0, ctypes.byref(times), None)

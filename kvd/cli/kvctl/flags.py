@@ -13,7 +13,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvd.base.gocompat.flags import FlagError, duration_seconds, take, undefined
+from kvd.base.gocompat.flags import (
+    FlagError,
+    duration_seconds,
+    pop_flag,
+    undefined_flag_error,
+)
 from kvd.base.gocompat.strings import quote
 from kvd.cli.kvctl.errors import CommandError
 
@@ -118,7 +123,7 @@ def parse(
 
     def needs_text(name: str) -> bool:
         if name not in known:
-            raise undefined(name)
+            raise undefined_flag_error(name)
         return bool(known[name].placeholder)
 
     while rest and len(rest[0]) >= 2 and rest[0][0] == "-":
@@ -126,7 +131,7 @@ def parse(
             del rest[0]
             break
         try:
-            name, text = take(rest, needs_text)
+            name, text = pop_flag(rest, needs_text)
         except FlagError as error:
             raise CommandError(str(error)) from None
         flag = known[name]

@@ -19,7 +19,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.base.process.watchdog import exit_on
+from kvd.base.process.watchdog import exit_on_signal
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 from kvd.cli.when_leader.program import Program
@@ -93,7 +93,7 @@ class Alarm:
             self._is_signal_configured = True
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             if os.getpid() == 1:  # to which the kernel applies no default action
-                exit_on(signal.SIGALRM)
+                exit_on_signal(signal.SIGALRM)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
         signal.setitimer(signal.ITIMER_REAL, seconds)
 

@@ -30,7 +30,7 @@ from kvd.client.errors import ClientError, LimitExceeded
 from kvd.client.hold import Listeners
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
 from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
-from kvd.net.http_client import cancellable, not_sent
+from kvd.net.http_client import cancellable, was_not_sent
 
 T = TypeVar("T")
 SCHEME: Final = b"service"
@@ -164,7 +164,11 @@ class ServiceAgent:
                 return await self._asked(load, method, url, headers, offered)
             except Exception:
                 begun = offered is not None and offered.begun
-                if begun or len(tried) >= self._attempts_max or not not_sent(Failure()):
+                if (
+                    begun
+                    or len(tried) >= self._attempts_max
+                    or not was_not_sent(Failure())
+                ):
                     raise
                 problem = Failure()
         if tried:

@@ -26,7 +26,7 @@ from kvd.client.failover import Failover
 from kvd.client.limits import Limits
 from kvd.client.quorum_probe import QuorumProbe
 from kvd.errors import KvdError
-from kvd.net.http_client import Lost
+from kvd.net.http_client import ResponseLostError
 
 _SILENT_MAX: Final = 25
 """
@@ -92,7 +92,9 @@ class Responses(Protocol):
         try:
             found = json.loads(line)
             if "result" not in found:
-                raise Lost(f"the member closed the stream: {found['error']}")
+                raise ResponseLostError(
+                    f"the member closed the stream: {found['error']}"
+                )
             self._received(found["result"], self)
         except KvdError as problem:
             self.end(problem)
@@ -175,8 +177,8 @@ class Streams:
         for responses, confirmed in streams:
             responses.silent_probes += 1
             if problems:
-                responses.end(Lost(problems[0].problem))
+                responses.end(ResponseLostError(problems[0].problem))
             elif responses.silent_probes >= _SILENT_MAX:
-                responses.end(Lost("the stream was idle for too long"))
+                responses.end(ResponseLostError("the stream was idle for too long"))
             elif known_seconds is not None and not responses.over.called:
                 confirmed(known_seconds)

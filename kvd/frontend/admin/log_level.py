@@ -24,7 +24,7 @@ def put_log_level(member: ServedMember, request: Request) -> Response:
         document = json_struct.read_first(
             request.body, depth_max=member.config.json_depth_max
         )
-        shown = json_struct.fields_of(document, _BODY).get("Level", "")
+        shown = json_struct.unmarshal_struct(document, _BODY).get("Level", "")
     except json_struct.BadDocumentError:
         return _INVALID_BODY
     level = ETCD_LEVELS.get(shown.upper())

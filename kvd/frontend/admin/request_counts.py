@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")
 """Methods as etcd's metrics name them; QGET is a GET with ``quorum=true``."""
 
-TAKEN_SECONDS = doubling(0.0005, 13)  # etcd's bounds
+TAKEN_SECONDS = exponential_bounds(0.0005, 13)  # etcd's bounds
 
 
 class RequestCounts:

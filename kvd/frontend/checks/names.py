@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from urllib.parse import urlsplit
 
-from kvd.base.gocompat.urls import address_of
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.frontend.checks.findings import Finding, findings_about
 from kvd.frontend.checks.member import Member
 
@@ -96,5 +96,5 @@ def check_addresses(
 
 def is_address(host: str, what: str) -> bool:
     """True if a host is an address with this property of ``ipaddress``; no name is one."""
-    address = address_of(host)
+    address = normalize_ip(host)
     return bool(address) and bool(getattr(ipaddress.ip_address(address), what))

@@ -18,8 +18,8 @@ from kvd.frontend.v3.calls import (
     read_timeout,
 )
 from kvd.net.http.exchange import Client
-from kvd.net.http.origins import REFUSAL
-from kvd.net.http2.request_headers import TIMEOUT, RequestHead
+from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
+from kvd.net.http2.request_headers import TIMEOUT, RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.refusals import Refusal, Status
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 _SHOWN_BYTES: Final = 256  # of what a client has sent, in a refusal
-_FOREIGN: Final = Refusal(Status.PERMISSION_DENIED, REFUSAL)
+_FOREIGN: Final = Refusal(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
 
 
 class Services:
@@ -59,7 +59,9 @@ class Services:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
         return StreamingMethod(rpc.open, self, counts)
 
-    def receiver_for(self, head: RequestHead, client: Client) -> StreamReceiver | None:
+    def receiver_for(
+        self, head: RequestHeaders, client: Client
+    ) -> StreamReceiver | None:
         """Find the receiver of a request; None: it is no call of gRPC."""
         fields = dict(head.fields)
         kind = fields.get(b"content-type", b"")
@@ -73,7 +75,7 @@ class Services:
             return _Refusal(self._unknown(head.path))
         if (
             (origin := fields.get(b"origin"))
-            and self._origins.is_foreign(origin, head.authority, head.fields)
+            and self._origins.is_cross_origin(origin, head.authority, head.fields)
             and not METHODS[head.path.decode("ascii")].traits & HARMLESS
         ):
             return _Refusal(_FOREIGN)
@@ -115,4 +117,4 @@ class _Refusal(StreamReceiver):
 
     def opened(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
-        stream.layer.send_head(stream, self._head)
+        stream.layer.send_headers(stream, self._head)

@@ -233,14 +233,14 @@ class StreamingCall(StreamReceiver):
         self._method.counts.sent += 1
         if not self._has_begun:
             self._has_begun = True
-            layer.send_head(stream, HEAD, more=True)
+            layer.send_headers(stream, HEAD, more=True)
         if isinstance(response, bytes):
             size = len(response)
             layer.send(stream, prefix(size) + response)
         else:
             size = response.size
             layer.send(stream, prefix(size), more=True)
-            layer.send_pieces(stream, response.pieces, size)
+            layer.send_chunks(stream, response.pieces, size)
         self._method.counts.sent_bytes += size
 
     def end(self, refusal: Refusal | None = None) -> None:
@@ -256,9 +256,9 @@ class StreamingCall(StreamReceiver):
         self._method.deadlines.remove(self)
         stream = self._stream
         if not self._has_begun and refusal is not None:
-            stream.layer.send_head(stream, refusal_head(refusal))
+            stream.layer.send_headers(stream, refusal_head(refusal))
             return
         if not self._has_begun:
-            stream.layer.send_head(stream, HEAD, more=True)
+            stream.layer.send_headers(stream, HEAD, more=True)
         trailers = OK if refusal is None else refusal_trailers(refusal)
-        stream.layer.end(stream, trailers.to(stream.id))
+        stream.layer.end(stream, trailers.encode_for(stream.id))

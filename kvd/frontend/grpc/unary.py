@@ -116,15 +116,15 @@ class UnaryMethod(StreamReceiver):
             layer.answer(stream, HEAD, prefix(size) + response, OK)
             return
         self.counts.sent_bytes += response.size
-        layer.send_head(stream, HEAD, more=True)
+        layer.send_headers(stream, HEAD, more=True)
         layer.send(stream, prefix(response.size), more=True)
-        layer.send_pieces(stream, response.pieces, response.size, more=True)
-        layer.end(stream, OK.to(stream.id))
+        layer.send_chunks(stream, response.pieces, response.size, more=True)
+        layer.end(stream, OK.encode_for(stream.id))
 
     def refuse(self, stream: Stream, refusal: Refusal) -> None:
         """End a call that has sent nothing."""
         self.counts.count_failed(refusal.status)
-        stream.layer.send_head(stream, refusal_head(refusal))
+        stream.layer.send_headers(stream, refusal_head(refusal))
 
     def fail(self, stream: Stream, failure: Failure) -> None:
         """End a call for which there is no response."""

@@ -13,7 +13,7 @@ from kvd.errors import KvdError
 from kvd.frontend.ui.changes import Root
 from kvd.frontend.ui.readable_keys import ReadableKeys
 from kvd.frontend.ui.viewer import Viewer
-from kvd.net.http.exchange import Outlet, Request, Stream
+from kvd.net.http.exchange import BodyProducer, BodySink, Request
 from kvd.store.v2.text import Value
 
 _DIGITS_MAX: Final = 19
@@ -164,7 +164,7 @@ class EventStream:
         and returns the stream, which others stop.
     """
 
-    begin: Callable[[Outlet], Stream]
+    begin: Callable[[BodySink], BodyProducer]
 
 
 @attrs.frozen

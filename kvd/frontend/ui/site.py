@@ -40,7 +40,7 @@ from kvd.frontend.ui.search import Search
 from kvd.frontend.ui.streams import Streams
 from kvd.frontend.ui.v3_tree import decoded
 from kvd.frontend.ui.viewer import Viewer
-from kvd.net.http.exchange import Answer, Request, Response, StreamedResponse
+from kvd.net.http.exchange import AnyResponse, Request, Response, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, endpoint, parsed
@@ -102,49 +102,49 @@ class UiApi:
 
     @app.route("/me", methods=["GET"])
     @endpoint
-    async def me(self, request: server.Request) -> Answer:
+    async def me(self, request: server.Request) -> AnyResponse:
         """Describe the current user and member."""
         return await self._serve(request, partial(me, self._member), early=True)
 
     @app.route("/cluster", methods=["GET"])
     @endpoint
-    async def cluster(self, request: server.Request) -> Answer:
+    async def cluster(self, request: server.Request) -> AnyResponse:
         """Describe the cluster."""
         return await self._serve(request, self._cluster.cluster, early=True)
 
     @app.route("/children", methods=["GET"])
     @endpoint
-    async def children(self, request: server.Request) -> Answer:
+    async def children(self, request: server.Request) -> AnyResponse:
         """List one page of a directory."""
         return await self._serve(request, self._keys.children)
 
     @app.route("/key", methods=["GET"])
     @endpoint
-    async def key(self, request: server.Request) -> Answer:
+    async def key(self, request: server.Request) -> AnyResponse:
         """Describe a key."""
         return await self._serve(request, self._keys.key)
 
     @app.route("/value", methods=["GET"])
     @endpoint
-    async def value(self, request: server.Request) -> Answer:
+    async def value(self, request: server.Request) -> AnyResponse:
         """Download the value of a key."""
         return await self._serve(request, self._keys.value)
 
     @app.route("/events", methods=["GET"])
     @endpoint
-    async def events(self, request: server.Request) -> Answer:
+    async def events(self, request: server.Request) -> AnyResponse:
         """List recent changes."""
         return await self._serve(request, self._events.answer)
 
     @app.route("/search", methods=["GET"])
     @endpoint
-    async def search(self, request: server.Request) -> Answer:
+    async def search(self, request: server.Request) -> AnyResponse:
         """Stream the results of a search as server-sent events."""
         return await self._serve(request, self._search.answer)
 
     @app.route("/stream", methods=["GET"])
     @endpoint
-    async def stream(self, request: server.Request) -> Answer:
+    async def stream(self, request: server.Request) -> AnyResponse:
         """Stream metrics and changes as server-sent events."""
         return await self._serve(request, self._streams.answer, early=True)
 
@@ -171,7 +171,7 @@ class UiApi:
 
     async def _serve(
         self, web_request: server.Request, operation: Endpoint, *, early: bool = False
-    ) -> Answer:
+    ) -> AnyResponse:
         """
         Authenticate a request, run an operation, and encode its result.
 
@@ -229,13 +229,13 @@ class UiApi:
             raise QueryError(401, "sign-in", "Incorrect user name or password.")
         return Viewer(of_v2, of_v3, request, auth, v3)
 
-    def _json(self, status: int, headers: bytes, value: object) -> Answer:
+    def _json(self, status: int, headers: bytes, value: object) -> AnyResponse:
         body = json_bytes(value)
         if len(body) > SLICE_BYTES:
             return self._long(status, headers, body)
         return Response(status, headers, body, cors=False)
 
-    def _long(self, status: int, headers: bytes, body: Value) -> Answer:
+    def _long(self, status: int, headers: bytes, body: Value) -> AnyResponse:
         """Make an answer that counts with its size while its client does not take it."""
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)

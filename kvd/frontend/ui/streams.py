@@ -29,7 +29,7 @@ from kvd.frontend.ui.endpoints import (
 from kvd.frontend.ui.events import Lines, Scope, scope_of
 from kvd.frontend.ui.folding import count_of, first_index_of, line_json
 from kvd.frontend.ui.live_changes import LiveChanges, changes_message
-from kvd.net.http.exchange import Outlet
+from kvd.net.http.exchange import BodySink
 from kvd.net.http.slices import SliceQueue, run_in_slices
 
 FIGURES_SECONDS: Final = 1.0
@@ -74,7 +74,7 @@ class OpenPage:
     address: str
     scope: Scope | None
     key: Key | None
-    _outlet: Outlet
+    _outlet: BodySink
     _missed: int = 0
     _index: int = 0
 

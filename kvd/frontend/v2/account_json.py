@@ -47,7 +47,7 @@ def read_user(body: bytes, depth_max: int) -> UserForm:
     :raises BadDocumentError:
     """
     document = json_struct.read_first(body, depth_max=depth_max)
-    fields = json_struct.fields_of(document, _USER)
+    fields = json_struct.unmarshal_struct(document, _USER)
     return UserForm(
         fields.get("user", ""),
         fields.get("password", ""),
@@ -64,7 +64,7 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
     :raises BadDocumentError:
     """
     document = json_struct.read_first(body, depth_max=depth_max)
-    fields = json_struct.fields_of(document, _ROLE)
+    fields = json_struct.unmarshal_struct(document, _ROLE)
     return PutRole(
         fields.get("role", ""),
         _permissions(fields.get("permissions")) or NOTHING,

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from kvd.frontend.admin.audit_log import AuditLog, Result, names, quoted
 from kvd.frontend.v2.authentication import read_credentials
 from kvd.frontend.v2.keys import PREFIX
-from kvd.net.http.exchange import Answer, Handler, PendingAnswer, Request
+from kvd.net.http.exchange import AnyResponse, Handler, PendingResponse, Request
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.auth import Done
 from kvd.store.v2.events import Event
@@ -42,10 +42,12 @@ class Audit:
         """
         on_applied = self._key_applied if is_for_keys else self._other_applied
 
-        def answer(request: Request) -> Answer | Deferred[Answer] | PendingAnswer:
+        def answer(
+            request: Request,
+        ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
             request.on_applied = on_applied
             given = handler(request)
-            if isinstance(given, PendingAnswer):
+            if isinstance(given, PendingResponse):
                 given.observe(self.note, request)
                 return given
             if isinstance(given, Deferred):
@@ -79,8 +81,8 @@ class Audit:
             self._log.write(facts, request.user, request.client.address, "ok")
 
     def _answered(
-        self, result: Answer | Failure, request: Request, *, is_for_keys: bool
-    ) -> Answer | Failure:
+        self, result: AnyResponse | Failure, request: Request, *, is_for_keys: bool
+    ) -> AnyResponse | Failure:
         """Note the answer that was given in a later turn, or that there is none."""
         answer = None if isinstance(result, Failure) else result
         self.note(request, answer, is_for_keys=is_for_keys)
@@ -102,7 +104,7 @@ class Audit:
         v2.note_expired(expired)
 
     def note(
-        self, request: Request, answer: Answer | None, *, is_for_keys: bool = True
+        self, request: Request, answer: AnyResponse | None, *, is_for_keys: bool = True
     ) -> None:
         """
         Record the response to a write or a denied request, unless it was applied.

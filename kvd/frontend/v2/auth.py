@@ -23,9 +23,9 @@ from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import DENIED, Authorization
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import Answer, Reply, Request, Response
-from kvd.net.http.json_text import text_pieces
-from kvd.net.http.long_responses import any_answer
+from kvd.net.http.exchange import AnyResponse, Request, Response, RouteResult
+from kvd.net.http.json_text import join_into_chunks
+from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.net.http.slices import SliceQueue
@@ -81,7 +81,7 @@ class AuthApi:
 
     @app.route("/enable", methods=["GET"])
     @endpoint
-    def status(self, _request: server.Request) -> Reply:
+    def status(self, _request: server.Request) -> RouteResult:
         """Report whether authentication is enabled."""
         self._count_get(self._member.auth.written)
         enabled = "true" if self._member.auth.enabled else "false"
@@ -89,7 +89,7 @@ class AuthApi:
 
     @app.route("/enable", methods=["PUT", "DELETE"])
     @endpoint
-    def switch(self, request: server.Request) -> Reply:
+    def switch(self, request: server.Request) -> RouteResult:
         """Enable (PUT) or disable (DELETE) authentication."""
         asked = parsed(request)
         return self._authorization.as_root(
@@ -98,14 +98,14 @@ class AuthApi:
 
     @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
     @endpoint
-    def list_accounts(self, request: server.Request, kind: str) -> Reply:
+    def list_accounts(self, request: server.Request, kind: str) -> RouteResult:
         """List all users or all roles."""
         asked = parsed(request)
         return self._authorization.as_root(asked, lambda _: self._list(kind, asked))
 
     @app.route("/users/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
     @endpoint
-    def user(self, request: server.Request, name: str) -> Reply:
+    def user(self, request: server.Request, name: str) -> RouteResult:
         """Show, create, update or delete a user."""
         asked = parsed(request)
         return self._authorization.as_root(
@@ -114,7 +114,7 @@ class AuthApi:
 
     @app.route("/roles/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
     @endpoint
-    def role(self, request: server.Request, name: str) -> Reply:
+    def role(self, request: server.Request, name: str) -> RouteResult:
         """Show, create, update or delete a role."""
         asked = parsed(request)
         return self._authorization.as_root(
@@ -131,7 +131,7 @@ class AuthApi:
 
     # -- lists --
 
-    def _list(self, kind: str, request: Request) -> Reply:
+    def _list(self, kind: str, request: Request) -> RouteResult:
         """List all users or roles, each read when it is shown, as etcd does."""
         auth = self._member.auth
         self._count_get(auth.written)
@@ -153,7 +153,7 @@ class AuthApi:
 
     # -- users --
 
-    def _user(self, by: Principal, name: str, request: Request) -> Reply:
+    def _user(self, by: Principal, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
             return self._shown_user(name, request)
         if request.method == "PUT":
@@ -162,7 +162,7 @@ class AuthApi:
         self._count_get(self._member.auth.written)
         return self._change(request, by, RemoveUser(name))
 
-    def _shown_user(self, name: str, request: Request) -> Reply:
+    def _shown_user(self, name: str, request: Request) -> RouteResult:
         user = self._get_user(name)
         if user is None:
             return self._message(404, f"auth: User {name} does not exist.")
@@ -176,7 +176,7 @@ class AuthApi:
             roles.append(role)
         return self._json(account_json.user_texts(name, roles))
 
-    def _put_user(self, by: Principal, name: str, request: Request) -> Reply:
+    def _put_user(self, by: Principal, name: str, request: Request) -> RouteResult:
         form = self._read(request, account_json.read_user)
         if isinstance(form, Response):
             return form
@@ -190,17 +190,17 @@ class AuthApi:
         if not form.roles and self._get_user(name) is not None and not updates:
             self._count_get(True)  # etcd looks whether to update, then updates
 
-        def put(password_hash: str) -> Deferred[Answer]:
+        def put(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
             return self._change(request, by, change)
 
         hashed = self._authentication.hash(form.password, request.client.address)
-        answer: Deferred[Answer] = hashed.addCallbacks(put, self._failed)
+        answer: Deferred[AnyResponse] = hashed.addCallbacks(put, self._failed)
         return answer
 
     # -- roles --
 
-    def _role(self, by: Principal, name: str, request: Request) -> Reply:
+    def _role(self, by: Principal, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
             role = self._get_role(name)
             if role is None:
@@ -210,7 +210,7 @@ class AuthApi:
             return self._put_role(by, name, request)
         return self._change(request, by, RemoveRole(name))
 
-    def _put_role(self, by: Principal, name: str, request: Request) -> Reply:
+    def _put_role(self, by: Principal, name: str, request: Request) -> RouteResult:
         role = self._read(request, account_json.read_role)
         if isinstance(role, Response):
             return role
@@ -228,7 +228,9 @@ class AuthApi:
 
     # -- the switch --
 
-    def _turn(self, request: Request, by: Principal, *, on: bool) -> Deferred[Answer]:
+    def _turn(
+        self, request: Request, by: Principal, *, on: bool
+    ) -> Deferred[AnyResponse]:
         auth = self._member.auth
         # etcd reads its auth switch twice: in the handler, then in the store.
         for _ in range(2):
@@ -241,7 +243,7 @@ class AuthApi:
 
     def _change(
         self, request: Request, by: Principal, change: Change
-    ) -> Deferred[Answer]:
+    ) -> Deferred[AnyResponse]:
         if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._adds(change):
             full = self._message(403, "auth: Users and roles have reached 1 MiB.")
             return succeed(full)
@@ -260,7 +262,7 @@ class AuthApi:
 
     def _applied(
         self, applied: Applied, by: Principal, change: Change
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         value = applied.value
         if isinstance(change, Switch) and isinstance(value, Done):
             who = by.user or "a client"
@@ -303,7 +305,7 @@ class AuthApi:
         roots = (name for name, user in found if user and ROOT in (user.roles or ()))
         return list(islice(roots, _ROOTS_SHOWN))
 
-    def _failed(self, failure: Failure) -> Answer:
+    def _failed(self, failure: Failure) -> AnyResponse:
         if isinstance(failure.value, Unavailable | RequestError):
             return self._internal_error()
         return failure  # type: ignore[return-value]  # a failure goes on as such
@@ -327,12 +329,12 @@ class AuthApi:
 
     def _json(
         self, document: Iterator[str], status: int = 200
-    ) -> Response | Deferred[Answer]:
-        return any_answer(
+    ) -> Response | Deferred[AnyResponse]:
+        return whole_or_incremental_response(
             self._slices,
             status,
             common_responses.JSON + self._member.cluster_header,
-            text_pieces(chain(document, ("\n",))),
+            join_into_chunks(chain(document, ("\n",))),
             held_bytes=0,  # accounts are not copied
         )
 

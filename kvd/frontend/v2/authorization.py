@@ -13,7 +13,7 @@ from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.root_users import SoleRoots
 from kvd.net.http import common_responses
-from kvd.net.http.exchange import Answer, Client, Reply, Request
+from kvd.net.http.exchange import AnyResponse, Client, Request, RouteResult
 from kvd.store.v2.auth import INSUFFICIENT
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.stats import StoreStats
@@ -134,8 +134,8 @@ class Authorization:
     def as_root(
         self,
         request: Request,
-        handle: Callable[[Principal], Reply],
-    ) -> Reply:
+        handle: Callable[[Principal], RouteResult],
+    ) -> RouteResult:
         """Handle the request if its user is root, or authentication asks for none."""
         self._count_get(self._auth.written)
         is_write = request.method not in {"GET", "HEAD"}
@@ -143,7 +143,7 @@ class Authorization:
             return handle(_GUEST)
         principal = self.authenticate(request)
         if isinstance(principal, Deferred):
-            answer: Deferred[Answer] = principal.addCallbacks(
+            answer: Deferred[AnyResponse] = principal.addCallbacks(
                 self._as_root, _too_many, callbackArgs=(request, handle)
             )
             return answer
@@ -153,20 +153,20 @@ class Authorization:
         self,
         principal: Principal | None,
         request: Request,
-        handle: Callable[[Principal], Reply],
-    ) -> Answer | Deferred[Answer]:
+        handle: Callable[[Principal], RouteResult],
+    ) -> AnyResponse | Deferred[AnyResponse]:
         if principal is not None:
             request.user = principal.user
         if principal is None or not self._auth.is_root(principal):
             return DENIED if self._auth.enabled else _DENIED_BY_V3
         # A Deferred[Response] is a Deferred[Answer], but mypy does not know that.
-        return cast(Answer | Deferred[Answer], handle(principal))
+        return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
 
     def _count_get(self, found: bool) -> None:
         self._stats.count_get(ok=found)
 
 
-def _too_many(failure: Failure) -> Answer:
+def _too_many(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
         return common_responses.message(500, f"etcdserver: {failure.value}")
     return failure  # type: ignore[return-value]  # a failure goes on as such

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, invariant
 from kvd.net.http import common_responses
-from kvd.net.http.exchange import Answer, Handler, Request, Response, chainable
+from kvd.net.http.exchange import AnyResponse, Handler, Request, Response, as_chainable
 from kvd.net.http.json_text import encode
 from kvd.net.http.query import form_fields
 
@@ -59,17 +59,17 @@ class Tokens:
             f"{_FOLDER}/{token}/_config/size",
             f"prevExist=false&value={size}",
             request.block,
-            request.old,
+            request.is_http10,
         )
         write.client = request.client
-        written = chainable(self._keys(write))
+        written = as_chainable(self._keys(write))
         url = f"{self._client_urls[0]}{_FOLDER}/{token}"
         if isinstance(written, Deferred):
             return written.addCallback(_token_response, url)
         return _token_response(written, url)
 
 
-def _token_response(written: Answer, url: str) -> Response:
+def _token_response(written: AnyResponse, url: str) -> Response:
     invariant(isinstance(written, Response), "a write returned a streaming response")
     assert isinstance(written, Response)  # noqa: S101 -- for the type checker
     return (

@@ -18,7 +18,7 @@ from kvd.frontend.v2.key_responses import (
     unavailable_response,
 )
 from kvd.net.http import common_responses
-from kvd.net.http.exchange import Answer, Request, Response
+from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.query import form_fields
 from kvd.net.http.slices import SliceQueue
@@ -44,10 +44,10 @@ class Imports:
             bytes_max=member.config.path_bytes_max,
         )
 
-    def answer(self, request: Request) -> Answer | Deferred[Answer]:
+    def answer(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a PUT request for a path below :data:`PREFIX`."""
         reply = self._authorization.as_root(request, partial(self._start, request))
-        return cast("Answer | Deferred[Answer]", reply)
+        return cast("AnyResponse | Deferred[AnyResponse]", reply)
 
     def _start(self, request: Request, by: Principal) -> Deferred[Response]:
         return Deferred.fromCoroutine(self._import(request, by))

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from kvd.errors import Cause
 from kvd.net.http.json_text import (
     encode,
-    escaped_pieces,
+    escape_in_chunks,
+    join_into_chunks,
     quoted,
     rfc3339_nano,
-    text_pieces,
 )
 from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.v2.events import Event, NodeView
@@ -43,7 +43,7 @@ def event_pieces(event: Event, *, now_ns: int) -> Iterator[bytes]:
 
     A piece may be empty: the time was needed to look for something to show.
     """
-    return text_pieces(_event_texts(event, event.time_ns or now_ns))
+    return join_into_chunks(_event_texts(event, event.time_ns or now_ns))
 
 
 def error_json(code: int, message: str, cause: str, index: int) -> bytes:
@@ -58,7 +58,7 @@ def error_pieces(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[bytes]:
     """Make the bytes of :func:`error_json` in pieces, for a long cause."""
-    return text_pieces(_error_texts(code, message, cause, index))
+    return join_into_chunks(_error_texts(code, message, cause, index))
 
 
 def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
@@ -80,7 +80,7 @@ def _error_texts(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[str]:
     yield f'{{"errorCode":{code},"message":{quoted(message)},"cause":"'
-    yield from escaped_pieces(cause)
+    yield from escape_in_chunks(cause)
     yield f'","index":{index}}}\n'
 
 
@@ -114,7 +114,7 @@ def _node_texts(root: NodeView, now_ns: int) -> Iterator[str]:
             data = node.data
             if data is not None and len(data) > SLICE_BYTES:
                 yield f'{before}{{"key":{quoted(node.key)},"value":"'
-                yield from escaped_pieces(data)
+                yield from escape_in_chunks(data)
                 fields = ['"', *_fields_behind_value(node, now_ns), *_indexes(node)]
                 yield ",".join(fields) + "}"
             elif data is not None and node.expiration_ns is None:

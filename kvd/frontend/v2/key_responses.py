@@ -12,8 +12,11 @@ from twisted.internet.defer import Deferred
 from kvd.errors import ErrorCode, RequestError, Unavailable
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.key_json import error_json, error_pieces, event_json, event_pieces
-from kvd.net.http.exchange import Answer, Response
-from kvd.net.http.long_responses import any_answer, long_answer
+from kvd.net.http.exchange import AnyResponse, Response
+from kvd.net.http.long_responses import (
+    incremental_response,
+    whole_or_incremental_response,
+)
 from kvd.net.http.slices import SHORT_BYTES, SliceQueue
 from kvd.store.v2.events import Event
 
@@ -58,7 +61,7 @@ class KeyAnswers:
 
     def event(
         self, status: int, headers: bytes, event: Event, *, bodiless: bool = False
-    ) -> Response | Deferred[Answer]:
+    ) -> Response | Deferred[AnyResponse]:
         """
         Make the response that shows an event.
 
@@ -66,14 +69,14 @@ class KeyAnswers:
         """
         now_ns = self._wall_time_ns()
         if event.node.nodes is not None:
-            return any_answer(
+            return whole_or_incremental_response(
                 self._slices,
                 status,
                 headers,
                 event_pieces(event, now_ns=now_ns),
                 held_bytes=FROZEN_BYTES,
                 bodiless=bodiless,
-                is_long=self._freeze,
+                on_incremental=self._freeze,
             )
         value = event.node.data
         if event.prev is None and value is not None and len(value) <= SHORT_BYTES:
@@ -81,7 +84,7 @@ class KeyAnswers:
         size = event_bytes(event)
         if self._slices.has_time(size):
             return Response(status, headers, event_json(event, now_ns=now_ns))
-        return long_answer(
+        return incremental_response(
             self._slices,
             status,
             headers,
@@ -90,7 +93,7 @@ class KeyAnswers:
             bodiless=bodiless,
         )
 
-    def error(self, error: RequestError) -> Response | Deferred[Answer]:
+    def error(self, error: RequestError) -> Response | Deferred[AnyResponse]:
         """
         Make the response to a refused request; its cause may repeat what the client
         sent.
@@ -102,7 +105,9 @@ class KeyAnswers:
         status, message = ERRORS[code]
         headers = error_headers(index, self._cluster_id)
         pieces = error_pieces(code, message, cause, index)
-        return long_answer(self._slices, status, headers, pieces, held_bytes=size)
+        return incremental_response(
+            self._slices, status, headers, pieces, held_bytes=size
+        )
 
 
 def event_bytes(event: Event) -> int:

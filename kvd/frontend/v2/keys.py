@@ -24,7 +24,13 @@ from kvd.frontend.v2.key_responses import (
 )
 from kvd.frontend.v2.watches import Watches
 from kvd.net.http.common_responses import INTERNAL_ERROR, method_not_allowed
-from kvd.net.http.exchange import Answer, PendingAnswer, Request, Response, chainable
+from kvd.net.http.exchange import (
+    AnyResponse,
+    PendingResponse,
+    Request,
+    Response,
+    as_chainable,
+)
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.slices import SliceQueue
 from kvd.replica.node.interfaces import Applied
@@ -34,7 +40,7 @@ from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
 _log: Final = Logger(__name__)
-Reply: TypeAlias = Answer | Deferred[Answer] | PendingAnswer
+Reply: TypeAlias = AnyResponse | Deferred[AnyResponse] | PendingResponse
 PREFIX: Final = "/v2/keys"
 _ALLOWED: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
@@ -96,7 +102,7 @@ class Keys:
             return method_not_allowed(_ALLOWED)
         if len(request.body) > LONG_BYTES:
             reading = read_long_form(self._slices, request)
-            return reading.addCallback(lambda read: chainable(self.answer(read)))
+            return reading.addCallback(lambda read: as_chainable(self.answer(read)))
         began = self._seconds()
         try:
             params = read_params(request)
@@ -143,24 +149,24 @@ class Keys:
             )
         except (RequestError, Unavailable) as error:
             return self._unanswered(error, method)
-        write.answer = PendingAnswer(partial(self._member.forget, proposal))
+        write.answer = PendingResponse(partial(self._member.forget, proposal))
         return write.answer
 
     def _authenticate(
         self, request: Request, parsed: _KeysRequest
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         """Find the user of a request, which may take a while, then check its rights."""
         principal = self._authorization.authenticate(request)
         if not isinstance(principal, Deferred):
             return self._authorize(principal, request, parsed)
-        answer: Deferred[Answer] = principal.addCallback(
+        answer: Deferred[AnyResponse] = principal.addCallback(
             self._authorize, request, parsed
         )
         return answer.addErrback(self._failed, parsed.method)
 
     def _authorize(
         self, principal: Principal | None, request: Request, parsed: _KeysRequest
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         allowed = self._authorization.allows(
             principal,
             request.path[len(PREFIX) :],
@@ -178,7 +184,7 @@ class Keys:
 
     def _carry_out(
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         """
         Read, watch or write.
 
@@ -195,11 +201,11 @@ class Keys:
         self._received[method] += 1
         if method in {"GET", "HEAD"}:
             return self._read(method, path, params, parsed.began)
-        return chainable(self._write(request, parsed, principal))
+        return as_chainable(self._write(request, parsed, principal))
 
     def _read(
         self, method: str, path: str, params: KeyParams, began: float
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             event = self._store.get(
                 path, recursive=params.recursive, sorted=params.sorted
@@ -215,20 +221,24 @@ class Keys:
         self._taken_seconds[method].observe(self._seconds() - began)
         return answer
 
-    def _quorum_get(self, request: Request, parsed: _KeysRequest) -> Deferred[Answer]:
+    def _quorum_get(
+        self, request: Request, parsed: _KeysRequest
+    ) -> Deferred[AnyResponse]:
         """Read once the read index is confirmed; rights are checked then, too."""
         if not (parsed.params.wait or self._auth.enabled):
             self._received["QGET"] += 1
 
-        def confirmed(_index: int) -> Answer | Deferred[Answer]:
+        def confirmed(_index: int) -> AnyResponse | Deferred[AnyResponse]:
             if self._auth.enabled:
                 return self._authenticate(request, parsed)
             return self._carry_out(request, parsed, None)
 
-        answer: Deferred[Answer] = self._member.read_index().addCallback(confirmed)
+        answer: Deferred[AnyResponse] = self._member.read_index().addCallback(confirmed)
         return answer.addErrback(self._failed, "QGET")
 
-    def _watch(self, path: str, params: KeyParams) -> Answer | Deferred[Answer]:
+    def _watch(
+        self, path: str, params: KeyParams
+    ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             return self._watches.open(
                 path,
@@ -267,7 +277,7 @@ class Keys:
 
     def applied(
         self, applied: Applied, parsed: _KeysRequest
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         """Answer a write that was applied."""
         event = applied.value
         method = parsed.method
@@ -288,13 +298,15 @@ class Keys:
         assert isinstance(event, RequestError)  # noqa: S101 -- for the type checker
         return self._refused(method, event)
 
-    def _failed(self, failure: Failure, method: str) -> Answer:
+    def _failed(self, failure: Failure, method: str) -> AnyResponse:
         error = failure.value
         if isinstance(error, RequestError | Unavailable):
             return self._unanswered(error, method)
         return failure  # type: ignore[return-value]  # a failure goes on as such
 
-    def _unanswered(self, error: RequestError | Unavailable, method: str) -> Answer:
+    def _unanswered(
+        self, error: RequestError | Unavailable, method: str
+    ) -> AnyResponse:
         """Word the reason why a member has no answer."""
         response = (
             error_response(error, self._cluster_id)
@@ -304,14 +316,16 @@ class Keys:
         self._counts.count_failed(method, response.status)
         return response
 
-    def failed(self, error: KvdError, method: str) -> Answer:
+    def failed(self, error: KvdError, method: str) -> AnyResponse:
         """Answer a write that the log did not answer."""
         if isinstance(error, RequestError | Unavailable):
             return self._unanswered(error, method)
         _log.error("internal error while handling a v2 write: {error}", error=error)
         return INTERNAL_ERROR
 
-    def _refused(self, method: str, error: RequestError) -> Answer | Deferred[Answer]:
+    def _refused(
+        self, method: str, error: RequestError
+    ) -> AnyResponse | Deferred[AnyResponse]:
         self._counts.count_failed(method, ERRORS[error.code][0])
         return self._answers.error(error)
 
@@ -337,7 +351,7 @@ class Keys:
 class _PendingWrite:
     """A write on its way through the log, and back to its client."""
 
-    answer: PendingAnswer
+    answer: PendingResponse
 
     def __init__(self, keys: Keys, parsed: _KeysRequest) -> None:
         self._keys: Final = keys
@@ -355,9 +369,9 @@ class _PendingWrite:
             answer = INTERNAL_ERROR
         # Response is tested first: most answers are one, and the test for a Deferred is slow.
         if isinstance(answer, Response) or not isinstance(answer, Deferred):
-            self.answer.give(answer)
+            self.answer.deliver(answer)
         else:
-            answer.addCallbacks(self.answer.give, self._not_rendered)
+            answer.addCallbacks(self.answer.deliver, self._not_rendered)
 
     def _not_rendered(self, failure: Failure) -> None:
         _log.failure(
@@ -365,11 +379,11 @@ class _PendingWrite:
             failure,
             method=self._parsed.method,
         )
-        self.answer.give(INTERNAL_ERROR)
+        self.answer.deliver(INTERNAL_ERROR)
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""
-        self.answer.give(self._keys.failed(error, self._parsed.method))
+        self.answer.deliver(self._keys.failed(error, self._parsed.method))
 
 
 def _operation(method: str, params: KeyParams) -> Op:

@@ -23,7 +23,7 @@ from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authorization import Authorization
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import Reply, Request, Response
+from kvd.net.http.exchange import Request, Response, RouteResult
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.store.membership.members import MemberRecord, RefusalReason, RefusedChange
@@ -79,7 +79,9 @@ class MembersApi:
     @app.route("/", methods=["POST", "PUT", "DELETE"])
     @app.route("/<path:member_id>", methods=["POST", "PUT", "DELETE"])
     @endpoint
-    def change_member(self, request: server.Request, member_id: str = "") -> Reply:
+    def change_member(
+        self, request: server.Request, member_id: str = ""
+    ) -> RouteResult:
         """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
         asked = parsed(request)
 
@@ -227,7 +229,7 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
         raise BadFormError(400, request.form_problem)
     try:
         document = json_struct.read(request.body, depth_max=depth_max)
-        given = json_struct.fields_of(document, _BODY).get("peerURLs")
+        given = json_struct.unmarshal_struct(document, _BODY).get("peerURLs")
         return peer_urls(given or ())
     except (json_struct.BadDocumentError, BadUrlError) as error:
         raise BadFormError(400, str(error)) from error

@@ -13,7 +13,7 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.key_json import event_json, event_pieces
 from kvd.frontend.v2.key_responses import error_response, event_bytes
-from kvd.net.http.exchange import Outlet, Response, StreamedResponse
+from kvd.net.http.exchange import BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SLICE_BYTES, SliceQueue
 from kvd.store.v2.events import Event
 from kvd.store.v2.watchers import Watched
@@ -141,7 +141,7 @@ class Watch:
     def __init__(self, watches: Watches, *, stream: bool) -> None:
         self._watches = watches
         self._stream = stream
-        self._outlet: Outlet | None = None
+        self._outlet: BodySink | None = None
         # Events not yet sent, None for the end; made only when one has to wait.
         self._backlog: deque[Rendered | None] | None = None
         self._backlog_bytes = 0
@@ -151,7 +151,7 @@ class Watch:
         self._is_called = False  # a slice of ours waits for its turn
         self._is_ending = False  # once the long event is complete
 
-    def begin(self, outlet: Outlet) -> Watch:
+    def begin(self, outlet: BodySink) -> Watch:
         """Begin to send events: the head of the response has left."""
         self._outlet = outlet
         hit = self.watched.event
@@ -284,7 +284,7 @@ class Watch:
         except Exception:  # noqa: BLE001 -- as in publish()
             self._broken(outlet)
 
-    def _write_piece(self, outlet: Outlet, pieces: Iterator[bytes]) -> int:
+    def _write_piece(self, outlet: BodySink, pieces: Iterator[bytes]) -> int:
         """Write the next piece of a long event; returns its size."""
         piece = next(pieces, None)
         if piece is None:
@@ -297,7 +297,7 @@ class Watch:
             outlet.send(piece)
         return len(piece)
 
-    def _send(self, outlet: Outlet, rendered: Rendered | None) -> None:
+    def _send(self, outlet: BodySink, rendered: Rendered | None) -> None:
         if rendered is None:
             self._end(outlet)
         elif isinstance(rendered, LongEvent):
@@ -308,7 +308,7 @@ class Watch:
         else:
             self._end(outlet, rendered)
 
-    def _end_soon(self, outlet: Outlet) -> None:
+    def _end_soon(self, outlet: BodySink) -> None:
         """
         End the stream at once, but not amid an event: the client would take half of it
         for all.
@@ -321,7 +321,7 @@ class Watch:
             self._backlog_bytes = 0
             self.watched.cancel()
 
-    def _end(self, outlet: Outlet, last: bytes = b"") -> None:
+    def _end(self, outlet: BodySink, last: bytes = b"") -> None:
         self._outlet = None
         self._release()
         outlet.end(last)
@@ -332,7 +332,7 @@ class Watch:
         self._watches.open_now -= 1
         self.watched.cancel()
 
-    def _broken(self, outlet: Outlet | None) -> None:
+    def _broken(self, outlet: BodySink | None) -> None:
         """Close the client's connection after a bug of ours."""
         _log.failure("internal error while sending an event to a watcher")
         self.stop()

@@ -37,8 +37,8 @@ from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, long_body
 from kvd.frontend.v3.message_json import response_json, response_pieces
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import Answer, Client, Request, Response
-from kvd.net.http.long_responses import any_answer
+from kvd.net.http.exchange import AnyResponse, Client, Request, Response
+from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.port import HttpPort
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import METHODS, Message, Method
@@ -129,7 +129,7 @@ class Gateway:
         called = _METHODS.get(_rest(path))
         return called is not None and not called.traits & HARMLESS
 
-    def answer(self, request: Request) -> Answer | Deferred[Answer]:
+    def answer(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a request."""
         method = _METHODS.get(_rest(request.path))
         if method is None:
@@ -159,7 +159,7 @@ class Gateway:
 
     def _answer(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
-    ) -> Answer | Deferred[Answer]:
+    ) -> AnyResponse | Deferred[AnyResponse]:
         """:raises Refused: at once."""
         method = rpc.method
         body, request.body = request.body, b""
@@ -173,10 +173,14 @@ class Gateway:
         request.is_open_ended = "patient" in method.traits
         if seconds is not None:
             answering.addTimeout(seconds, self._port.clock, _timed_out)
-        written: Deferred[Answer] = answering.addCallback(partial(self._write, method))
+        written: Deferred[AnyResponse] = answering.addCallback(
+            partial(self._write, method)
+        )
         return written.addErrback(partial(_failed, method.path))
 
-    def _write(self, method: Method, response: Encoded) -> Answer | Deferred[Answer]:
+    def _write(
+        self, method: Method, response: Encoded
+    ) -> AnyResponse | Deferred[AnyResponse]:
         kind = method.response
         if isinstance(response, bytes):
             size = len(response)
@@ -187,13 +191,15 @@ class Gateway:
             if response.is_nested and size > NESTED_BYTES_MAX:
                 raise Refused(after_write(response.written_revision, _TOO_LONG))
         pieces = response_pieces(kind, response)
-        return any_answer(self._port.slices, 200, _HEADERS, pieces, held_bytes=size)
+        return whole_or_incremental_response(
+            self._port.slices, 200, _HEADERS, pieces, held_bytes=size
+        )
 
     # -- streams ------------------------------------------------------------------------
 
     def _open(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
-    ) -> Deferred[Answer]:
+    ) -> Deferred[AnyResponse]:
         """:raises Refused: the first request cannot be read."""
         body, method = JsonBody(request.body), rpc.method
         request.body = b""  # the connection keeps the request until the stream ends

@@ -29,7 +29,7 @@ from kvd.frontend.v3.gateway_errors import (
 )
 from kvd.frontend.v3.json_body import JsonBody
 from kvd.frontend.v3.message_json import response_json, response_pieces
-from kvd.net.http.exchange import Answer, Outlet, Response, StreamedResponse
+from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.refusals import CANCELED, Refusal
@@ -60,13 +60,13 @@ class GatewayStream:
     """
 
     def __init__(self, method: Method, headers: bytes, slices: SliceQueue) -> None:
-        self.answer: Deferred[Answer] = Deferred(self._cancelled)
+        self.answer: Deferred[AnyResponse] = Deferred(self._cancelled)
         self.deadline: IDelayedCall | None = None
         self._method: Final = method
         self._headers: Final = headers
         self._slices: Final = slices
         self._requests: RequestStream | None = None
-        self._outlet: Outlet | None = None
+        self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
         # The unsent rest of a long response's line of JSON.
         self._line: Iterator[bytes] | None = None
@@ -177,7 +177,7 @@ class GatewayStream:
         """See ``Stream.is_idle``."""
         return not self._waiting and self._line is None and self._making is None
 
-    def begin(self, outlet: Outlet) -> GatewayStream:
+    def begin(self, outlet: BodySink) -> GatewayStream:
         """Begin to send: the head of the response has left."""
         self._outlet = outlet
         self._write()
@@ -292,7 +292,7 @@ class GatewayStream:
         if deadline is not None:
             deadline.cancel()
 
-    def _cancelled(self, answer: Deferred[Answer]) -> None:
+    def _cancelled(self, answer: Deferred[AnyResponse]) -> None:
         """End the call: its client is gone, or the server ends, and nothing was sent."""
         self.stop()
         answer.callback(stream_error_response(CANCELED))

@@ -73,7 +73,9 @@ class LeaseDeadlines:
         first = order.first()
         if first is None or first >= end:
             return []
-        return [id_at(place) for place in islice(order.from_(0), most) if place < end]
+        return [
+            id_at(place) for place in islice(order.iter_from(0), most) if place < end
+        ]
 
     @staticmethod
     def cursor(seconds: float) -> int:
@@ -86,7 +88,7 @@ class LeaseDeadlines:
 
         :returns: with the next cursor; 0 if these were the last ones.
         """
-        places = list(islice(self._order.from_(cursor), most))
+        places = list(islice(self._order.iter_from(cursor), most))
         leases = [(id_at(place), (place >> _ID_BITS) / 1000) for place in places]
         return leases, places[-1] + 1 if len(places) == most else 0
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from google.protobuf.descriptor import FieldDescriptor
 
 from kvd.frontend.v3.calls import Encoded
-from kvd.net.http.json_text import encode, escaped_pieces, quoted, text_pieces
+from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
 from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.mvcc.messages import Message
 
@@ -48,7 +48,7 @@ def response_pieces(kind: type[Message], response: Encoded) -> Iterator[bytes]:
         encoded = (b"".join(response.pieces),)
     else:
         encoded = response.pieces
-    return text_pieces(_texts(map(kind.FromString, encoded)))
+    return join_into_chunks(_texts(map(kind.FromString, encoded)))
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:
@@ -91,7 +91,7 @@ def _value_texts(write: _Write, value: object) -> Iterator[str]:
         yield '"'
     elif isinstance(value, str) and len(value) > SLICE_BYTES:
         yield '"'
-        yield from escaped_pieces(value)
+        yield from escape_in_chunks(value)
         yield '"'
     elif write is message_json and _may_be_long(value):
         yield from _texts((value,))  # type: ignore[arg-type]  # the same

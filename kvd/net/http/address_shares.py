@@ -56,7 +56,7 @@ class AddressShares:
         for connection, served in list(islice(most.items(), LOOKS_MAX)):
             if connection.is_idle and connection.served == served:
                 return connection
-            if spare is None or (spare.is_answered and not connection.is_answered):
+            if spare is None or (spare.is_serving and not connection.is_serving):
                 spare = connection
             del most[connection]
             most[connection] = connection.served

@@ -20,7 +20,7 @@ from twisted.web.resource import IResource
 from twisted.web.server import Request, Site
 
 from kvd.net.http import exchange
-from kvd.net.http.exchange import Answer, Response
+from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.resources import ResponseResource, dispatch
 
 # Twisted rejects some names that Go accepts. It also caches thousands of names for the
@@ -38,7 +38,7 @@ class Bridge:
 
     def render(
         self, parsed: exchange.Request, request: Request | None = None
-    ) -> Deferred[Answer]:
+    ) -> Deferred[AnyResponse]:
         """Render a request. ``request`` is given if it came from another ``Site``."""
         if request is not None:
             return dispatch(self._site.resource, request, parsed)
@@ -69,7 +69,7 @@ class Bridge:
         return request
 
 
-def _close(result: Answer | Failure, request: Request) -> Answer | Failure:
+def _close(result: AnyResponse | Failure, request: Request) -> AnyResponse | Failure:
     """Notify the request's observers, and release what the client sent."""
     if not request.finished:
         if isinstance(result, Failure):

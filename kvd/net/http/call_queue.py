@@ -28,16 +28,18 @@ class CallQueue:
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
-            if not call.is_over():  # the answer to an earlier one may have cancelled it
+            if (
+                not call.is_finished()
+            ):  # the answer to an earlier one may have cancelled it
                 port.submit(call)
 
-    def close(self, why: str = STOPPING) -> None:
+    def close(self, reason: str = STOPPING) -> None:
         """
         Refuse all calls that wait or come later; those at the port go on.
 
-        :param why: the reason that their clients get.
+        :param reason: the reason that their clients get.
         """
-        self._closed = why
+        self._closed = reason
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.refuse(self._closed)

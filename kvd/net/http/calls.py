@@ -20,15 +20,15 @@ from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
 from kvd.net.http.exchange import (
-    Answer,
+    AnyResponse,
+    BodyProducer,
     Client,
     Handler,
     Request,
     Response,
-    Stream,
-    chainable,
+    as_chainable,
 )
-from kvd.net.http.headers import HeaderBlock, HeaderBlocks, Refusal
+from kvd.net.http.headers import HeaderBlock, HeaderBlockCache, RequestRejected
 from kvd.net.http.request_line import RequestLine, parse_request_line
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class CallRequest:
     :ivar fields: header fields, without those that say where a body ends.
     :ivar body: all of it; None if that is more than so many bytes.
     :ivar prefix: part of the path that an outer server has taken off, escaped.
-    :ivar old: HTTP/1.0.
+    :ivar is_http10: HTTP/1.0.
     :ivar trusted: true if its ``Host`` is not checked against ``host-whitelist``.
     :ivar web_request: the original request, if a ``twisted.web`` site received it.
     """
@@ -61,7 +61,7 @@ class CallRequest:
     body: Callable[[int], bytes | None] = lambda _: b""
     client: Client = attrs.field(factory=Client)
     prefix: bytes = b""
-    old: bool = False
+    is_http10: bool = False
     trusted: bool = False
     web_request: WebRequest | None = None
 
@@ -77,16 +77,16 @@ class ResponseSink(Protocol):
     def write_response(self, response: Response, cors: bytes) -> None:
         """Take a whole response; nothing follows."""
 
-    def write_head(self, status: int, headers: bytes, cors: bytes) -> None:
+    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """Take the head of a response whose body follows at any time."""
 
-    def write_piece(self, piece: bytes) -> None:
+    def write_chunk(self, chunk: bytes) -> None:
         """Take the next piece of the body."""
 
     def finish(self) -> None:
         """Take the end of the body."""
 
-    def refuse(self, why: str) -> None:
+    def refuse(self, reason: str) -> None:
         """Take a refusal: no handler has seen the request, nor will."""
 
     def abort(self) -> None:
@@ -114,10 +114,10 @@ class Call:
         self._owner: CallQueue | HttpPort | None = None
         self._server: HttpPort | None = None
         self._origin = b""
-        self._answered: Request | None = None
-        self._answer: Deferred[Answer] | None = None
-        self._stream: Stream | None = None
-        self._over = False
+        self._parsed_request: Request | None = None
+        self._pending_response: Deferred[AnyResponse] | None = None
+        self._stream: BodyProducer | None = None
+        self._finished = False
         self.blocked = False
 
     # -- the client's side ----------------------------------------------------------------
@@ -128,11 +128,11 @@ class Call:
         return self._request.client.address
 
     @property
-    def has_begun(self) -> bool:
+    def has_started(self) -> bool:
         """True if a port has begun to answer the request."""
         return self._server is not None
 
-    def begins_with(self, starts: tuple[bytes, ...]) -> bool:
+    def starts_with(self, starts: tuple[bytes, ...]) -> bool:
         """True if the request line would have one of these beginnings."""
         request = self._request
         return (b"%b %b " % (request.method, request.target)).startswith(starts)
@@ -142,7 +142,7 @@ class Call:
         """True if the answer waits for an event, as that of a watch or a lock."""
         if self._stream is not None:
             return self._stream.is_idle
-        return self._answered is not None and self._answered.is_open_ended
+        return self._parsed_request is not None and self._parsed_request.is_open_ended
 
     def resume(self) -> None:
         """Go on with the body: the sink takes pieces again."""
@@ -152,7 +152,7 @@ class Call:
 
     def cancel(self) -> None:
         """End the call because its client has gone; the sink gets nothing more."""
-        if not self._over:
+        if not self._finished:
             self._end()
 
     # -- the side of the port, and of the queue before there is one -----------------------
@@ -163,37 +163,37 @@ class Call:
 
     def begin(self, server: HttpPort) -> None:
         """Route the request and answer it; the port is open."""
-        if self._over:
+        if self._finished:
             return
         self._server = server
         try:
-            handler, request = self._read(server)
-            self._answered = request
+            handler, request = self._parse_and_route(server)
+            self._parsed_request = request
             self._origin = request.block.origin
-            answer = chainable(handler(request))
-        except Refusal as refusal:
-            answer = _refusal(refusal)
+            response = as_chainable(handler(request))
+        except RequestRejected as rejection:
+            response = _rejection_response(rejection)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             method = self._request.method.decode("latin-1")
             self._log.failure(
                 "internal error while handling a {method} request", method=method
             )
-            answer = INTERNAL_ERROR
-        if isinstance(answer, Deferred):
-            self._answer = answer
-            answer.addCallbacks(self._write, self._failed)
-            answer.addErrback(self._broken)
+            response = INTERNAL_ERROR
+        if isinstance(response, Deferred):
+            self._pending_response = response
+            response.addCallbacks(self._write, self._on_handler_failure)
+            response.addErrback(self._on_write_failure)
             return
         try:
-            self._write(answer)
+            self._write(response)
         except Exception:  # noqa: BLE001 -- others wait to begin after this one
-            self._broken(Failure())
+            self._on_write_failure(Failure())
 
-    def refuse(self, why: str) -> None:
+    def refuse(self, reason: str) -> None:
         """End a call that has not begun."""
-        if not self._over:
+        if not self._finished:
             self._end()
-            self._sink.refuse(why)
+            self._sink.refuse(reason)
 
     def drain(self) -> None:
         """Refuse the call if it has not begun; end a stream; let other answers finish."""
@@ -201,45 +201,45 @@ class Call:
             self.refuse(STOPPING)
         elif self._stream is not None:
             self._stream.finish()
-        elif self._answered is not None and self._answered.is_open_ended:
-            answer, self._answer = self._answer, None
-            if answer is not None:
-                answer.cancel()
+        elif self._parsed_request is not None and self._parsed_request.is_open_ended:
+            response, self._pending_response = self._pending_response, None
+            if response is not None:
+                response.cancel()
 
     # -- the outlet of a stream -----------------------------------------------------------
 
-    def send(self, piece: bytes) -> None:
+    def send(self, chunk: bytes) -> None:
         """See ``Outlet.send``."""
-        if not self._over:
-            self._sink.write_piece(piece)
+        if not self._finished:
+            self._sink.write_chunk(chunk)
 
     def end(self, last: bytes = b"") -> None:
         """See ``Outlet.end``."""
-        if self._over:
+        if self._finished:
             return
         if last:
-            self._sink.write_piece(last)
+            self._sink.write_chunk(last)
         self._stream = None
         self._end()
         self._sink.finish()
 
     def abort(self) -> None:
         """See ``Outlet.abort``; also of a call that takes too long while a port drains."""
-        if not self._over:
+        if not self._finished:
             self._end()
             self._sink.abort()
 
     # -- inside ---------------------------------------------------------------------------
 
-    def _read(self, server: HttpPort) -> tuple[Handler, Request]:
+    def _parse_and_route(self, server: HttpPort) -> tuple[Handler, Request]:
         """:raises Refusal: this is no request."""
         call = self._request
-        line, block = _head(server, call)
+        line, block = _parse_head(server, call)
         if call.web_request is None:
             path, handler, limit = server.route(line, block)
         else:
             path, handler, limit = server.route_mounted(line, block, call.web_request)
-        request = Request(line.method, path, line.query, block, line.old)
+        request = Request(line.method, path, line.query, block, line.is_http10)
         request.client = call.client
         if block.expects_other:
             return lambda _: common_responses.EXPECTATION_FAILED, request
@@ -251,50 +251,50 @@ class Call:
                 request.body = body
         return handler, request
 
-    def _write(self, answer: Answer) -> None:
-        self._answer = None
+    def _write(self, response: AnyResponse) -> None:
+        self._pending_response = None
         server = self._server
-        if self._over or server is None:
+        if self._finished or server is None:
             return
-        cors = server.framing.cors(self._origin) if answer.cors else b""
-        if isinstance(answer, Response):
+        cors = server.framing.cors(self._origin) if response.cors else b""
+        if isinstance(response, Response):
             self._end()
-            self._sink.write_response(answer, cors)
+            self._sink.write_response(response, cors)
             return
-        self._sink.write_head(answer.status, answer.headers, cors)
-        stream = answer.begin(self)
-        if self.is_over():
+        self._sink.write_headers(response.status, response.headers, cors)
+        stream = response.begin(self)
+        if self.is_finished():
             stream.stop()
             return
         self._stream = stream
         if server.is_draining:
             stream.finish()
 
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """True if the sink gets nothing any more; the call may end while it is written to."""
-        return self._over
+        return self._finished
 
-    def _failed(self, failure: Failure) -> None:
-        if self._over and isinstance(failure.value, CancelledError):
+    def _on_handler_failure(self, failure: Failure) -> None:
+        if self._finished and isinstance(failure.value, CancelledError):
             return
         self._log.failure("internal error while handling a request", failure)
         self._write(INTERNAL_ERROR)
 
-    def _broken(self, failure: Failure) -> None:
+    def _on_write_failure(self, failure: Failure) -> None:
         """Abort the call after a bug of ours, or of the sink while it was written to."""
         self._log.failure("internal error after sending a response", failure)
-        if not self._over:
+        if not self._finished:
             self._end()
         self._sink.abort()  # also where a response was begun, but not finished
 
     def _end(self) -> None:
-        self._over = True
+        self._finished = True
         stream, self._stream = self._stream, None
-        answer, self._answer = self._answer, None
+        response, self._pending_response = self._pending_response, None
         if stream is not None:
             stream.stop()
-        if answer is not None:
-            answer.cancel()
+        if response is not None:
+            response.cancel()
         if self._owner is not None:
             self._owner.call_ended(self)
 
@@ -302,8 +302,8 @@ class Call:
 def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
     """Bytes of a body that a request's route takes (0: none); its own is not read."""
     try:
-        return server.route(*_head(server, request))[2]
-    except Refusal:
+        return server.route(*_parse_head(server, request))[2]
+    except RequestRejected:
         return 0
 
 
@@ -313,28 +313,30 @@ def header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
     return [(name, value) for name, _, value in lines]
 
 
-def _head(server: HttpPort, request: CallRequest) -> tuple[RequestLine, HeaderBlock]:
+def _parse_head(
+    server: HttpPort, request: CallRequest
+) -> tuple[RequestLine, HeaderBlock]:
     """:raises Refusal: this is no request."""
     line = parse_request_line(
-        b"%b %b HTTP/1.%d" % (request.method, request.target, not request.old),
+        b"%b %b HTTP/1.%d" % (request.method, request.target, not request.is_http10),
         first=False,
     )
     line = line._replace(secure=request.trusted, prefix=request.prefix)
-    return line, _block(server.blocks, request)
+    return line, _parse_header_block(server.blocks, request)
 
 
-def _block(blocks: HeaderBlocks, request: CallRequest) -> HeaderBlock:
+def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> HeaderBlock:
     """:raises Refusal: for header fields that HTTP/1 would not take either."""
     data = b"\r\n".join([b"%b: %b" % field for field in request.fields])
-    if not request.old:
-        known = blocks.known.get(data) or blocks.known_but_credentials(data)
+    if not request.is_http10:
+        known = blocks.known.get(data) or blocks.lookup_ignoring_credentials(data)
         if known is not None:
             return known
-    return blocks.judge(data, request.old)
+    return blocks.parse(data, request.is_http10)
 
 
-def _refusal(refusal: Refusal) -> Response:
-    """Make the response that :func:`kvd.net.http.response_framing.refusal_bytes` writes."""
-    status = int(refusal.status.partition(" ")[0])
-    body = refusal.body.encode("ascii")
+def _rejection_response(rejection: RequestRejected) -> Response:
+    """Make the response that :func:`kvd.net.http.response_framing.encode_rejection` writes."""
+    status = int(rejection.status.partition(" ")[0])
+    body = rejection.body.encode("ascii")
     return Response(status, PLAIN_TEXT, body, last=True, cors=False)

@@ -26,19 +26,19 @@ from zope.interface import classImplements
 from kvd.net.http.admission import LARGE_BYTES
 from kvd.net.http.common_responses import INTERNAL_ERROR
 from kvd.net.http.exchange import (
-    Answer,
+    AnyResponse,
+    BodyProducer,
     Client,
     Handler,
-    PendingAnswer,
+    PendingResponse,
     Request,
     Response,
-    Stream,
     StreamedResponse,
 )
-from kvd.net.http.headers import Refusal
+from kvd.net.http.headers import RequestRejected
 from kvd.net.http.request_line import Http2PrefaceError
 from kvd.net.http.request_parser import RequestParser
-from kvd.net.http.response_framing import CONTINUE, LAST_CHUNK, chunk, refusal_bytes
+from kvd.net.http.response_framing import CONTINUE, LAST_CHUNK, chunk, encode_rejection
 from kvd.net.http.write_buffer import (
     Transport,
     WriteBuffer,
@@ -54,7 +54,7 @@ _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10  # unread bytes beyond which the transport is paused
 # Approximate memory that the transport holds for a client that reads nothing.
 _UNSENT_BYTES: Final = 64 << 10
-_FULL = "503 Service Unavailable"
+_SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
 class Connection:
@@ -72,12 +72,12 @@ class Connection:
         self._framing = port.framing
         self._client = client
         self._parser = RequestParser(port)
-        self._working = False
+        self._is_processing = False
         self._paused = False  # the transport does not read
         self.blocked = False  # the client does not read
         self._yielded = False  # more is to be done in a later turn
         self._closing = False  # nothing is read any more
-        self._closes_after = False  # the present answer is the last
+        self._close_after_response = False  # the present answer is the last
         self._linger = False  # after the last answer, let the client finish talking
         self._awaits_body = False  # a head was read, and its body is awaited
         self._is_large = False  # the request needs memory that others may wait for
@@ -85,8 +85,8 @@ class Connection:
         self.served = 0  # answers completed
         self._chunked = False  # the stream's pieces are sent as chunks
         self._request: Request | None = None  # being answered
-        self._awaited: Deferred[Answer] | PendingAnswer | None = None
-        self._stream: Stream | None = None
+        self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
+        self._stream: BodyProducer | None = None
 
     # -- the transport's side -----------------------------------------------------------
 
@@ -103,7 +103,9 @@ class Connection:
             self._transport.registerProducer(self, True)
         else:
             self._closing = True
-            self._transport.write(refusal_bytes(_FULL, "too many connections"))
+            self._transport.write(
+                encode_rejection(_SERVICE_UNAVAILABLE, "too many connections")
+            )
             self._port.start_linger_timeout(self)
             self._buffer.half_close()
 
@@ -111,8 +113,8 @@ class Connection:
         if self._closing:
             return  # the client sends on while we close
         self._parser.feed(data)
-        if self._may_begin():
-            self._work()
+        if self._can_start_request():
+            self._process_requests()
         else:
             self._read_ahead()
 
@@ -131,20 +133,20 @@ class Connection:
             self._transport.loseConnection()
             return
         self._input_ended = True
-        answers = self._port.answers_half_closed
-        if self._stream is not None and (answers or self._stream.is_idle):
+        serves_half_closed = self._port.serves_half_closed
+        if self._stream is not None and (serves_half_closed or self._stream.is_idle):
             # A client that listens on looks like one that is gone, and a watch may
             # take for ever: end it, as etcd does.
-            self._closes_after = True
+            self._close_after_response = True
             self._stream.finish()
-        elif not answers:
+        elif not serves_half_closed:
             self._close()
             self._cancel()
         elif self._request is not None and self._request.is_open_ended:
-            self._closes_after = True
+            self._close_after_response = True
             self._cancel()
-        elif self._may_begin():
-            self._work()
+        elif self._can_start_request():
+            self._process_requests()
 
     def writeConnectionLost(self) -> None: ...
 
@@ -157,8 +159,8 @@ class Connection:
         self._port.stalled_clients.end(self)
         if self._stream is not None:
             self._stream.resume()
-        if self._may_begin():
-            self._work()
+        if self._can_start_request():
+            self._process_requests()
 
     def stopProducing(self) -> None: ...
 
@@ -167,19 +169,19 @@ class Connection:
     def resume(self) -> None:
         """Begin the next request, once the port is open or a turn has passed."""
         self._yielded = False
-        if self._may_begin():
-            self._work()
+        if self._can_start_request():
+            self._process_requests()
 
     def time_out(self) -> None:
         """Refuse a request that comes too late, or cut off a close that takes too long."""
         if self._closing:
             self._transport.abortConnection()
         else:
-            self._refuse(Refusal("408 Request Timeout"))
+            self._reject(RequestRejected("408 Request Timeout"))
 
     def drain(self) -> None:
         """Answer the request under way, end a stream, then close."""
-        self._closes_after = True
+        self._close_after_response = True
         if self._stream is not None:
             self._stream.finish()
         elif self._request is None:
@@ -199,8 +201,8 @@ class Connection:
         return self._client.address
 
     @property
-    def is_answered(self) -> bool:
-        """See ``PortConnection.is_answered``."""
+    def is_serving(self) -> bool:
+        """See ``PortConnection.is_serving``."""
         if self._request is None:
             return False
         if self._stream is None:
@@ -213,7 +215,7 @@ class Connection:
         parser = self._parser
         if self._request is None:
             return not (parser.in_body or parser.unread)
-        return not self.is_answered
+        return not self.is_serving
 
     @property
     def held_bytes(self) -> int:
@@ -223,22 +225,22 @@ class Connection:
 
     # -- reading ------------------------------------------------------------------------
 
-    def _may_begin(self) -> bool:
-        if self._request is not None or self._working or self.blocked:
+    def _can_start_request(self) -> bool:
+        if self._request is not None or self._is_processing or self.blocked:
             return False
         if self._yielded or self._closing:
             return False
-        return self._port.is_open or self._parser.begins_with(self._port.early)
+        return self._port.is_open or self._parser.starts_with(self._port.early)
 
-    def _work(self) -> None:
+    def _process_requests(self) -> None:
         """Begin requests until one is incomplete, or not answered at once."""
-        self._working = True
+        self._is_processing = True
         parser = self._parser
         left = self._settings.pipelined_max
         is_open = self._port.is_open
         try:
             while self._request is None and not self.blocked and not self._closing:
-                if not is_open and not parser.begins_with(self._port.early):
+                if not is_open and not parser.starts_with(self._port.early):
                     break
                 if not left and parser.unread:
                     self._yielded = True
@@ -248,23 +250,23 @@ class Connection:
                 parsed = parser.next()
                 if parsed is None:
                     break
-                self._begin(parsed.handler, parsed.request, unread=parsed.last)
+                self._start_request(parsed.handler, parsed.request, unread=parsed.last)
         except Http2PrefaceError as preface:
-            self._hand_over(preface)
-        except Refusal as refusal:
-            self._refuse(refusal)
+            self._upgrade_to_http2(preface)
+        except RequestRejected as rejection:
+            self._reject(rejection)
         finally:
-            self._working = False
+            self._is_processing = False
         self._buffer.flush()
         if not self._closing:
             self._wait_for_more()
 
-    def _hand_over(self, preface: Http2PrefaceError) -> None:
+    def _upgrade_to_http2(self, preface: Http2PrefaceError) -> None:
         """Let another protocol go on: the client speaks HTTP/2."""
         data = preface.read + self._parser.rest()
-        successor = self._port.successor_of(self, self._client)
+        successor = self._port.upgrade_to_http2(self, self._client)
         if successor is None:
-            self._refuse(preface)
+            self._reject(preface)
             return
         self._closing = True
         self._transport.unregisterProducer()
@@ -286,7 +288,7 @@ class Connection:
             self._finish_input()
             return
         needed = parser.needed_bytes
-        if needed > LARGE_BYTES and not self._may_read(needed):
+        if needed > LARGE_BYTES and not self._reserve_memory(needed):
             self._port.clear_timeout(self)
             self._pause()
             return
@@ -311,16 +313,16 @@ class Connection:
         """Answer what is left of the input, which will not be completed, and close."""
         try:
             parsed = self._parser.end()
-        except Refusal as refusal:
-            self._refuse(refusal)
+        except RequestRejected as rejection:
+            self._reject(rejection)
             return
         if parsed is None:
             self._close()
         else:
-            self._closes_after = self._closes_after or parsed.last
-            self._begin(parsed.handler, parsed.request, unread=False)
+            self._close_after_response = self._close_after_response or parsed.last
+            self._start_request(parsed.handler, parsed.request, unread=False)
 
-    def _may_read(self, size: int) -> bool:
+    def _reserve_memory(self, size: int) -> bool:
         self._is_large = True
         return self._port.admission.enter(self, address=self.address, size=size)
 
@@ -335,15 +337,17 @@ class Connection:
 
     # -- answering ----------------------------------------------------------------------
 
-    def _begin(self, handler: Handler, request: Request, unread: bool) -> None:
+    def _start_request(self, handler: Handler, request: Request, unread: bool) -> None:
         self._request = request
         self._awaits_body = False
         request.client = self._client
         block = request.block
         if unread:
-            self._closes_after = self._linger = True
-        elif block.dubious or not (block.keep_old if request.old else block.keep):
-            self._closes_after = True
+            self._close_after_response = self._linger = True
+        elif block.has_ambiguous_framing or not (
+            block.keep_alive_http10 if request.is_http10 else block.keep_alive
+        ):
+            self._close_after_response = True
         if self._port.deadlines:
             self._port.clear_timeout(self)
         if self._is_large:
@@ -352,106 +356,115 @@ class Connection:
             self._parser.continue_due = False
             self._buffer.put(CONTINUE)
         try:
-            answer = handler(request)
+            response = handler(request)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             _log.failure(
                 "internal error while handling a {method} request",
                 method=request.method,
             )
-            answer = INTERNAL_ERROR
-        if isinstance(answer, PendingAnswer):
-            self._awaited = answer
-            answer.listen(self._answer_soon)
+            response = INTERNAL_ERROR
+        if isinstance(response, PendingResponse):
+            self._pending_response = response
+            response.listen(self._on_pending_response)
         # Response is tested first: most answers are one, and the test for a Deferred is slow.
-        elif isinstance(answer, Response) or not isinstance(answer, Deferred):
-            self._answer(request, answer)
+        elif isinstance(response, Response) or not isinstance(response, Deferred):
+            self._send_response(request, response)
         else:
-            self._awaited = answer
-            answer.addCallbacks(self._answer_later, self._failed)
-            answer.addErrback(self._broken)
+            self._pending_response = response
+            response.addCallbacks(self._on_deferred_response, self._on_handler_failure)
+            response.addErrback(self._on_write_failure)
             if request.is_open_ended and (self._input_ended or self._port.is_draining):
-                self._closes_after = True
+                self._close_after_response = True
                 self._cancel()
 
-    def _answer_soon(self, answer: Answer) -> None:
-        """Answer as :meth:`_answer_later`; others wait behind the one who calls."""
+    def _on_pending_response(self, response: AnyResponse) -> None:
+        """Answer as :meth:`_on_deferred_response`; others wait behind the one who calls."""
         try:
-            self._answer_later(answer)
+            self._on_deferred_response(response)
         except Exception:  # noqa: BLE001 -- a bug of ours costs this connection alone
-            self._broken(Failure())  # type: ignore[no-untyped-call]  # Twisted's
+            self._on_write_failure(Failure())  # type: ignore[no-untyped-call]  # Twisted's
 
-    def _answer_later(self, answer: Answer) -> None:
-        self._awaited = None
+    def _on_deferred_response(self, response: AnyResponse) -> None:
+        self._pending_response = None
         if self._request is not None and not self._closing:
-            self._answer(self._request, answer)
+            self._send_response(self._request, response)
 
     def _cancel(self) -> None:
-        awaited, self._awaited = self._awaited, None
+        awaited, self._pending_response = self._pending_response, None
         if awaited is not None:
             awaited.cancel()
 
-    def _failed(self, failure: Failure) -> None:
-        self._awaited = None
+    def _on_handler_failure(self, failure: Failure) -> None:
+        self._pending_response = None
         if self._closing and isinstance(failure.value, CancelledError):
             return
         _log.failure("internal error while handling a request", failure)
-        self._answer_later(INTERNAL_ERROR)
+        self._on_deferred_response(INTERNAL_ERROR)
 
-    def _broken(self, failure: Failure) -> None:
+    def _on_write_failure(self, failure: Failure) -> None:
         """Close after a bug of ours that showed behind an answer."""
         _log.failure("internal error after sending a response", failure)
         self.abort()
 
-    def _answer(self, request: Request, answer: Answer) -> None:
+    def _send_response(self, request: Request, response: AnyResponse) -> None:
         if self._is_large:
             self._is_large = False
             self._port.admission.leave(self)
-        if isinstance(answer, StreamedResponse):
-            self._open_stream(request, answer)
+        if isinstance(response, StreamedResponse):
+            self._open_stream(request, response)
             return
-        if self._closes_after or answer.last or request.old or request.method == "HEAD":
-            data, self._closes_after = self._framing.unusual(
-                answer, request, last=self._closes_after
+        if (
+            self._close_after_response
+            or response.last
+            or request.is_http10
+            or request.method == "HEAD"
+        ):
+            data, self._close_after_response = self._framing.encode_special(
+                response, request, last=self._close_after_response
             )
             self._buffer.put(data)
         else:
-            self._buffer.put(self._framing.usual(answer, request.block.origin))
-        self._done()
+            self._buffer.put(
+                self._framing.encode_keep_alive(response, request.block.origin)
+            )
+        self._on_response_complete()
 
-    def _open_stream(self, request: Request, answer: StreamedResponse) -> None:
-        self._chunked = answer.length is None and not request.old
-        if answer.length is None and request.old:
-            self._closes_after = True
-        head = self._framing.stream_head(answer, request, last=self._closes_after)
+    def _open_stream(self, request: Request, response: StreamedResponse) -> None:
+        self._chunked = response.length is None and not request.is_http10
+        if response.length is None and request.is_http10:
+            self._close_after_response = True
+        head = self._framing.encode_stream_headers(
+            response, request, last=self._close_after_response
+        )
         self._buffer.put(head)
-        served, stream = self.served, answer.begin(self)
+        served, stream = self.served, response.begin(self)
         if self.served == served:
             self._stream = stream
-            if not self._working:
+            if not self._is_processing:
                 self._buffer.flush()
             if self._port.is_draining or self._input_ended:
-                self._closes_after = True
+                self._close_after_response = True
                 stream.finish()
 
-    def _done(self) -> None:
+    def _on_response_complete(self) -> None:
         """Go on after a complete answer."""
         self.served += 1
         self._request = None
         self._stream = None
-        if self._closes_after:
+        if self._close_after_response:
             self._close()
-        elif not self._working:
-            if self._may_begin():
-                self._work()
+        elif not self._is_processing:
+            if self._can_start_request():
+                self._process_requests()
             else:
                 self._buffer.flush()
 
     # -- the outlet of a stream ---------------------------------------------------------
 
-    def send(self, piece: bytes) -> None:
+    def send(self, data_chunk: bytes) -> None:
         """See ``Outlet.send``."""
-        self._buffer.put(chunk(piece) if self._chunked else piece)
-        if not self._working:
+        self._buffer.put(chunk(data_chunk) if self._chunked else data_chunk)
+        if not self._is_processing:
             self._buffer.flush()
 
     def end(self, last: bytes = b"") -> None:
@@ -460,14 +473,14 @@ class Connection:
             self._buffer.put(chunk(last) if self._chunked else last)
         if self._chunked:
             self._buffer.put(LAST_CHUNK)
-        self._done()
+        self._on_response_complete()
 
     # -- writing and closing --------------------------------------------------------------
 
-    def _refuse(self, refusal: Refusal) -> None:
+    def _reject(self, rejection: RequestRejected) -> None:
         """Send a refusal, if it has a status, and close."""
-        if refusal.status:
-            self._buffer.put(refusal_bytes(refusal.status, refusal.body))
+        if rejection.status:
+            self._buffer.put(encode_rejection(rejection.status, rejection.body))
             self._linger = True
         self._close()
 

@@ -49,11 +49,11 @@ class ChunkedBody:
         pending += data
         while pending and not self.complete and not self.problem:
             if self._left == self._SIZE:
-                self._take_whole_chunks()
-            went_on = self._take_data() if self._left >= 0 else self._take_line()
+                self._read_complete_chunks()
+            progressed = self._read_data() if self._left >= 0 else self._read_line()
             if len(self.data) > limit:
                 self.problem = TOO_LARGE
-            if not went_on:
+            if not progressed:
                 break
         if not self.complete:
             return b""
@@ -61,7 +61,7 @@ class ChunkedBody:
         pending.clear()
         return rest
 
-    def _take_whole_chunks(self) -> None:
+    def _read_complete_chunks(self) -> None:
         """Take as many as have come; a body may be nothing but chunks of one byte."""
         pending, data = self._pending, self.data
         at = 0
@@ -74,7 +74,7 @@ class ChunkedBody:
             at = end + 2
         del pending[:at]
 
-    def _take_data(self) -> bool:
+    def _read_data(self) -> bool:
         pending = self._pending
         content = min(self._left - 2, len(pending))
         if content > 0:
@@ -91,7 +91,7 @@ class ChunkedBody:
         self._left = self._SIZE
         return True
 
-    def _take_line(self) -> bool:
+    def _read_line(self) -> bool:
         pending = self._pending
         end = pending.find(b"\n")
         limit = _LINE_MAX if self._left == self._SIZE else _TRAILER_MAX
@@ -103,7 +103,7 @@ class ChunkedBody:
         line = bytes(pending[:end]).removesuffix(b"\r")
         del pending[: end + 1]
         if self._left == self._SIZE:
-            self._begin_chunk(line)
+            self._start_chunk(line)
         elif line:
             self._trailer_bytes += end + 1
             if b":" not in line:
@@ -114,7 +114,7 @@ class ChunkedBody:
             self.complete = True
         return True
 
-    def _begin_chunk(self, line: bytes) -> None:
+    def _start_chunk(self, line: bytes) -> None:
         # Go trims blanks at the end of the line, then cuts off the extensions.
         size = line.rstrip(b" \t\n\r").partition(b";")[0]
         if size and not _HEX.fullmatch(size):

@@ -53,15 +53,15 @@ def message(status: int, text: str, extra: bytes = b"") -> Response:
     return Response(status, JSON + extra, message_json(text))
 
 
-def moved(method: str, elsewhere: Redirect) -> Response:
+def moved_permanently(method: str, redirect: Redirect) -> Response:
     """301 to a clean path; only GET gets a body, HEAD not even its length."""
-    location = b"Location: %b\r\n" % elsewhere.location
+    location = b"Location: %b\r\n" % redirect.location
     if method not in {"GET", "HEAD"}:
         return Response(301, location, b"")
     headers = b"Content-Type: text/html; charset=utf-8\r\n" + location
     if method == "HEAD":
         return Response(301, headers, b"", framed=False)
-    return Response(301, headers, elsewhere.body)
+    return Response(301, headers, redirect.body)
 
 
 def misdirected(host: bytes) -> Response:

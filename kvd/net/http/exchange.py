@@ -37,7 +37,7 @@ class Request:
 
     :ivar path: decoded and clean, with surrogateescape.
     :ivar query: query string as sent, with surrogateescape; empty when there is none.
-    :ivar old: HTTP/1.0.
+    :ivar is_http10: HTTP/1.0.
     :ivar body: the body, if this route reads bodies.
     :ivar form_problem: reason why the body cannot be read as a form, empty if it can.
     :ivar form: its fields, if it was so long that it was read before it is answered.
@@ -55,7 +55,7 @@ class Request:
         path: str,
         query: str,
         block: HeaderBlock,
-        old: bool = False,
+        is_http10: bool = False,
         body: bytes = b"",
         form_problem: str = "",
     ) -> None:
@@ -63,7 +63,7 @@ class Request:
         self.path = path
         self.query = query
         self.block = block
-        self.old = old
+        self.is_http10 = is_http10
         self.body = body
         self.form_problem = form_problem
         self.client = NO_CLIENT
@@ -114,14 +114,14 @@ class Response(ValueClass):
         self.cors: Final = cors
 
 
-class Outlet(Protocol):
+class BodySink(Protocol):
     """The open end of an answer whose body is sent piece by piece."""
 
     @property
     def blocked(self) -> bool:
         """True if the client does not take what it was sent."""
 
-    def send(self, piece: bytes) -> None:
+    def send(self, chunk: bytes) -> None:
         """Send one more piece at once."""
 
     def end(self, last: bytes = b"") -> None:
@@ -131,7 +131,7 @@ class Outlet(Protocol):
         """Close the connection; the body stays incomplete."""
 
 
-class Stream(Protocol):
+class BodyProducer(Protocol):
     """The source of a body that is sent piece by piece: a watch, a long listing."""
 
     @property
@@ -165,74 +165,76 @@ class StreamedResponse(NamedTuple):
 
     status: int
     headers: bytes
-    begin: Callable[[Outlet], Stream]
+    begin: Callable[[BodySink], BodyProducer]
     length: int | None = None
     phrase: bytes = b""
     cors: bool = True
 
 
-Answer: TypeAlias = Response | StreamedResponse
+AnyResponse: TypeAlias = Response | StreamedResponse
 
-Observer: TypeAlias = Callable[[Request, Answer | None], None]
+ResponseObserver: TypeAlias = Callable[[Request, AnyResponse | None], None]
 """Is told of the answer to a request; None: its client has left."""
 
 
-class PendingAnswer:
+class PendingResponse:
     """
     An answer that comes in a later turn, for the busiest requests.
 
     It does what is needed of a Deferred, at a tenth of the cost: there is one listener, and
     whoever gives the answer has caught all errors.
 
-    :param cancelled: called when nobody listens any more.
+    :param on_cancel: called when nobody listens any more.
     """
 
-    def __init__(self, cancelled: Callable[[], None]) -> None:
-        self._cancelled = cancelled
-        self._listener: Callable[[Answer], None] | None = None
-        self._observer: Observer | None = None
+    def __init__(self, on_cancel: Callable[[], None]) -> None:
+        self._on_cancel = on_cancel
+        self._listener: Callable[[AnyResponse], None] | None = None
+        self._observer: ResponseObserver | None = None
         self._request: Request | None = None  # there is one with an observer
 
-    def observe(self, observer: Observer, request: Request) -> None:
+    def observe(self, observer: ResponseObserver, request: Request) -> None:
         """Tell an observer of the answer to this request, before the listener gets it."""
         self._observer = observer
         self._request = request
 
-    def listen(self, listener: Callable[[Answer], None]) -> None:
+    def listen(self, listener: Callable[[AnyResponse], None]) -> None:
         """Set the listener, in the turn in which this was made; it must not raise."""
         self._listener = listener
 
-    def give(self, answer: Answer) -> None:
+    def deliver(self, response: AnyResponse) -> None:
         """Give the answer, unless it was cancelled."""
         listener, self._listener = self._listener, None
         if listener is not None:
             if self._request is not None and self._observer is not None:
-                self._observer(self._request, answer)
-            listener(answer)
+                self._observer(self._request, response)
+            listener(response)
 
     def cancel(self) -> None:
         """Listen no more."""
         if self._listener is not None:
             self._listener = None
-            self._cancelled()
+            self._on_cancel()
             if self._request is not None and self._observer is not None:
                 self._observer(self._request, None)
 
-    def deferred(self) -> Deferred[Answer]:
+    def deferred(self) -> Deferred[AnyResponse]:
         """Make a Deferred that fires with the answer."""
-        answer: Deferred[Answer] = Deferred(lambda _: self.cancel())
-        self.listen(answer.callback)
-        return answer
+        response: Deferred[AnyResponse] = Deferred(lambda _: self.cancel())
+        self.listen(response.callback)
+        return response
 
 
-Reply: TypeAlias = Answer | Deferred[Response] | Deferred[Answer]
+RouteResult: TypeAlias = AnyResponse | Deferred[Response] | Deferred[AnyResponse]
 """The result of most routes: an answer at once, or in a later turn."""
 
-Handler: TypeAlias = Callable[[Request], Answer | Deferred[Answer] | PendingAnswer]
+Handler: TypeAlias = Callable[
+    [Request], AnyResponse | Deferred[AnyResponse] | PendingResponse
+]
 
 
-def chainable(
-    answer: Answer | Deferred[Answer] | PendingAnswer,
-) -> Answer | Deferred[Answer]:
+def as_chainable(
+    response: AnyResponse | Deferred[AnyResponse] | PendingResponse,
+) -> AnyResponse | Deferred[AnyResponse]:
     """Convert a pending answer to a Deferred, to which callbacks can be added."""
-    return answer.deferred() if isinstance(answer, PendingAnswer) else answer
+    return response.deferred() if isinstance(response, PendingResponse) else response

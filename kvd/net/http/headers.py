@@ -24,13 +24,13 @@ _CREDENTIALS_LINE = re.compile(
     rb"(?:\A|(?<=\r\n))Authorization: ([!-~][ -~]*+)(?<! )(?:\r\n(?![ \t])|\Z)"
 )
 _TOKENS_MAX = 1000  # in all fields of one name
-_REMEMBERED_MAX = 1024  # number of header blocks in the cache
-_REMEMBERED_BYTES_MAX = 2048  # of one block
+_CACHE_ENTRIES_MAX = 1024  # number of header blocks in the cache
+_CACHED_BLOCK_BYTES_MAX = 2048  # of one block
 # Maximum size of a header block that is cached without its ``Authorization`` line.
 _CREDENTIALS_BYTES_MAX = 16384
 
 
-class Refusal(Exception):
+class RequestRejected(Exception):
     """
     Raised for bytes that are no HTTP request that can be served: answer so and close.
 
@@ -43,7 +43,7 @@ class Refusal(Exception):
         self.body = body or status
 
 
-class NotHttpError(Refusal):
+class NotHttpError(RequestRejected):
     """Raised for a first line that is not HTTP/1: close without an answer."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class NotHttpError(Refusal):
 
 
 BAD_REQUEST = "400 Bad Request"
-HEAD_TOO_LARGE = "431 Request Header Fields Too Large"
+HEADERS_TOO_LARGE = "431 Request Header Fields Too Large"
 
 
 class HeaderBlock(ValueClass):
@@ -59,9 +59,9 @@ class HeaderBlock(ValueClass):
     The header fields of one request, parsed and checked.
 
     :ivar length: length of the body as declared, 0 when there is none.
-    :ivar keep: whether an HTTP/1.1 connection stays open afterwards.
-    :ivar keep_old: whether an HTTP/1.0 client asked to keep it open.
-    :ivar dubious: framed in two ways at once; answered, then closed.
+    :ivar keep_alive: whether an HTTP/1.1 connection stays open afterwards.
+    :ivar keep_alive_http10: whether an HTTP/1.0 client asked to keep it open.
+    :ivar has_ambiguous_framing: framed in two ways at once; answered, then closed.
     :ivar awaits_continue: the client waits for ``100 Continue``.
     :ivar expects_other: true if it expects something other than ``100-continue``.
     :ivar form: whether a body is a form; ``form_problem`` why it cannot be read.
@@ -71,9 +71,9 @@ class HeaderBlock(ValueClass):
     __slots__ = (
         "length",
         "chunked",
-        "keep",
-        "keep_old",
-        "dubious",
+        "keep_alive",
+        "keep_alive_http10",
+        "has_ambiguous_framing",
         "awaits_continue",
         "expects_other",
         "host",
@@ -88,9 +88,9 @@ class HeaderBlock(ValueClass):
         self,
         length: int,
         chunked: bool,
-        keep: bool,
-        keep_old: bool,
-        dubious: bool,
+        keep_alive: bool,
+        keep_alive_http10: bool,
+        has_ambiguous_framing: bool,
         awaits_continue: bool,
         expects_other: bool,
         host: bytes | None,
@@ -102,9 +102,9 @@ class HeaderBlock(ValueClass):
     ) -> None:
         self.length: Final = length
         self.chunked: Final = chunked
-        self.keep: Final = keep
-        self.keep_old: Final = keep_old
-        self.dubious: Final = dubious
+        self.keep_alive: Final = keep_alive
+        self.keep_alive_http10: Final = keep_alive_http10
+        self.has_ambiguous_framing: Final = has_ambiguous_framing
         self.awaits_continue: Final = awaits_continue
         self.expects_other: Final = expects_other
         self.host: Final = host
@@ -119,13 +119,13 @@ class HeaderBlock(ValueClass):
 
     def get(self, name: bytes) -> bytes:
         """The first value of a field, empty when there is none; lower-case name."""
-        for have, value in self.fields:
-            if have == name:
+        for field_name, value in self.fields:
+            if field_name == name:
                 return value
         return b""
 
 
-class HeaderBlocks:
+class HeaderBlockCache:
     """
     Parses header blocks, and remembers the usual ones.
 
@@ -136,40 +136,42 @@ class HeaderBlocks:
         self._count_max = count_max
         self.known: dict[bytes, HeaderBlock] = {}
 
-    def judge(self, block: bytes, old: bool) -> HeaderBlock:
+    def parse(self, block: bytes, is_http10: bool) -> HeaderBlock:
         """
         Parse and check a header block.
 
         :param block: all header lines, the last without its line end.
-        :param old: HTTP/1.0, which has no transfer codings and needs no Host.
+        :param is_http10: HTTP/1.0, which has no transfer codings and needs no Host.
         :raises Refusal: for a malformed block, or one with too many fields.
         """
-        judged = _judge(_lines(block, self._count_max), old=old)
+        parsed = _parse_fields(
+            _split_fields(block, self._count_max), is_http10=is_http10
+        )
         line_feeds = block.count(b"\n")
-        usual = not old and line_feeds == block.count(b"\r\n")
-        if usual and len(block) <= _REMEMBERED_BYTES_MAX:
-            self._remember(block, judged)
-        return judged
+        usual = not is_http10 and line_feeds == block.count(b"\r\n")
+        if usual and len(block) <= _CACHED_BLOCK_BYTES_MAX:
+            self._store(block, parsed)
+        return parsed
 
-    def _remember(self, block: bytes, judged: HeaderBlock) -> None:
-        if len(self.known) >= _REMEMBERED_MAX:
+    def _store(self, block: bytes, parsed: HeaderBlock) -> None:
+        if len(self.known) >= _CACHE_ENTRIES_MAX:
             self.known.clear()
-        if judged.authorization:
+        if parsed.authorization:
             block, credentials = _without_credentials(block)
             if not credentials:
                 return
-            fields = tuple(each for each in judged.fields if each[0] != _CREDENTIALS)
-            if len(fields) != len(judged.fields) - 1:
+            fields = tuple(field for field in parsed.fields if field[0] != _CREDENTIALS)
+            if len(fields) != len(parsed.fields) - 1:
                 return
-            judged = judged._replace(authorization=b"", fields=fields)
-        self.known[block] = judged
+            parsed = parsed._replace(authorization=b"", fields=fields)
+        self.known[block] = parsed
 
-    def known_but_credentials(self, block: bytes) -> HeaderBlock | None:
+    def lookup_ignoring_credentials(self, block: bytes) -> HeaderBlock | None:
         """
         Find a remembered block that differs in its ``Authorization`` line only; that
         line is never remembered.
         """
-        if len(block) > _REMEMBERED_BYTES_MAX:
+        if len(block) > _CACHED_BLOCK_BYTES_MAX:
             return None
         rest, credentials = _without_credentials(block)
         known = self.known.get(rest) if credentials else None
@@ -191,11 +193,11 @@ def _without_credentials(block: bytes) -> tuple[bytes, bytes]:
     return (block[: line.start()] + block[line.end() :]).removesuffix(b"\r\n"), line[1]
 
 
-def _lines(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
+def _split_fields(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
     if not block:
         return []
     if block.count(b"\n") >= count_max:
-        raise Refusal(HEAD_TOO_LARGE)
+        raise RequestRejected(HEADERS_TOO_LARGE)
     unfolded: list[list[bytes]] = []
     for line in block.split(b"\n"):
         whole = line.removesuffix(b"\r")
@@ -204,49 +206,49 @@ def _lines(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
         elif unfolded:
             unfolded[-1].append(whole)
         else:
-            raise Refusal(BAD_REQUEST)
+            raise RequestRejected(BAD_REQUEST)
     fields = []
     for lines in unfolded:
         # What continues a line is joined to it with a space, as RFC 9112 5.2 wants it.
         line = b" ".join(filter(None, (part.strip(b" \t") for part in lines)))
         name, colon, value = line.partition(b":")
         if not colon:
-            raise Refusal(BAD_REQUEST)
+            raise RequestRejected(BAD_REQUEST)
         fields.append((name.lower(), value.strip(b" \t")))
     return fields
 
 
-def _judge(fields: list[tuple[bytes, bytes]], *, old: bool) -> HeaderBlock:
+def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> HeaderBlock:
     values: dict[bytes, list[bytes]] = {}
     for name, value in fields:
         values.setdefault(name, []).append(value)
     hosts = values.get(b"host", [])
     if len(hosts) > 1:
-        raise Refusal(BAD_REQUEST)
-    codings = [] if old else values.get(b"transfer-encoding", [])
+        raise RequestRejected(BAD_REQUEST)
+    codings = [] if is_http10 else values.get(b"transfer-encoding", [])
     if codings and (len(codings) > 1 or codings[0].lower() != b"chunked"):
-        raise Refusal("501 Not Implemented", "Unsupported transfer encoding")
+        raise RequestRejected("501 Not Implemented", "Unsupported transfer encoding")
     lengths = values.get(b"content-length", [])
-    length = 0 if codings else _length(lengths)
-    if not hosts and not old:
-        raise Refusal(f"{BAD_REQUEST}: missing required Host header")
+    length = 0 if codings else _parse_content_length(lengths)
+    if not hosts and not is_http10:
+        raise RequestRejected(f"{BAD_REQUEST}: missing required Host header")
     if hosts and not HOST.fullmatch(hosts[0]):
-        raise Refusal(f"{BAD_REQUEST}: malformed Host header")
+        raise RequestRejected(f"{BAD_REQUEST}: malformed Host header")
     for name, value in fields:
         if name and not strings.is_token(name):
-            raise Refusal(f"{BAD_REQUEST}: invalid header name")
+            raise RequestRejected(f"{BAD_REQUEST}: invalid header name")
         if len(value.translate(None, _NOT_IN_VALUE)) < len(value):
-            raise Refusal(f"{BAD_REQUEST}: invalid header value")
-    tokens = _tokens(values.get(b"connection", []))
+            raise RequestRejected(f"{BAD_REQUEST}: invalid header value")
+    tokens = _parse_tokens(values.get(b"connection", []))
     expects = values.get(b"expect", [])
-    continues = b"100-continue" in _tokens(expects)
-    form, form_problem = _form(values.get(b"content-type", [b""])[0])
+    continues = b"100-continue" in _parse_tokens(expects)
+    form, form_problem = _parse_form_type(values.get(b"content-type", [b""])[0])
     return HeaderBlock(
         length=length,
         chunked=bool(codings),
-        keep=b"close" not in tokens,
-        keep_old=b"keep-alive" in tokens and b"close" not in tokens,
-        dubious=bool(lengths and values.get(b"transfer-encoding")),
+        keep_alive=b"close" not in tokens,
+        keep_alive_http10=b"keep-alive" in tokens and b"close" not in tokens,
+        has_ambiguous_framing=bool(lengths and values.get(b"transfer-encoding")),
         awaits_continue=continues,
         expects_other=bool(expects and expects[0]) and not continues,
         host=hosts[0] if hosts else None,
@@ -258,9 +260,9 @@ def _judge(fields: list[tuple[bytes, bytes]], *, old: bool) -> HeaderBlock:
     )
 
 
-def _length(lengths: list[bytes]) -> int:
+def _parse_content_length(lengths: list[bytes]) -> int:
     if len(set(lengths)) > 1:
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     digits = lengths[0] if lengths else b""
     if not digits:
         return 0
@@ -270,19 +272,19 @@ def _length(lengths: list[bytes]) -> int:
         or len(significant) > 19
         or int(significant) > _CONTENT_LENGTH_MAX
     ):
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     return int(significant)
 
 
-def _tokens(values: list[bytes]) -> set[bytes]:
+def _parse_tokens(values: list[bytes]) -> set[bytes]:
     if sum(value.count(b",") for value in values) >= _TOKENS_MAX:
-        raise Refusal(HEAD_TOO_LARGE)
+        raise RequestRejected(HEADERS_TOO_LARGE)
     return {
         token.strip(b" \t").lower() for value in values for token in value.split(b",")
     }
 
 
-def _form(content_type: bytes) -> tuple[bool, str]:
+def _parse_form_type(content_type: bytes) -> tuple[bool, str]:
     """True if PUT and POST read their body as a form; and why they cannot."""
     if not content_type:
         return False, ""

@@ -16,7 +16,7 @@ _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with 
 # client that does not read.
 _ESCAPED_BYTES = 8 << 10
 # Maximum number of short texts in one piece; so many take as long as one long text.
-_PIECE_TEXTS = 256
+_CHUNK_TEXTS_MAX = 256
 # Characters that Go escapes beyond what JSON needs.
 _ESCAPES = {
     "<": "\\u003c",
@@ -45,7 +45,7 @@ def quoted(text: str) -> str:
     out = _plain_quote(text)
     if len(text) > SLICE_BYTES:
         # In pieces: one wide character makes Python store a whole string, escapes too, as wide.
-        return f'"{"".join(escaped_pieces(text))}"'
+        return f'"{"".join(escape_in_chunks(text))}"'
     if "\b" in text or "\f" in text:
         # Go has no short escapes for these two. An escaped backslash before a letter
         # looks like one, so NUL, of which none is left, stands in for it meanwhile.
@@ -89,28 +89,28 @@ def rfc3339_nano(time_ns: int, *, offset_seconds: int = 0) -> str:
     return f"{moment.isoformat()}{fraction}{zone}"
 
 
-def text_pieces(texts: Iterable[str]) -> Iterator[bytes]:
+def join_into_chunks(texts: Iterable[str]) -> Iterator[bytes]:
     """Join texts to pieces of about ``SLICE_BYTES``; an empty one ends a piece."""
     joined: list[str] = []
     left = SLICE_BYTES
     for text in texts:
         joined.append(text)
         left -= len(text)
-        if left <= 0 or len(joined) == _PIECE_TEXTS or not text:
+        if left <= 0 or len(joined) == _CHUNK_TEXTS_MAX or not text:
             yield encode("".join(joined))
             joined.clear()
             left = SLICE_BYTES
     yield encode("".join(joined))
 
 
-def escaped_pieces(data: str | bytes | memoryview | Cause) -> Iterator[str]:
+def escape_in_chunks(data: str | bytes | memoryview | Cause) -> Iterator[str]:
     """Escape a text for a JSON string, in pieces and without the quotes."""
     decode = _incremental_decoder("surrogateescape").decode
     for part in data if isinstance(data, tuple) else (data,):
         for at in range(0, len(part), _ESCAPED_BYTES):
-            piece = part[at : at + _ESCAPED_BYTES]
+            chunk = part[at : at + _ESCAPED_BYTES]
             # A character may be cut into two; its beginning is kept for the next piece.
-            text = piece if isinstance(piece, str) else decode(piece)
+            text = chunk if isinstance(chunk, str) else decode(chunk)
             yield quoted(text)[1:-1]
     left = decode(b"", final=True)
     if left:

@@ -23,10 +23,10 @@ def read_long_form(slices: SliceQueue, request: Request) -> Deferred[Request]:
     :returns: fires with the request, which then has the fields and no body any more, or
         says what is wrong with it. Cancelling leaves off.
     """
-    return run_in_slices(slices, _read(request))
+    return run_in_slices(slices, _parse_form(request))
 
 
-def _read(request: Request) -> Generator[None, None, Request]:
+def _parse_form(request: Request) -> Generator[None, None, Request]:
     """
     Parse a form as :func:`kvd.net.http.query.add_fields` does, about ``SLICE_BYTES`` in
     a step.
@@ -43,8 +43,8 @@ def _read(request: Request) -> Generator[None, None, Request]:
             end = len(data) if end < 0 else end
             equals = data.find(b"=", at, end)
             equals = end if equals < 0 else equals
-            name = yield from _unescaped(data, at, equals)
-            value = yield from _unescaped(data, equals + 1, end)
+            name = yield from _unescape_in_steps(data, at, equals)
+            value = yield from _unescape_in_steps(data, equals + 1, end)
             if at < end:
                 fields.setdefault(name, value)
             at = end + 1
@@ -58,7 +58,7 @@ def _read(request: Request) -> Generator[None, None, Request]:
     return request
 
 
-def _unescaped(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
+def _unescape_in_steps(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
     """:raises BadEscapeError: as :func:`kvd.base.gocompat.strings.unescape_query`."""
     parts = []
     while end - at > SLICE_BYTES:
@@ -66,8 +66,8 @@ def _unescaped(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
         escape = data.find(b"%", cut - 2, cut)
         cut = cut if escape < 0 else escape  # an escape is not cut into two
         # An error shows a bad escape with the two bytes behind it, wherever the cut is.
-        came = data[at : min(cut + 2, end)]
-        parts.append(strings.unescape_query(data[at:cut], came))
+        original = data[at : min(cut + 2, end)]
+        parts.append(strings.unescape_query(data[at:cut], original))
         at = cut
         yield
     parts.append(strings.unescape_query(data[at:end]))

@@ -8,13 +8,13 @@ from typing import Final
 _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
 _SITE: Final = b"sec-fetch-site"
 
-REFUSAL: Final = (
+CROSS_ORIGIN_MESSAGE: Final = (
     "Cross-origin writes without a user's password are not allowed. To allow a site, "
     "add its origin to the cors option."
 )
 
 
-class Origins:
+class OriginPolicy:
     """
     Judges the ``Origin`` that browsers add to each write, and other clients to none.
 
@@ -25,9 +25,11 @@ class Origins:
     """
 
     def __init__(self, cors: Sequence[str]) -> None:
-        self._named = frozenset(origin.encode("utf-8") for origin in cors) - {b"*"}
+        self._allowed_origins = frozenset(origin.encode("utf-8") for origin in cors) - {
+            b"*"
+        }
 
-    def is_foreign(
+    def is_cross_origin(
         self, origin: bytes, host: bytes, fields: Collection[tuple[bytes, bytes]]
     ) -> bool:
         """
@@ -38,7 +40,7 @@ class Origins:
             in one of them whether a page is of the same site, that counts: a proxy may
             change ``Host``, and ``http://kvd`` may be another's who asks ``https://kvd``.
         """
-        if not origin or origin in self._named:
+        if not origin or origin in self._allowed_origins:
             return False
         for name, value in fields:
             if name == _SITE:

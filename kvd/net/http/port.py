@@ -21,11 +21,11 @@ from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.channel import Connection
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.exchange import Client, Handler, Request, Response
-from kvd.net.http.headers import HeaderBlock, HeaderBlocks
-from kvd.net.http.origins import REFUSAL, Origins
+from kvd.net.http.headers import HeaderBlock, HeaderBlockCache
+from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
-from kvd.net.http.response_framing import Framing
+from kvd.net.http.response_framing import ResponseEncoder
 from kvd.net.http.slices import SliceQueue
 from kvd.net.http.stalled_clients import StalledClients
 
@@ -47,9 +47,9 @@ class HttpPort(Factory):
     Speaks HTTP/1.0 and 1.1 on every connection; a subclass has the routes.
 
     Connections are accepted at once but answered only after
-    :meth:`start_answering`.
+    :meth:`start_serving`.
 
-    :ivar answers_half_closed: a client that sends no more is answered: it may still listen.
+    :ivar serves_half_closed: a client that sends no more is answered: it may still listen.
     :ivar any_host: requests for every host are answered.
     :ivar connections_max: the option, or less by :meth:`limit_connections`.
     :ivar early: beginnings of request lines that are answered before that.
@@ -57,7 +57,7 @@ class HttpPort(Factory):
     """
 
     noisy = False
-    answers_half_closed = True
+    serves_half_closed = True
 
     def __init__(
         self,
@@ -68,15 +68,15 @@ class HttpPort(Factory):
     ) -> None:
         self.settings = config
         self.connections_max = config.connections_max
-        self.blocks = HeaderBlocks(count_max=config.header_count_max)
-        self.framing = Framing(cors=config.cors, wall_time_ns=wall_time_ns)
+        self.blocks = HeaderBlockCache(count_max=config.header_count_max)
+        self.framing = ResponseEncoder(cors=config.cors, wall_time_ns=wall_time_ns)
         self.is_open = False
         self.early: tuple[bytes, ...] = ()
         self.is_draining = False
         self.connections: set[PortConnection] = set()
         self.calls: dict[Call, None] = {}  # in the order in which they came
         # The places for these calls, shared out among the clients' addresses.
-        self._places = ClientShares(config.connections_max)
+        self._call_quota = ClientShares(config.connections_max)
         # Connections that were refused for want of room, and are not yet closed.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
@@ -99,7 +99,7 @@ class HttpPort(Factory):
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
         self.any_host = "*" in config.host_whitelist or not config.host_whitelist
-        self.origins = Origins(config.cors)
+        self.origins = OriginPolicy(config.cors)
         self._hosts = frozenset(host.encode("utf-8") for host in config.host_whitelist)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
@@ -136,13 +136,13 @@ class HttpPort(Factory):
         self.connections_max = min(self.connections_max, connections)
         self._rejections_max = min(self._rejections_max, max(connections // 4, 1))
 
-    def start_answering(self) -> None:
+    def start_serving(self) -> None:
         """Begin to answer: the member has a leader and has published itself."""
         self.is_open = True
         for connection in list(self.connections):
             connection.resume()
         for call in list(self.calls):
-            if not call.has_begun:
+            if not call.has_started:
                 call.begin(self)
 
     def drain(self, seconds: float) -> Deferred[None]:
@@ -155,7 +155,7 @@ class HttpPort(Factory):
         self.is_draining = True
         drained: Deferred[None] = Deferred()
         self._drained = drained
-        self._drain_call = self.clock.callLater(seconds, self._cut_off)
+        self._drain_call = self.clock.callLater(seconds, self._abort_remaining)
         for connection in list(self.connections):
             connection.drain()
         for call in list(self.calls):
@@ -163,7 +163,7 @@ class HttpPort(Factory):
         self._check_drained()
         return drained
 
-    def _cut_off(self) -> None:
+    def _abort_remaining(self) -> None:
         self._drain_call = None
         for connection in list(self.connections):
             connection.abort()
@@ -198,18 +198,18 @@ class HttpPort(Factory):
         """
         if self.is_draining:
             call.refuse(STOPPING)
-        elif not self._places.take(call.address, 1):
+        elif not self._call_quota.take(call.address, 1):
             call.refuse(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
             call.wait(self)
-            if self.is_open or call.begins_with(self.early):
+            if self.is_open or call.starts_with(self.early):
                 call.begin(self)
 
     def call_ended(self, call: Call) -> None:
         """Forget a call that is over."""
         if self.calls.pop(call, self) is None:
-            self._places.give_back(call.address, 1)
+            self._call_quota.give_back(call.address, 1)
         self._check_drained()
 
     # -- what connections tell ------------------------------------------------------------
@@ -240,7 +240,7 @@ class HttpPort(Factory):
         self.start_idle_timeout(connection)
         return True
 
-    def successor_of(
+    def upgrade_to_http2(
         self,
         connection: PortConnection,
         client: Client,
@@ -315,9 +315,9 @@ class HttpPort(Factory):
         """Go on with pipelined requests in a later turn; others have theirs first."""
         self._yielded.append(connection)
         if self._resume_call is None:
-            self._resume_call = self.clock.callLater(0, self._resume_some)
+            self._resume_call = self.clock.callLater(0, self._resume_yielded)
 
-    def _resume_some(self) -> None:
+    def _resume_yielded(self) -> None:
         """Resume the connections that yielded, in order and for a bounded time."""
         deadline = self.clock.seconds() + _RESUME_SECONDS
         try:
@@ -328,7 +328,7 @@ class HttpPort(Factory):
                     break
         finally:
             self._resume_call = (
-                self.clock.callLater(0, self._resume_some) if self._yielded else None
+                self.clock.callLater(0, self._resume_yielded) if self._yielded else None
             )
 
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
@@ -342,7 +342,11 @@ class HttpPort(Factory):
     def _sweep(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
-        late = [each for each, deadline in self.deadlines.items() if deadline <= now]
+        late = [
+            connection_
+            for connection_, deadline in self.deadlines.items()
+            if deadline <= now
+        ]
         idle = self._idle.intersection(late)
         for connection in late:
             self.clear_timeout(connection)
@@ -360,7 +364,7 @@ class HttpPort(Factory):
 
     # -- what is the same for every route -------------------------------------------------
 
-    def foreign_host_handler(
+    def disallowed_host_handler(
         self, line: RequestLine, fields: HeaderBlock
     ) -> Handler | None:
         """Handler for a request whose host is not in ``host-whitelist``; else None."""
@@ -369,10 +373,10 @@ class HttpPort(Factory):
         host = fields.host if line.host is None else line.host
         return None if _host_name(host or b"") in self._hosts else _misdirected
 
-    def is_foreign(self, line: RequestLine, fields: HeaderBlock) -> bool:
+    def is_cross_origin(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """True for the request of another site's page that may not write."""
         host = fields.host if line.host is None else line.host
-        return self.origins.is_foreign(fields.origin, host or b"", fields.fields)
+        return self.origins.is_cross_origin(fields.origin, host or b"", fields.fields)
 
     def unclean_path_handler(self, line: RequestLine) -> Handler | None:
         """Handler for ``*`` and for an unclean path; else None."""
@@ -381,10 +385,10 @@ class HttpPort(Factory):
         if line.path == "*":
             return _empty_star if line.method == "OPTIONS" else _bad_star
         path = line.path.encode("utf-8", "surrogateescape")
-        elsewhere = redirect(path, line.query, line.prefix)
-        if elsewhere is None:
+        target = redirect(path, line.query, line.prefix)
+        if target is None:
             return None
-        return always(common_responses.moved(line.method, elsewhere))
+        return constant_handler(common_responses.moved_permanently(line.method, target))
 
 
 def _host_name(host: bytes) -> bytes:
@@ -395,22 +399,24 @@ def _host_name(host: bytes) -> bytes:
     return host.partition(b":")[0] if host.count(b":") == 1 else host
 
 
-def always(response: Response) -> Handler:
+def constant_handler(response: Response) -> Handler:
     """Make a handler that answers every request alike."""
     return lambda _request: response
 
 
-empty = always(common_responses.EMPTY)
+empty = constant_handler(common_responses.EMPTY)
 """Handler for OPTIONS: an empty 200."""
 
-not_found = always(common_responses.NOT_FOUND)
+not_found = constant_handler(common_responses.NOT_FOUND)
 """Handler for paths of an API that is switched off."""
 
-foreign_write = always(common_responses.plain_error(403, REFUSAL))
-"""Handler for a write that :class:`Origins` do not allow."""
+reject_cross_origin_write = constant_handler(
+    common_responses.plain_error(403, CROSS_ORIGIN_MESSAGE)
+)
+"""Handler for a write that :class:`OriginPolicy` do not allow."""
 
-_empty_star = always(common_responses.EMPTY_STAR)
-_bad_star = always(common_responses.BAD_STAR)
+_empty_star = constant_handler(common_responses.EMPTY_STAR)
+_bad_star = constant_handler(common_responses.BAD_STAR)
 
 
 def _misdirected(request: Request) -> Response:

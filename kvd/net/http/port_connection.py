@@ -17,7 +17,7 @@ class PortConnection(Protocol):
         """Number of answers completed."""
 
     @property
-    def is_answered(self) -> bool:
+    def is_serving(self) -> bool:
         """True if a complete request waits for its answer, or for the rest of it."""
 
     @property

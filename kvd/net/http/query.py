@@ -47,14 +47,14 @@ def add_fields(fields: dict[bytes, bytes], data: bytes) -> str:
 
     With a problem, not all of it may have been read.
     """
-    pieces = data.split(b"&", FIELDS_MAX)
-    if _SEMICOLON in data or len(pieces) > FIELDS_MAX:
+    raw_fields = data.split(b"&", FIELDS_MAX)
+    if _SEMICOLON in data or len(raw_fields) > FIELDS_MAX:
         return form_problem(data)
     plain = _PERCENT not in data and _PLUS not in data
-    for piece in pieces:
-        if not piece:
+    for field in raw_fields:
+        if not field:
             continue
-        name, _, value = piece.partition(b"=")
+        name, _, value = field.partition(b"=")
         if not plain:
             try:
                 name = strings.unescape_query(name)
@@ -79,9 +79,9 @@ def all_values(query: str) -> dict[str, list[str]]:
     without those after the first thousand.
     """
     values: dict[str, list[str]] = {}
-    for piece in query.split("&", FIELDS_MAX)[:FIELDS_MAX]:
+    for field in query.split("&", FIELDS_MAX)[:FIELDS_MAX]:
         fields: dict[bytes, bytes] = {}
-        add_query(fields, piece)
+        add_query(fields, field)
         for name, value in fields.items():
             values.setdefault(_text(name), []).append(_text(value))
     return values

@@ -10,7 +10,12 @@ from typing import ClassVar, Final, NamedTuple
 
 from kvd.base.gocompat import strings
 from kvd.base.value_class import ValueClass
-from kvd.net.http.headers import BAD_REQUEST, HEAD_TOO_LARGE, NotHttpError, Refusal
+from kvd.net.http.headers import (
+    BAD_REQUEST,
+    HEADERS_TOO_LARGE,
+    NotHttpError,
+    RequestRejected,
+)
 
 _VERSION = re.compile(rb"HTTP/([0-9])\.([0-9])")
 _CONTROL = bytes((*range(0x21), 0x7F))
@@ -46,20 +51,29 @@ class RequestLine(ValueClass):
     :ivar path: decoded, with surrogateescape, not yet clean.
     :ivar clean: whether it is known to be clean already.
     :ivar query: raw, with surrogateescape.
-    :ivar old: HTTP/1.0.
+    :ivar is_http10: HTTP/1.0.
     :ivar host: host of an absolute target, which counts instead of the Host field.
     :ivar secure: true if it came over TLS, which is known to its connection.
     :ivar prefix: part of the path that an outer server has taken off, escaped.
     """
 
-    __slots__ = ("method", "path", "query", "old", "clean", "host", "secure", "prefix")
+    __slots__ = (
+        "method",
+        "path",
+        "query",
+        "is_http10",
+        "clean",
+        "host",
+        "secure",
+        "prefix",
+    )
 
     def __init__(
         self,
         method: str,
         path: str,
         query: str,
-        old: bool,
+        is_http10: bool,
         clean: bool,
         host: bytes | None = None,
         secure: bool = False,
@@ -68,14 +82,14 @@ class RequestLine(ValueClass):
         self.method: Final = method
         self.path: Final = path
         self.query: Final = query
-        self.old: Final = old
+        self.is_http10: Final = is_http10
         self.clean: Final = clean
         self.host: Final = host
         self.secure = secure
         self.prefix: Final = prefix
 
 
-def parse_usual_line(line: bytes) -> RequestLine | None:
+def parse_common_line(line: bytes) -> RequestLine | None:
     """Parse what clients nearly always send; None for all that needs a closer look."""
     words = line.split(b" ")
     if len(words) == 3 and words[2] == b"HTTP/1.1":
@@ -109,23 +123,25 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
     :param first: the first one of its connection.
     :raises Refusal: for a malformed request line.
     """
-    usual = parse_usual_line(line)
-    if usual is not None:
-        return usual
+    common = parse_common_line(line)
+    if common is not None:
+        return common
     if first and line == _HTTP2:
         raise Http2PrefaceError
     if first and not is_http(line):
         raise NotHttpError
     words = line.split(b" ", 2)
     if len(words) != 3 or not strings.is_token(words[0]):
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     version = _VERSION.fullmatch(words[2])
     if version is None:
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     method = words[0].decode("ascii")
-    path, query, host = _target(words[1], method)
+    path, query, host = _parse_target(words[1], method)
     if version[1] != b"1":
-        raise Refusal("505 HTTP Version Not Supported: unsupported protocol version")
+        raise RequestRejected(
+            "505 HTTP Version Not Supported: unsupported protocol version"
+        )
     return RequestLine(
         method,
         path.decode("utf-8", "surrogateescape"),
@@ -136,10 +152,10 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
     )
 
 
-def _target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
+def _parse_target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
     """Decoded path, raw query and host of a request target."""
     if not target or len(target.translate(None, _CONTROL)) < len(target):
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     if target == b"*":
         return b"*", b"", None
     if method == CONNECT and not target.startswith(b"/"):
@@ -149,21 +165,21 @@ def _target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
     if not rest.startswith(b"/"):
         scheme = _ABSOLUTE.match(rest)
         if scheme is None:
-            raise Refusal(BAD_REQUEST)
+            raise RequestRejected(BAD_REQUEST)
         rest = rest[scheme.end() :]
         if not rest.startswith(b"/"):
             return b"", query, None
         if rest.startswith(b"//"):
             host, slash, rest = rest[2:].partition(b"/")
             rest = slash + rest
-            host = _authority(host)
+            host = _parse_authority(host)
     try:
         return strings.unescape(rest), query, host
     except strings.BadEscapeError as error:
-        raise Refusal(BAD_REQUEST) from error
+        raise RequestRejected(BAD_REQUEST) from error
 
 
-def _authority(authority: bytes) -> bytes:
+def _parse_authority(authority: bytes) -> bytes:
     host = authority.rpartition(b"@")[2]
     if host.startswith(b"["):
         name, bracket, port = host.partition(b"]")
@@ -173,11 +189,11 @@ def _authority(authority: bytes) -> bytes:
         port = colon + port
         bracket = b"]"
     if not bracket or not _PORT.fullmatch(port):
-        raise Refusal(BAD_REQUEST)
+        raise RequestRejected(BAD_REQUEST)
     try:
         strings.unescape(name)
     except strings.BadEscapeError as error:
-        raise Refusal(BAD_REQUEST) from error
+        raise RequestRejected(BAD_REQUEST) from error
     return host
 
 
@@ -198,7 +214,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     if strings.is_clean(path):
         return None
     if len(path) + len(query) > _REDIRECTED_BYTES_MAX:
-        raise Refusal(HEAD_TOO_LARGE)
+        raise RequestRejected(HEADERS_TOO_LARGE)
     raw = prefix + strings.escape_path(strings.clean_path(path)).encode("ascii")
     if query:
         raw += b"?" + query.encode("utf-8", "surrogateescape")

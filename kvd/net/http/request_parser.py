@@ -20,16 +20,16 @@ from kvd.net.http.common_responses import EXPECTATION_FAILED
 from kvd.net.http.exchange import Handler, Request
 from kvd.net.http.headers import (
     BAD_REQUEST,
-    HEAD_TOO_LARGE,
+    HEADERS_TOO_LARGE,
     HeaderBlock,
     NotHttpError,
-    Refusal,
+    RequestRejected,
 )
 from kvd.net.http.request_line import (
     RequestLine,
     is_http,
+    parse_common_line,
     parse_request_line,
-    parse_usual_line,
 )
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class ParsedRequest(ValueClass):
         self.last: Final = last
 
 
-class _Body:
+class _PartialBody:
     """A body that has not arrived completely."""
 
     def __init__(self, request: Request, handler: Handler, limit: int) -> None:
@@ -87,19 +87,19 @@ class RequestParser:
         self._first = True  # no request was read yet
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
-        self._body: _Body | None = None
+        self._body: _PartialBody | None = None
         self.continue_due = False
 
     def feed(self, data: bytes) -> None:
         """Add bytes that have arrived."""
-        have = self._data
-        if self._position >= len(have):
+        buffer = self._data
+        if self._position >= len(buffer):
             self._data = data
             self._position = 0
-        elif isinstance(have, bytearray):
-            have += data
+        elif isinstance(buffer, bytearray):
+            buffer += data
         else:
-            self._data = bytearray(have[self._position :])
+            self._data = bytearray(buffer[self._position :])
             self._data += data
             self._position = 0
 
@@ -118,7 +118,7 @@ class RequestParser:
         """Number of bytes that belong to no request yet."""
         return len(self._data) - self._position
 
-    def begins_with(self, starts: tuple[bytes, ...]) -> bool:
+    def starts_with(self, starts: tuple[bytes, ...]) -> bool:
         """True if the next request has one of these beginnings."""
         return self._body is None and self._data.startswith(starts, self._position)
 
@@ -146,111 +146,111 @@ class RequestParser:
         """
         if self._body is not None:
             return self._read_body(self._body)
-        have = self._data
+        buffer = self._data
         at = self._position
-        if at >= len(have):
+        if at >= len(buffer):
             return None
         settings = self._settings
-        if at or self._scanned or not isinstance(have, bytes):
-            end = have.find(b"\r\n\r\n", at + self._scanned)
-            head = bytes(have[at:end]) if end >= 0 else b""
+        if at or self._scanned or not isinstance(buffer, bytes):
+            end = buffer.find(b"\r\n\r\n", at + self._scanned)
+            head = bytes(buffer[at:end]) if end >= 0 else b""
         else:  # nearly always, and at half the cost
-            head, found, _ = have.partition(b"\r\n\r\n")
+            head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
         if end < 0 or len(head) > settings.header_bytes_max:
-            return self._next_unusual()
+            return self._parse_next_slow_path()
         line, _, block = head.partition(b"\r\n")
-        usual = parse_usual_line(line)
+        common_line = parse_common_line(line)
         blocks = self._blocks
         fields = blocks.known.get(block)
         if fields is None:
-            fields = self._with_credentials(block)
+            fields = self._lookup_with_credentials(block)
         if (
-            usual is None
+            common_line is None
             or fields is None
             or len(line) > settings.request_line_bytes_max
         ):
             if b"\n" in line or b"\n\n" in block or b"\n\r\n" in block:
-                return self._next_unusual()
-            self._read_to(end + 4)
-            return self._begin(line, block, usual)
-        self._read_to(end + 4)
+                return self._parse_next_slow_path()
+            self._consume_to(end + 4)
+            return self._parse_head(line, block, common_line)
+        self._consume_to(end + 4)
         self._first = False
-        return self._route(usual, fields)
+        return self._route(common_line, fields)
 
-    def _with_credentials(self, block: bytes) -> HeaderBlock | None:
+    def _lookup_with_credentials(self, block: bytes) -> HeaderBlock | None:
         """
         Find a block that is known but for its credentials. Only the connection that
         they came on remembers them, because it will send them again.
         """
         if block == self._credentials_block:
             return self._credentials_fields
-        known = self._blocks.known_but_credentials(block)
+        known = self._blocks.lookup_ignoring_credentials(block)
         if known is not None:
             self._credentials_block = block
             self._credentials_fields = known
         return known
 
-    def _next_unusual(self) -> ParsedRequest | None:
+    def _parse_next_slow_path(self) -> ParsedRequest | None:
         """Parse a head with bare line feeds, or an incomplete or too large one."""
-        have = self._data
+        buffer = self._data
         at = self._position
         settings = self._settings
         # What was searched before is not searched again, however little came since.
-        found = _HEAD_END.search(have, at + self._scanned)
-        size = (found.start() if found else len(have)) - at
+        found = _HEAD_END.search(buffer, at + self._scanned)
+        size = (found.start() if found else len(buffer)) - at
         line_bytes = self._line_bytes
         if line_bytes < 0:
-            line_end = have.find(b"\n", at + self._scanned)
-            line_bytes = (line_end if line_end >= 0 else len(have)) - at
+            line_end = buffer.find(b"\n", at + self._scanned)
+            line_bytes = (line_end if line_end >= 0 else len(buffer)) - at
             if line_end >= 0:
                 self._line_bytes = line_bytes
-                if self._first and not is_http(self._line(line_bytes)):
+                if self._first and not is_http(self._first_line(line_bytes)):
                     raise NotHttpError
         if (
             size > settings.header_bytes_max
             or line_bytes > settings.request_line_bytes_max
         ):
-            raise Refusal(HEAD_TOO_LARGE)
+            raise RequestRejected(HEADERS_TOO_LARGE)
         if found is None:
             self._scanned = max(0, size - 2)
             return None
-        line = self._line(line_bytes)
-        block = bytes(have[at + line_bytes + 1 : found.start() + 1])
-        self._read_to(found.end())
-        return self._begin(line, block.removesuffix(b"\n").removesuffix(b"\r"))
+        line = self._first_line(line_bytes)
+        block = bytes(buffer[at + line_bytes + 1 : found.start() + 1])
+        self._consume_to(found.end())
+        return self._parse_head(line, block.removesuffix(b"\n").removesuffix(b"\r"))
 
-    def _line(self, size: int) -> bytes:
+    def _first_line(self, size: int) -> bytes:
         """The first line of a head, which has so many bytes before its line feed."""
         return bytes(self._data[self._position : self._position + size]).removesuffix(
             b"\r"
         )
 
-    def _read_to(self, at: int) -> None:
-        have = self._data
-        if isinstance(have, bytearray):
-            del have[:at]
+    def _consume_to(self, at: int) -> None:
+        buffer = self._data
+        if isinstance(buffer, bytearray):
+            del buffer[:at]
             at = 0
         self._position = at
         self._scanned = 0
         self._line_bytes = -1
 
-    def _begin(
-        self, line: bytes, block: bytes, usual: RequestLine | None = None
+    def _parse_head(
+        self, line: bytes, block: bytes, common_line: RequestLine | None = None
     ) -> ParsedRequest | None:
-        """:param usual: the line, where it was found to be a usual one."""
+        """:param common_line: the line, where it was found to be a usual one."""
         if len(line) > self._settings.request_line_bytes_max:
-            raise Refusal(HEAD_TOO_LARGE)
-        parsed = usual or parse_request_line(line, first=self._first)
+            raise RequestRejected(HEADERS_TOO_LARGE)
+        parsed = common_line or parse_request_line(line, first=self._first)
         self._first = False
-        return self._route(parsed, self._blocks.judge(block, parsed.old))
+        return self._route(parsed, self._blocks.parse(block, parsed.is_http10))
 
     def _route(self, line: RequestLine, fields: HeaderBlock) -> ParsedRequest | None:
         """Find the handler for a complete head, and begin its body if it has one."""
-        old = line.old
+        is_http10 = line.is_http10
         line.secure = self.secure
         path, handler, limit = self._port.route(line, fields)
-        request = Request(line.method, path, line.query, fields, old)
+        request = Request(line.method, path, line.query, fields, is_http10)
         length = fields.length
         if fields.expects_other:
             return ParsedRequest(lambda _: EXPECTATION_FAILED, request, True)
@@ -260,39 +260,41 @@ class RequestParser:
         if length <= limit and len(self._data) - at >= length > 0:
             # The usual case: all of it came with the head.
             request.body = bytes(self._data[at : at + length])
-            self._read_to(at + length)
-            self.continue_due = fields.awaits_continue and not old
+            self._consume_to(at + length)
+            self.continue_due = fields.awaits_continue and not is_http10
             return ParsedRequest(handler, request, False)
         if length > (limit or _UNWANTED_BODY_MAX):
             if limit:
                 request.form_problem = TOO_LARGE
             return ParsedRequest(handler, request, True)
-        if fields.awaits_continue and not old:
+        if fields.awaits_continue and not is_http10:
             if not limit:
                 return ParsedRequest(handler, request, True)
             self.continue_due = True
-        self._body = _Body(request, handler, limit)
+        self._body = _PartialBody(request, handler, limit)
         return self._read_body(self._body)
 
-    def _read_body(self, body: _Body) -> ParsedRequest | None:
-        have = (
+    def _read_body(self, body: _PartialBody) -> ParsedRequest | None:
+        buffer = (
             bytes(self._data[self._position :]) if self._position else bytes(self._data)
         )
         self._data = b""
         self._position = 0
         chunked = body.chunked
         if chunked is not None:
-            self._data = chunked.feed(have, limit=body.limit)
+            self._data = chunked.feed(buffer, limit=body.limit)
             if not chunked.complete and not chunked.problem:
                 return None
-            return self._complete(body, bytes(chunked.data), chunked.problem)
+            return self._complete_request(body, bytes(chunked.data), chunked.problem)
         if body.wanted:
-            body.data += have[: body.left]
-        self._data = have[body.left :]
-        body.left -= len(have) - len(self._data)
-        return None if body.left else self._complete(body, bytes(body.data), "")
+            body.data += buffer[: body.left]
+        self._data = buffer[body.left :]
+        body.left -= len(buffer) - len(self._data)
+        return None if body.left else self._complete_request(body, bytes(body.data), "")
 
-    def _complete(self, body: _Body, content: bytes, problem: str) -> ParsedRequest:
+    def _complete_request(
+        self, body: _PartialBody, content: bytes, problem: str
+    ) -> ParsedRequest:
         self._body = None
         request = body.request
         if body.wanted:
@@ -310,10 +312,10 @@ class RequestParser:
         if body is not None:
             # Go says that the connection ends, but not after a body whose length it knew.
             says_end = body.chunked is not None or not body.wanted
-            cut_off = self._complete(body, b"", "unexpected EOF")
+            cut_off = self._complete_request(body, b"", "unexpected EOF")
             return cut_off._replace(last=says_end)
         if self.unread:
             if self._first and b"\n" not in self._data:
                 raise NotHttpError
-            raise Refusal(BAD_REQUEST)
+            raise RequestRejected(BAD_REQUEST)
         return None

@@ -38,7 +38,12 @@ from zope.interface import Interface
 
 from kvd.net.http import exchange
 from kvd.net.http.common_responses import NOT_FOUND, method_not_allowed
-from kvd.net.http.exchange import Answer, PendingAnswer, Reply, chainable
+from kvd.net.http.exchange import (
+    AnyResponse,
+    PendingResponse,
+    RouteResult,
+    as_chainable,
+)
 
 _METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")  # in etcd's Allow headers
 # Routes that accept longer paths only match on a prefix, and use the parsed path.
@@ -46,7 +51,9 @@ _ROUTED_LENGTH_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8  # segments that mount points may consume
 _LINE_FEED: Final = "\u0100"  # the first character that is not in Latin-1
 
-_Route: TypeAlias = Callable[..., Reply | PendingAnswer | Coroutine[Any, Any, Answer]]
+_Route: TypeAlias = Callable[
+    ..., RouteResult | PendingResponse | Coroutine[Any, Any, AnyResponse]
+]
 
 
 class _IExchange(Interface):
@@ -63,7 +70,7 @@ class _Exchange:
     def __init__(self, parsed: exchange.Request) -> None:
         self.parsed = parsed
         self.running: Deferred[Any] = Deferred()
-        self.response: Deferred[Answer] = Deferred(lambda _: self.running.cancel())
+        self.response: Deferred[AnyResponse] = Deferred(lambda _: self.running.cancel())
 
 
 class ResponseResource(Resource):
@@ -71,7 +78,7 @@ class ResponseResource(Resource):
 
     isLeaf = True
 
-    def __init__(self, result: Answer | Failure) -> None:
+    def __init__(self, result: AnyResponse | Failure) -> None:
         super().__init__()
         self._result = result
 
@@ -85,7 +92,7 @@ class ResponseResource(Resource):
 
 def dispatch(
     root: IResource, request: Request, parsed: exchange.Request
-) -> Deferred[Answer]:
+) -> Deferred[AnyResponse]:
     """
     Render a request that a port has admitted, and return the route's response.
 
@@ -105,7 +112,7 @@ def dispatch(
     finally:
         headers.setRawHeaders(b"Host", hosts)
 
-    def release(result: Answer | Failure) -> Answer | Failure:
+    def release(result: AnyResponse | Failure) -> AnyResponse | Failure:
         request.unsetComponent(_IExchange)
         return result
 
@@ -161,7 +168,7 @@ def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
         decoded = {name: _unescape(value) for name, value in variables.items()}
         # Any: chainable() returns Deferreds and coroutines unchanged.
         running: Deferred[Any] = maybeDeferred(
-            lambda: chainable(cast(Any, route(self, request, **decoded)))
+            lambda: as_chainable(cast(Any, route(self, request, **decoded)))
         )
         pending.running = running
         return running.addCallback(ResponseResource)

@@ -12,7 +12,7 @@ from kvd.net.http.exchange import Request, Response, StreamedResponse
 _SECOND_NS: Final = 1_000_000_000
 LENGTH_MAX: Final = 2048  # bytes of a body that is sent with its length, as Go does
 # Newer releases of Python have another name for 413.
-REASONS = {each.value: each.phrase for each in HTTPStatus}
+REASONS = {http_status.value: http_status.phrase for http_status in HTTPStatus}
 REASONS[413] = "Request Entity Too Large"
 _CORS = (
     "Access-Control-Allow-Headers: accept, content-type, authorization\r\n"
@@ -23,7 +23,7 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
 
-def refusal_bytes(status: str, body: str) -> bytes:
+def encode_rejection(status: str, body: str) -> bytes:
     """Encode a refusal, which has no date and no CORS headers."""
     return (
         f"HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -31,19 +31,19 @@ def refusal_bytes(status: str, body: str) -> bytes:
     ).encode("ascii")
 
 
-def chunk(piece: bytes) -> bytes:
+def chunk(data: bytes) -> bytes:
     """Encode one chunk of a chunked body; the piece is not empty."""
-    return b"%x\r\n%b\r\n" % (len(piece), piece)
+    return b"%x\r\n%b\r\n" % (len(data), data)
 
 
-def _connection(*, old: bool, last: bool) -> bytes:
+def _connection_header(*, is_http10: bool, last: bool) -> bytes:
     """Encode what becomes of the connection, where that is not the rule of the version."""
-    if old == last:
+    if is_http10 == last:
         return b""
-    return b"Connection: keep-alive\r\n" if old else b"Connection: close\r\n"
+    return b"Connection: keep-alive\r\n" if is_http10 else b"Connection: close\r\n"
 
 
-class Framing:
+class ResponseEncoder:
     """Encodes responses; renews their date once a second."""
 
     def __init__(self, *, cors: Sequence[str], wall_time_ns: Callable[[], int]) -> None:
@@ -64,7 +64,7 @@ class Framing:
             for status, start in self._bare_starts.items()
         }
 
-    def usual(self, response: Response, origin: bytes) -> bytes:
+    def encode_keep_alive(self, response: Response, origin: bytes) -> bytes:
         """Encode a response for HTTP/1.1, not for HEAD; the connection stays open."""
         body = response.body
         size = len(body)
@@ -75,11 +75,11 @@ class Framing:
             or (origin and not self._any_origin)
         ):
             return self.frame(
-                response, origin=origin, old=False, bodiless=False, connection=b""
+                response, origin=origin, is_http10=False, bodiless=False, connection=b""
             )
         second = self._wall_time_ns() // _SECOND_NS
         if second != self._second:
-            self._tick(second)
+            self._update_date(second)
         return b"%b%b%b%d\r\n\r\n%b" % (
             self._starts[response.status],
             response.headers,
@@ -88,7 +88,7 @@ class Framing:
             body,
         )
 
-    def unusual(
+    def encode_special(
         self, response: Response, request: Request, *, last: bool
     ) -> tuple[bytes, bool]:
         """
@@ -97,14 +97,18 @@ class Framing:
         :returns: the bytes, and whether the connection must be closed after them.
         """
         # An HTTP/1.0 client sees the end of such a body by the end of the connection.
-        endless = request.old and len(response.body) > LENGTH_MAX
+        endless = request.is_http10 and len(response.body) > LENGTH_MAX
         last = last or endless or response.last
         # A response that itself ends the connection has a header that says so already.
-        connection = b"" if response.last else _connection(old=request.old, last=last)
+        connection = (
+            b""
+            if response.last
+            else _connection_header(is_http10=request.is_http10, last=last)
+        )
         data = self.frame(
             response,
             origin=request.block.origin,
-            old=request.old,
+            is_http10=request.is_http10,
             bodiless=request.method == "HEAD",
             connection=connection,
         )
@@ -115,21 +119,21 @@ class Framing:
         response: Response,
         *,
         origin: bytes,
-        old: bool,
+        is_http10: bool,
         bodiless: bool,
         connection: bytes,
     ) -> bytes:
         """
         Encode any response.
 
-        :param old: the request was HTTP/1.0.
+        :param is_http10: the request was HTTP/1.0.
         :param bodiless: the request was HEAD.
         :param connection: the header of that name, empty for none.
         """
         body = response.body
         framing = b""
         if len(body) > LENGTH_MAX:
-            if not old and not bodiless:
+            if not is_http10 and not bodiless:
                 framing = b"Transfer-Encoding: chunked\r\n"
                 body = chunk(body) + LAST_CHUNK
         elif response.framed:
@@ -140,7 +144,7 @@ class Framing:
                     response.status,
                     response.headers,
                     origin=origin if response.cors else None,
-                    old=old,
+                    is_http10=is_http10,
                 ),
                 framing,
                 response.late,
@@ -151,7 +155,7 @@ class Framing:
         )
 
     def head(
-        self, status: int, headers: bytes, *, origin: bytes | None, old: bool
+        self, status: int, headers: bytes, *, origin: bytes | None, is_http10: bool
     ) -> bytes:
         """
         Encode status line and headers up to the date, without the empty line.
@@ -159,42 +163,52 @@ class Framing:
         :param origin: origin of the request, empty when it has none; None: no CORS headers.
         """
         start = (self._bare_starts if origin is None else self._starts)[status]
-        if old:
+        if is_http10:
             start = start.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
         return b"".join((start, self._cors_for(origin), headers, self.date()))
 
-    def stream_head(
-        self, answer: StreamedResponse, request: Request, *, last: bool
+    def encode_stream_headers(
+        self, response: StreamedResponse, request: Request, *, last: bool
     ) -> bytes:
         """Encode the complete head of a body that is sent piece by piece."""
-        old = request.old
-        origin = request.block.origin if answer.cors else None
-        if answer.phrase:
-            head = self._relayed_head(answer, origin=origin, old=old)
+        is_http10 = request.is_http10
+        origin = request.block.origin if response.cors else None
+        if response.phrase:
+            head = self._encode_relayed_headers(
+                response, origin=origin, is_http10=is_http10
+            )
         else:
-            head = self.head(answer.status, answer.headers, origin=origin, old=old)
-        chunked = answer.length is None and not old
+            head = self.head(
+                response.status, response.headers, origin=origin, is_http10=is_http10
+            )
+        chunked = response.length is None and not is_http10
         framing = b"Transfer-Encoding: chunked\r\n" if chunked else b""
-        return b"".join((head, framing, _connection(old=old, last=last), b"\r\n"))
+        return b"".join(
+            (head, framing, _connection_header(is_http10=is_http10, last=last), b"\r\n")
+        )
 
     def date(self) -> bytes:
         """Encode the date as a header."""
         second = self._wall_time_ns() // _SECOND_NS
         if second != self._second:
-            self._tick(second)
+            self._update_date(second)
         return self._date
 
     def cors(self, origin: bytes) -> bytes:
         """CORS headers for a request of this origin."""
         return self._any_cors + self._cors_for(origin)
 
-    def _relayed_head(
-        self, answer: StreamedResponse, *, origin: bytes | None, old: bool
+    def _encode_relayed_headers(
+        self, response: StreamedResponse, *, origin: bytes | None, is_http10: bool
     ) -> bytes:
         """Encode the head of another server's response, with our CORS headers."""
         any_cors = b"" if origin is None else self._any_cors
-        start = b"HTTP/1.%d %d %b\r\n" % (0 if old else 1, answer.status, answer.phrase)
-        return b"".join((start, any_cors, self._cors_for(origin), answer.headers))
+        start = b"HTTP/1.%d %d %b\r\n" % (
+            0 if is_http10 else 1,
+            response.status,
+            response.phrase,
+        )
+        return b"".join((start, any_cors, self._cors_for(origin), response.headers))
 
     def _cors_for(self, origin: bytes | None) -> bytes:
         """CORS headers for one of the allowed origins; others get none."""
@@ -202,7 +216,7 @@ class Framing:
             return b""
         return _CORS.format(origin=origin.decode("utf-8")).encode("utf-8")
 
-    def _tick(self, second: int) -> None:
+    def _update_date(self, second: int) -> None:
         self._second = second
         self._date = f"Date: {formatdate(second, usegmt=True)}\r\n".encode("ascii")
         self._date_and_length = self._date + b"Content-Length: "

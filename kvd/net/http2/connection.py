@@ -33,7 +33,7 @@ from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
 from kvd.net.http2.places import Places
-from kvd.net.http2.request_headers import RequestHead
+from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames that wait for a client that reads nothing."""
 
-STREAMS_MAX: Final = 4
+STREAMS_PER_SLICE: Final = 4
 """Streams that end in one slice of a turn, when all of a connection do."""
 
 # Approximate memory that the transport holds for a client that reads nothing.
@@ -58,7 +58,7 @@ def _drain(stream: Stream) -> None:
 
 
 @attrs.frozen
-class Http2Shares:
+class Http2SharedResources:
     """
     The resources that all connections of a port share.
 
@@ -93,8 +93,8 @@ class Http2Connection:
         self,
         port: HttpPort,
         client: Client,
-        receiver_for: Callable[[RequestHead, Client], StreamReceiver | None],
-        shares: Http2Shares,
+        receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
+        shares: Http2SharedResources,
     ) -> None:
         config, clock = port.settings, port.clock
         self._port = port
@@ -112,12 +112,14 @@ class Http2Connection:
             seconds=clock.seconds,
         )
         # The client is asked whether it lives; as with etcd, not all the time.
-        silence_ms = config.grpc_keepalive_interval
-        self._silence_seconds = max(silence_ms, 1000) / 1000 if silence_ms else 0.0
+        keepalive_ms = config.grpc_keepalive_interval
+        self._keepalive_seconds = (
+            max(keepalive_ms, 1000) / 1000 if keepalive_ms else 0.0
+        )
         self._pong_seconds = config.grpc_keepalive_timeout / 1000
         self._clock = clock
-        self._heard_at = clock.seconds()
-        self._silence_call: IDelayedCall | None = None
+        self._last_received_at = clock.seconds()
+        self._keepalive_call: IDelayedCall | None = None
         self._http = HttpRequests(port, client)
         self._closing = False
         self._draining = False
@@ -128,11 +130,11 @@ class Http2Connection:
         self._is_resuming = False  # more output is sent in a later turn
         self._is_paused = False  # the transport does not read
         # Requests that were incomplete when a time limit for their bodies ended.
-        self._late: set[Stream] = set()
+        self._overdue_streams: set[Stream] = set()
         # The frame layer's ``completed`` count when the time limit began.
         self._completed = 0
 
-    def route(self, head: RequestHead) -> None:
+    def route(self, head: RequestHeaders) -> None:
         """Set the receiver of a new head."""
         receiver = self._receiver_for(head, self._client)
         head.receiver = self._http if receiver is None else receiver
@@ -149,13 +151,13 @@ class Http2Connection:
         limit_buffers(self._transport)
         limit_unsent(self._transport)
         self._transport.registerProducer(self, True)
-        self._await_silence()
+        self._schedule_keepalive()
 
     def dataReceived(self, data: bytes) -> None:
         if self._closing:
             return
-        self._heard_at = self._clock.seconds()
-        if self._layer.is_behind:
+        self._last_received_at = self._clock.seconds()
+        if self._layer.has_backlog:
             self._layer.keep(data)  # TLS has more, although the transport is paused
         else:
             self._receive(data)
@@ -164,7 +166,7 @@ class Http2Connection:
         layer = self._layer
         layer.receive(data)
         self.flush()
-        if layer.is_behind:
+        if layer.has_backlog:
             if not self._is_paused:
                 self._is_paused = True
                 self._transport.pauseProducing()
@@ -176,12 +178,16 @@ class Http2Connection:
             self._close(linger=True)
         elif self._draining or self._closing:
             pass  # the time limit for closing is running, and stays
-        elif layer.is_amid_frame or not self._arrivals.is_empty or self._port.deadlines:
+        elif (
+            layer.has_partial_frame
+            or not self._arrivals.is_empty
+            or self._port.deadlines
+        ):
             self._set_deadline()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
         self._closing = True
-        self._forget_silence()
+        self._cancel_keepalive()
         self._drop_streams()
         self._port.connection_closed(self)
 
@@ -213,26 +219,28 @@ class Http2Connection:
         if self._closing:
             self._transport.abortConnection()
         elif self._draining and self._pongs_awaited:
-            self._say_last_word()
+            self._send_final_goaway()
             self.flush()
         elif self._draining:
             self.abort()
-        elif self._is_stuck() or not (arriving or self._layer.is_amid_frame):
-            self._layer.go_away(finally_=True)
+        elif self._is_frame_stalled() or not (
+            arriving or self._layer.has_partial_frame
+        ):
+            self._layer.send_goaway(final=True)
             self._close(linger=True)
         else:
-            late = self._late.intersection(arriving)
-            self._late = set(arriving)
-            self._limit_time(body=True)
-            self._for_each(list(late), _time_out)
+            late = self._overdue_streams.intersection(arriving)
+            self._overdue_streams = set(arriving)
+            self._start_request_timeout(body=True)
+            self._for_each_stream(list(late), _time_out)
 
-    def _is_stuck(self) -> bool:
+    def _is_frame_stalled(self) -> bool:
         """
         True if the frame that is incomplete is the one whose time has ended. A client that
         sends without a pause has always begun another one.
         """
         layer = self._layer
-        return layer.is_amid_frame and layer.completed == self._completed
+        return layer.has_partial_frame and layer.completed == self._completed
 
     def drain(self) -> None:
         """Tell the client to go elsewhere, answer what is under way, then close."""
@@ -240,16 +248,16 @@ class Http2Connection:
             return
         self._draining = True
         layer = self._layer
-        layer.go_away(finally_=False)
+        layer.send_goaway(final=False)
         layer.ping()
         self._pongs_awaited = layer.pongs + 1
         self._port.start_linger_timeout(self)
-        self._for_each(list(layer.streams.values()), _drain)
+        self._for_each_stream(list(layer.streams.values()), _drain)
 
     def abort(self) -> None:
         """Close at once; what is unsent is lost, and no answer is awaited any more."""
         self._closing = True
-        self._forget_silence()
+        self._cancel_keepalive()
         self._drop_streams()
         self._transport.abortConnection()
 
@@ -264,8 +272,8 @@ class Http2Connection:
         return self._layer.served
 
     @property
-    def is_answered(self) -> bool:
-        """See ``PortConnection.is_answered``."""
+    def is_serving(self) -> bool:
+        """See ``PortConnection.is_serving``."""
         streams = self._layer.streams.values()
         return any(
             stream.has_ended and not stream.receiver.is_idle for stream in streams
@@ -274,7 +282,7 @@ class Http2Connection:
     @property
     def is_idle(self) -> bool:
         """See ``PortConnection.is_idle``."""
-        return all(each.receiver.is_idle for each in self._layer.streams.values())
+        return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
     @property
     def held_bytes(self) -> int:
@@ -290,52 +298,54 @@ class Http2Connection:
 
     # -- all streams ----------------------------------------------------------------------
 
-    def _for_each(self, streams: list[Stream], do: Callable[[Stream], None]) -> None:
+    def _for_each_stream(
+        self, streams: list[Stream], action: Callable[[Stream], None]
+    ) -> None:
         """
         Do something with some streams, and with the others in later turns: to end
         thousands of calls takes a second, if each of them gives up its place for a lock.
         """
         known = self._layer.streams
-        for stream in streams[:STREAMS_MAX]:
+        for stream in streams[:STREAMS_PER_SLICE]:
             if stream.id in known:
-                do(stream)
+                action(stream)
         self.flush()
-        if len(streams) > STREAMS_MAX:
-            rest = streams[STREAMS_MAX:]
-            self._port.slices.later(partial(self._for_each, rest, do))
+        if len(streams) > STREAMS_PER_SLICE:
+            rest = streams[STREAMS_PER_SLICE:]
+            self._port.slices.later(partial(self._for_each_stream, rest, action))
 
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
-        self._for_each(list(layer.streams.values()), layer.drop)
+        self._for_each_stream(list(layer.streams.values()), layer.drop)
 
     # -- signs of life --------------------------------------------------------------------
 
-    def _await_silence(self) -> None:
+    def _schedule_keepalive(self) -> None:
         """Ask the client whether it lives, once it has been silent for too long."""
-        self._silence_call = None
-        if not self._silence_seconds:
+        self._keepalive_call = None
+        if not self._keepalive_seconds:
             return
-        silent_seconds = self._clock.seconds() - self._heard_at
-        left = self._silence_seconds - silent_seconds
+        silent_seconds = self._clock.seconds() - self._last_received_at
+        left = self._keepalive_seconds - silent_seconds
         if left > 0:
-            self._silence_call = self._clock.callLater(left, self._await_silence)
+            self._keepalive_call = self._clock.callLater(left, self._schedule_keepalive)
             return
-        self._silence_call = self._clock.callLater(
-            self._pong_seconds, self._await_pong, self._heard_at
+        self._keepalive_call = self._clock.callLater(
+            self._pong_seconds, self._check_ping_acknowledged, self._last_received_at
         )
         self._layer.ping()
         self.flush()
 
-    def _forget_silence(self) -> None:
-        if self._silence_call is not None:
-            self._silence_call.cancel()
-            self._silence_call = None
+    def _cancel_keepalive(self) -> None:
+        if self._keepalive_call is not None:
+            self._keepalive_call.cancel()
+            self._keepalive_call = None
 
-    def _await_pong(self, heard_at: float) -> None:
-        self._silence_call = None
-        if self._heard_at > heard_at:
-            self._await_silence()
+    def _check_ping_acknowledged(self, last_received_at: float) -> None:
+        self._keepalive_call = None
+        if self._last_received_at > last_received_at:
+            self._schedule_keepalive()
         else:
             self.abort()
 
@@ -380,7 +390,7 @@ class Http2Connection:
             self._is_resuming = True
             self._port.slices.later(self._send_more)
         if self._draining:
-            self._go_on_draining()
+            self._continue_draining()
         elif not layer.streams:
             self._port.start_idle_timeout(self)
 
@@ -389,26 +399,26 @@ class Http2Connection:
         if data:
             self._transport.write(data)
 
-    def _go_on_draining(self) -> None:
+    def _continue_draining(self) -> None:
         """Say the last word after a round trip; close once all is answered."""
         layer = self._layer
         if self._pongs_awaited:
             if layer.pongs < self._pongs_awaited:
                 return
-            self._say_last_word()
+            self._send_final_goaway()
             self._write_output()
         if not layer.streams and not layer.has_output:
             self._close(linger=False)
 
-    def _say_last_word(self) -> None:
+    def _send_final_goaway(self) -> None:
         """Refuse what comes from now on, and what has not come completely."""
         self._pongs_awaited = 0
-        self._layer.go_away(finally_=True)
+        self._layer.send_goaway(final=True)
         for stream in self._arrivals.streams:
             self._layer.reset(stream, frames.REFUSED_STREAM)
         self._port.start_close_timeout(self)
         # Also drain the streams that have begun since the first GOAWAY.
-        self._for_each(list(self._layer.streams.values()), _drain)
+        self._for_each_stream(list(self._layer.streams.values()), _drain)
 
     def _close(self, *, linger: bool) -> None:
         """:param linger: the client may still talk, and must see our last frame."""
@@ -416,7 +426,7 @@ class Http2Connection:
             return
         self._write_output()
         self._closing = True
-        self._forget_silence()
+        self._cancel_keepalive()
         self._drop_streams()
         self._port.clear_timeout(self)
         self._port.stalled_clients.end(self)
@@ -435,15 +445,15 @@ class Http2Connection:
         """Limit the time for what is incomplete, or for silence."""
         layer = self._layer
         port = self._port
-        if layer.is_amid_frame or not self._arrivals.is_empty:
-            self._limit_time(body=not layer.is_amid_frame)
+        if layer.has_partial_frame or not self._arrivals.is_empty:
+            self._start_request_timeout(body=not layer.has_partial_frame)
         else:
             port.clear_timeout(self)
-            self._late.clear()
+            self._overdue_streams.clear()
             if not layer.streams:
                 port.start_idle_timeout(self)
 
-    def _limit_time(self, *, body: bool) -> None:
+    def _start_request_timeout(self, *, body: bool) -> None:
         if self._port.start_request_timeout(self, body=body):
             self._completed = self._layer.completed
 

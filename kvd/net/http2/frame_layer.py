@@ -19,13 +19,13 @@ from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
 from kvd.net.http2.header_decoder import HeaderBlockError
-from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeadReader
+from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
 from kvd.net.http2.parked_request import ParkedRequest
 from kvd.net.http2.places import Places
-from kvd.net.http2.request_headers import RequestHead
+from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream
 
-ALLOWANCE: Final = 10_000
+OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Frames a second that cost work and carry nothing: PING, SETTINGS, empty data ..."""
 
 RECEIVE_SECONDS: Final = 0.01
@@ -47,11 +47,11 @@ _REQUEST_WORK: Final = 128
 _PART_WORK: Final = 32  # of a part of a body: maybe a message of its own
 
 
-class ConnectionFault(Exception):
+class Http2ConnectionError(Exception):
     """An error after which nothing more can be read; the client gets its code."""
 
-    def __init__(self, code: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
         self.code = code
 
 
@@ -62,14 +62,14 @@ class FrameLayer(FrameSender):
     :param places: places for the streams that are open at one time.
     :param pipelined_max: requests that are begun in one call of :meth:`receive`.
     :param seconds: returns the current time.
-    :ivar is_behind: true if frames wait for another call of :meth:`receive`.
+    :ivar has_backlog: true if frames wait for another call of :meth:`receive`.
     :ivar fault: reason why the connection must end; empty while it need not.
     :ivar completed: changes whenever a frame, or a head of several, was completed.
     """
 
     def __init__(
         self,
-        route: Callable[[RequestHead], None],
+        route: Callable[[RequestHeaders], None],
         arrivals: Arrivals,
         *,
         places: Places,
@@ -81,20 +81,20 @@ class FrameLayer(FrameSender):
         super().__init__(
             arrivals, memory=memory, pipelined_max=pipelined_max, flush=flush
         )
-        self._heads = HeadReader(route)
+        self._heads = HeaderReader(route)
         self._places = places
         self._seconds = seconds
         self._left = 0  # work that may be done before others have their turn
         self._unread = b""
-        self._begun = False  # the preface has come
+        self._has_preface = False  # the preface has come
         self._has_settings = False
         # A head that continues in further frames: stream, flags, block.
         self._open_block: tuple[int, int, bytes] | None = None
         self._stream_window = WINDOW_BYTES  # of new streams
         self._receive_window = _RECEIVE_WINDOW
-        self._allowance = ALLOWANCE
+        self._allowance = OVERHEAD_FRAMES_PER_SECOND
         self._allowed_since = seconds()
-        self.is_behind = False
+        self.has_backlog = False
         self.fault = ""
         self.pongs = 0  # answers to our own PINGs
         self.completed = 0
@@ -118,7 +118,7 @@ class FrameLayer(FrameSender):
         self._left = self._pipelined_max * _REQUEST_WORK
         try:
             self._read(self._unread + data if self._unread else data)
-        except (ConnectionFault, HeaderBlockError) as fault:
+        except (Http2ConnectionError, HeaderBlockError) as fault:
             self.fault = str(fault)
             self._unread = b""
             self._scheduled.clear()
@@ -133,31 +133,33 @@ class FrameLayer(FrameSender):
         self._unread += data
 
     @property
-    def is_amid_frame(self) -> bool:
+    def has_partial_frame(self) -> bool:
         """True if a frame, or a head of several, has begun and is not complete."""
-        if self.is_behind:
+        if self.has_backlog:
             return False
-        return bool(self._unread) or self._open_block is not None or not self._begun
+        return (
+            bool(self._unread) or self._open_block is not None or not self._has_preface
+        )
 
     def _read(self, data: bytes) -> None:
         at = 0
         end = len(data)
         deadline = self._seconds() + RECEIVE_SECONDS
         charged_from = self._last_id + 1
-        if not self._begun:
+        if not self._has_preface:
             if not data.startswith(frames.PREFACE[:end]):
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "invalid connection preface"
                 )
             if end < len(frames.PREFACE):
                 self._unread = data
                 return
             at = len(frames.PREFACE)
-            self._begun = True
+            self._has_preface = True
         while end - at >= 9 and self._left > 0:
             size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
             if size > FRAME_BYTES_MAX:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.FRAME_SIZE_ERROR, "frame exceeds the maximum frame size"
                 )
             begin = at + 9
@@ -165,11 +167,11 @@ class FrameLayer(FrameSender):
                 break
             kind = data[at + 3]
             flags = data[at + 4]
-            stream_id = _number_at(data, at + 5)
+            stream_id = _uint31_at(data, at + 5)
             at = begin + size
             content = data[begin:at]
             if self._open_block is not None and kind != frames.CONTINUATION:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "expected a CONTINUATION frame"
                 )
             if kind == frames.DATA:
@@ -182,20 +184,20 @@ class FrameLayer(FrameSender):
             elif kind == frames.WINDOW_UPDATE:
                 self._read_window_update(stream_id, content)
             else:
-                self._read_rare(kind, stream_id, flags, content)
+                self._read_other_frame(kind, stream_id, flags, content)
             if at < end and self._seconds() >= deadline:
                 self._left = 0
         if at and self._open_block is None:
             self.completed += 1
         self._unread = data[at:] if at else data
-        self.is_behind = self._left <= 0 and end - at >= 9
+        self.has_backlog = self._left <= 0 and end - at >= 9
 
     def _read_data(self, stream_id: int, flags: int, content: bytes) -> None:
         size = len(content)
         self._receive_window -= size
         if self._receive_window < _RECEIVE_WINDOW >> 1:
             if self._receive_window < 0:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.FLOW_CONTROL_ERROR, "DATA exceeds the flow-control window"
                 )
             credit = _RECEIVE_WINDOW - self._receive_window
@@ -205,7 +207,7 @@ class FrameLayer(FrameSender):
         if flags & frames.PADDED:
             content = _without_padding(content)
         if stream is None or stream.has_ended:
-            self._read_for_closed(stream_id)
+            self._read_data_on_closed_stream(stream_id)
             return
         stream.receive_window -= size
         if stream.receive_window < 0:
@@ -226,15 +228,17 @@ class FrameLayer(FrameSender):
         if content:
             stream.receiver.received(stream, content, False)
         else:
-            self._spend(1)
+            self._charge_overhead(1)
 
-    def _read_for_closed(self, stream_id: int) -> None:
+    def _read_data_on_closed_stream(self, stream_id: int) -> None:
         """Judge data for a stream that is closed, or never was open."""
         if not stream_id or stream_id > self._last_id or not stream_id & 1:
-            raise ConnectionFault(frames.PROTOCOL_ERROR, "DATA frame on an idle stream")
-        self._spend(1)
+            raise Http2ConnectionError(
+                frames.PROTOCOL_ERROR, "DATA frame on an idle stream"
+            )
+        self._charge_overhead(1)
         if stream_id not in self._abandoned:
-            self._refuse_frame(stream_id, frames.STREAM_CLOSED)
+            self._reject_frame(stream_id, frames.STREAM_CLOSED)
 
     def _read_headers(self, stream_id: int, flags: int, block: bytes) -> None:
         if flags & (frames.PADDED | frames.WITH_PRIORITY):
@@ -242,17 +246,17 @@ class FrameLayer(FrameSender):
                 block = _without_padding(block)
             if flags & frames.WITH_PRIORITY:
                 if len(block) < 5:
-                    raise ConnectionFault(
+                    raise Http2ConnectionError(
                         frames.FRAME_SIZE_ERROR,
                         "HEADERS frame is too short for its priority",
                     )
-                if _number_at(block, 0) == stream_id:
-                    raise ConnectionFault(
+                if _uint31_at(block, 0) == stream_id:
+                    raise Http2ConnectionError(
                         frames.PROTOCOL_ERROR, "stream depends on itself"
                     )
                 block = block[5:]
         if not stream_id & 1 or not self._has_settings:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "HEADERS before SETTINGS or on an invalid stream"
             )
         if flags & frames.END_HEADERS:
@@ -262,14 +266,16 @@ class FrameLayer(FrameSender):
 
     def _read_continuation(self, stream_id: int, flags: int, content: bytes) -> None:
         if self._open_block is None or self._open_block[0] != stream_id:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "unexpected CONTINUATION frame"
             )
         _, first_flags, block = self._open_block
         block += content
         if len(block) > _HEADER_BLOCK_BYTES_MAX:
-            raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "header block is too large")
-        self._spend(_SETTINGS_COST)
+            raise Http2ConnectionError(
+                frames.ENHANCE_YOUR_CALM, "header block is too large"
+            )
+        self._charge_overhead(_SETTINGS_COST)
         if flags & frames.END_HEADERS:
             self._open_block = None
             self._read_block(stream_id, first_flags, block)
@@ -285,10 +291,10 @@ class FrameLayer(FrameSender):
         self._last_id = stream_id
         head = self._heads.read(block)
         if head is None:
-            self._refuse(stream_id, frames.PROTOCOL_ERROR)
+            self._reject_stream(stream_id, frames.PROTOCOL_ERROR)
             return
-        if stream_id >= self._refuses_from or not self._has_place_for(head):
-            self._refuse(stream_id, frames.REFUSED_STREAM)
+        if stream_id >= self._first_rejected_id or not self._has_stream_slot(head):
+            self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
         self._places_taken += head.places
         stream = Stream(self, stream_id, head, self._stream_window, WINDOW_BYTES)
@@ -308,25 +314,25 @@ class FrameLayer(FrameSender):
         else:
             stream.receiver.opened(stream)
 
-    def _has_place_for(self, head: RequestHead) -> bool:
+    def _has_stream_slot(self, head: RequestHeaders) -> bool:
         if self._places_taken + head.places <= self._places.count:
             return True
         return not self.streams or self._places.grow()
 
     def _read_trailers(self, stream_id: int, flags: int, block: bytes) -> None:
-        are_right = self._heads.read_trailers(block)
+        are_valid = self._heads.read_trailers(block)
         stream = self.streams.get(stream_id)
         if stream is None:
-            self._spend(1)
+            self._charge_overhead(1)
             if stream_id not in self._abandoned:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.STREAM_CLOSED, "HEADERS frame on a closed stream"
                 )
             return
         if stream.has_ended:
             self.reset(stream, frames.STREAM_CLOSED)
             return
-        if not (are_right and flags & frames.END_STREAM) or stream.left > 0:
+        if not (are_valid and flags & frames.END_STREAM) or stream.left > 0:
             self.reset(stream, frames.PROTOCOL_ERROR)
             return
         stream.has_ended = True
@@ -334,40 +340,42 @@ class FrameLayer(FrameSender):
 
     def _read_window_update(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.FRAME_SIZE_ERROR, "WINDOW_UPDATE frame has the wrong length"
             )
-        more = _number_at(content, 0)
+        increment = _uint31_at(content, 0)
         if not stream_id:
-            if not more:
-                raise ConnectionFault(
+            if not increment:
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment"
                 )
-            self._send_window += more
+            self._send_window += increment
             if self._send_window > WINDOW_MAX:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
                 )
             return
         stream = self.streams.get(stream_id)
         if stream is None:
             if stream_id > self._last_id or not stream_id & 1:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "WINDOW_UPDATE frame on an idle stream"
                 )
-        elif not more:
+        elif not increment:
             self.reset(stream, frames.PROTOCOL_ERROR)
         else:
-            self._open_window(stream, more)
+            self._open_window(stream, increment)
 
-    def _open_window(self, stream: Stream, more: int) -> None:
-        stream.send_window += more
+    def _open_window(self, stream: Stream, increment: int) -> None:
+        stream.send_window += increment
         if stream.send_window > WINDOW_MAX:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
         elif stream.send_window > 0 and stream.unsent_bytes:
             self._schedule(stream)
 
-    def _read_rare(self, kind: int, stream_id: int, flags: int, content: bytes) -> None:
+    def _read_other_frame(
+        self, kind: int, stream_id: int, flags: int, content: bytes
+    ) -> None:
         """Read a frame of any other kind; unknown ones mean nothing."""
         if kind == frames.CONTINUATION:
             self._read_continuation(stream_id, flags, content)
@@ -381,51 +389,51 @@ class FrameLayer(FrameSender):
             self._read_priority(stream_id, content)
         elif kind == frames.GOAWAY:
             if stream_id:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "GOAWAY frame with a nonzero stream ID"
                 )
             if len(content) < 8:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.FRAME_SIZE_ERROR, "GOAWAY frame is too short"
                 )
         elif kind == frames.PUSH_PROMISE:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "clients must not send PUSH_PROMISE"
             )
         else:
-            self._spend(1)
+            self._charge_overhead(1)
 
     def _read_reset(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.FRAME_SIZE_ERROR, "RST_STREAM frame has the wrong length"
             )
         if not stream_id & 1 or stream_id > self._last_id:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "RST_STREAM frame on an idle stream"
             )
-        self._spend(_RESET_COST)
+        self._charge_overhead(_RESET_COST)
         stream = self.streams.get(stream_id)
         if stream is not None:
             self.drop(stream)
 
     def _read_settings(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "SETTINGS frame with a nonzero stream ID"
             )
         if len(content) % 6 or (flags & frames.ACK and content):
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.FRAME_SIZE_ERROR, "SETTINGS frame has the wrong length"
             )
         if flags & frames.ACK:
-            self._spend(1)
+            self._charge_overhead(1)
             return
         self._has_settings = True
         for name, value in frames.SETTING.iter_unpack(content):
             if name == frames.INITIAL_WINDOW_SIZE:
                 if value > WINDOW_MAX:
-                    raise ConnectionFault(
+                    raise Http2ConnectionError(
                         frames.FLOW_CONTROL_ERROR,
                         "SETTINGS_INITIAL_WINDOW_SIZE is too large",
                     )
@@ -433,76 +441,76 @@ class FrameLayer(FrameSender):
                 self._stream_window = value
             elif name == frames.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_MAX <= value < 1 << 24:
-                    raise ConnectionFault(
+                    raise Http2ConnectionError(
                         frames.PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE is out of range"
                     )
             elif name == frames.ENABLE_PUSH and value > 1:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1"
                 )
-        self._spend(_SETTINGS_COST)
+        self._charge_overhead(_SETTINGS_COST)
         self._output.append(frames.SETTINGS_ACK)
 
-    def _resize_windows(self, more: int) -> None:
-        if not more:
+    def _resize_windows(self, increment: int) -> None:
+        if not increment:
             return
-        self._spend(len(self.streams))
+        self._charge_overhead(len(self.streams))
         for stream in list(self.streams.values()):
-            if stream.send_window + more > WINDOW_MAX:
-                raise ConnectionFault(
+            if stream.send_window + increment > WINDOW_MAX:
+                raise Http2ConnectionError(
                     frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
                 )
-            self._open_window(stream, more)
+            self._open_window(stream, increment)
 
     def _read_ping(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "PING frame with a nonzero stream ID"
             )
         if len(content) != 8:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.FRAME_SIZE_ERROR, "PING frame has the wrong length"
             )
         if flags & frames.ACK:
             self.pongs += 1
             return
-        self._spend(1)
+        self._charge_overhead(1)
         self._output.append(frames.frame(frames.PING, frames.ACK, 0, content))
 
     def _read_priority(self, stream_id: int, content: bytes) -> None:
         """Check a priority, which is ignored: streams have equal turns."""
-        self._spend(1)
+        self._charge_overhead(1)
         if not stream_id:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "PRIORITY frame with stream ID 0"
             )
         if len(content) != 5:
-            self._refuse_frame(stream_id, frames.FRAME_SIZE_ERROR)
-        elif _number_at(content, 0) == stream_id:
-            self._refuse_frame(stream_id, frames.PROTOCOL_ERROR)
+            self._reject_frame(stream_id, frames.FRAME_SIZE_ERROR)
+        elif _uint31_at(content, 0) == stream_id:
+            self._reject_frame(stream_id, frames.PROTOCOL_ERROR)
 
-    def _refuse_frame(self, stream_id: int, code: int) -> None:
+    def _reject_frame(self, stream_id: int, code: int) -> None:
         stream = self.streams.get(stream_id)
         if stream is not None:
             self.reset(stream, code)
         else:
             self._output.append(frames.reset(stream_id, code))
 
-    def _refuse(self, stream_id: int, code: int) -> None:
+    def _reject_stream(self, stream_id: int, code: int) -> None:
         """Reset a stream that does not begin."""
-        self._spend(_RESET_COST)
+        self._charge_overhead(_RESET_COST)
         self._abandon(stream_id)
         self._output.append(frames.reset(stream_id, code))
 
-    def _spend(self, cost: int) -> None:
+    def _charge_overhead(self, cost: int) -> None:
         """Count frames that are work without use, by their cost."""
         self._allowance -= cost
         if self._allowance < 0:
             now = self._seconds()
             if now - self._allowed_since < 1.0:
-                raise ConnectionFault(frames.ENHANCE_YOUR_CALM, "too many frames")
+                raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "too many frames")
             self._allowed_since = now
-            self._allowance = ALLOWANCE
+            self._allowance = OVERHEAD_FRAMES_PER_SECOND
 
     def close(self) -> None:
         """See ``FrameSender``."""
@@ -510,7 +518,7 @@ class FrameLayer(FrameSender):
         super().close()
 
 
-def _number_at(data: bytes, at: int) -> int:
+def _uint31_at(data: bytes, at: int) -> int:
     """Read a stream's id or a window's size: four bytes without their first bit."""
     # Written out: for int.from_bytes native code would call into the interpreter.
     return (
@@ -520,5 +528,7 @@ def _number_at(data: bytes, at: int) -> int:
 
 def _without_padding(content: bytes) -> bytes:
     if not content or content[0] >= len(content):
-        raise ConnectionFault(frames.PROTOCOL_ERROR, "padding is longer than the frame")
+        raise Http2ConnectionError(
+            frames.PROTOCOL_ERROR, "padding is longer than the frame"
+        )
     return content[1 : len(content) - content[0]]

@@ -36,7 +36,7 @@ _PARKED_REQUEST_BYTES: Final = 256
 _DROPPED_MAX: Final = 64  # streams that are reset and still have a place in a queue
 
 # The receiver of streams that are answered, and only have data left to send.
-_ANSWERED: Final = StreamReceiver()
+_RESPONSE_COMPLETE: Final = StreamReceiver()
 
 
 class FrameSender:
@@ -71,7 +71,7 @@ class FrameSender:
         self._pipelined_max = pipelined_max
         self._flush = flush
         self._last_id = 0
-        self._refuses_from = WINDOW_MAX  # streams with this id and above
+        self._first_rejected_id = WINDOW_MAX  # streams with this id and above
         self._send_window = WINDOW_BYTES
         self._output: list[bytes] = []
         # The last frame of data in the output, whose head is written when it grows no more.
@@ -84,7 +84,7 @@ class FrameSender:
         self._waiting: deque[Stream] = deque()  # to be resumed, see Stream.is_waiting
         # Ids of streams that we ended before the client did: frames under way are no error.
         self._abandoned: dict[int, None] = {}
-        self._places_taken = 0  # by streams, see RequestHead.places
+        self._slots_taken = 0  # by streams, see RequestHeaders.places
         self._is_busy = False  # what is answered now leaves without a call of flush
         self.is_blocked = False
         self.held_bytes = 0
@@ -132,11 +132,11 @@ class FrameSender:
             self._end(stream)
             self._flush_if_idle()
             return
-        self._output.append(head.to(stream_id))
+        self._output.append(head.encode_for(stream_id))
         self.send(stream, data, more=True)
-        self.end(stream, trailers.to(stream_id))
+        self.end(stream, trailers.encode_for(stream_id))
 
-    def send_head(
+    def send_headers(
         self, stream: Stream, head: HeaderFrame, *, more: bool = False
     ) -> None:
         """
@@ -144,7 +144,7 @@ class FrameSender:
 
         :param more: true if something follows at once, for the same write.
         """
-        self._output.append(head.to(stream.id))
+        self._output.append(head.encode_for(stream.id))
         if head.start[4] & frames.END_STREAM:
             self._end(stream)
         self._flush_if_idle(more)
@@ -154,7 +154,7 @@ class FrameSender:
         Send data: at once if they are few and the client takes them, else when other
         streams had their turn.
 
-        :param more: see :meth:`send_head`.
+        :param more: see :meth:`send_headers`.
         """
         size = len(data)
         if (
@@ -175,10 +175,10 @@ class FrameSender:
             self._schedule(stream)
         self._flush_if_idle(more)
 
-    def send_pieces(
+    def send_chunks(
         self,
         stream: Stream,
-        pieces: Iterator[bytes],
+        chunks: Iterator[bytes],
         size: int,
         *,
         more: bool = False,
@@ -187,9 +187,9 @@ class FrameSender:
         Send data that are made when the client takes them.
 
         :param size: size of all pieces; an error while they are made resets the stream.
-        :param more: see :meth:`send_head`.
+        :param more: see :meth:`send_headers`.
         """
-        self._put(stream, pieces, size)
+        self._put(stream, chunks, size)
         self._schedule(stream)
         self._flush_if_idle(more)
 
@@ -201,8 +201,8 @@ class FrameSender:
         """
         if stream.unsent_bytes:
             stream.last = last
-            stream.has_answer = True
-            stream.receiver = _ANSWERED
+            stream.is_response_complete = True
+            stream.receiver = _RESPONSE_COMPLETE
         else:
             end = last or frames.frame(frames.DATA, frames.END_STREAM, stream.id)
             self._output.append(end)
@@ -234,14 +234,14 @@ class FrameSender:
         """Ask the client for a sign of life; see ``pongs``."""
         self._output.append(frames.frame(frames.PING, 0, 0, b"kvd ping"))
 
-    def go_away(self, *, finally_: bool) -> None:
+    def send_goaway(self, *, final: bool) -> None:
         """
         Tell the client to ask elsewhere (RFC 9113, 6.8). At first requests under way to
         us are still answered; finally those are refused that have not come.
         """
-        if finally_:
-            self._refuses_from = self._last_id + 1
-        last_id = self._last_id if finally_ else WINDOW_MAX
+        if final:
+            self._first_rejected_id = self._last_id + 1
+        last_id = self._last_id if final else WINDOW_MAX
         self._output.append(frames.goaway(last_id, frames.NO_ERROR))
 
     def close(self) -> None:
@@ -293,10 +293,10 @@ class FrameSender:
         if self._waiting:
             self._resume_waiting()
         if self._parked:
-            self._begin_parked()
+            self._start_parked()
         self._is_busy = was_busy
         self._burst_bytes = _BURST_BYTES
-        self._complete_data()
+        self._finish_data_frame()
         output = self._output
         if not output:
             return b""
@@ -314,7 +314,7 @@ class FrameSender:
                 stream.was_blocked = False
                 stream.receiver.resumed(stream)
 
-    def _begin_parked(self) -> None:
+    def _start_parked(self) -> None:
         """Begin requests that have waited for the client to take others' answers."""
         left = self._pipelined_max
         while self._parked and left > 0 and not self.is_full:
@@ -338,7 +338,7 @@ class FrameSender:
             left -= self._send_data(stream, size)
             if stream.unsent_bytes:
                 self._schedule(stream)
-            elif stream.has_answer and stream.id in self.streams:
+            elif stream.is_response_complete and stream.id in self.streams:
                 if stream.last:
                     self._output.append(stream.last)
                 self._end(stream)
@@ -356,16 +356,20 @@ class FrameSender:
             data = stream.take(size)
         except Exception:  # noqa: BLE001 -- the client must see that something lacks
             _log.failure("internal error while producing a response")
-            self._hold(stream.held_bytes - held, stream.unsent_bytes - unsent)
+            self._account_held_bytes(
+                stream.held_bytes - held, stream.unsent_bytes - unsent
+            )
             self.reset(stream, frames.INTERNAL_ERROR)
             return 0
-        self._hold(stream.held_bytes - held, stream.unsent_bytes - unsent)
+        self._account_held_bytes(stream.held_bytes - held, stream.unsent_bytes - unsent)
         sent = len(data)
         stream.send_window -= sent
         self._send_window -= sent
         self.sent_bytes += sent
         if sent:
-            ends = stream.has_answer and not (stream.unsent_bytes or stream.last)
+            ends = stream.is_response_complete and not (
+                stream.unsent_bytes or stream.last
+            )
             flags = frames.END_STREAM if ends else 0
             self._output.append(frames.frame(frames.DATA, flags, stream.id, data))
         return sent + 1024
@@ -381,7 +385,7 @@ class FrameSender:
             or len(output) != self._growing_to
             or self._growing_bytes + size > FRAME_BYTES_MAX
         ):
-            self._complete_data()
+            self._finish_data_frame()
             self._growing_id = stream_id
             self._growing_from = len(output)
             output.append(b"")
@@ -389,19 +393,21 @@ class FrameSender:
         self._growing_to = len(output)
         self._growing_bytes += size
 
-    def _complete_data(self) -> None:
+    def _finish_data_frame(self) -> None:
         """Write the head of the frame that grows."""
         if self._growing_id:
-            head = frames.head(frames.DATA, 0, self._growing_id, self._growing_bytes)
+            head = frames.frame_header(
+                frames.DATA, 0, self._growing_id, self._growing_bytes
+            )
             self._output[self._growing_from] = head
             self._growing_id = self._growing_bytes = 0
 
     def _put(self, stream: Stream, data: bytes | Iterator[bytes], size: int) -> None:
         held = stream.held_bytes
         stream.put(data, size)
-        self._hold(stream.held_bytes - held, size)
+        self._account_held_bytes(stream.held_bytes - held, size)
 
-    def _hold(self, more_bytes: int, more_unsent: int) -> None:
+    def _account_held_bytes(self, more_bytes: int, more_unsent: int) -> None:
         self.held_bytes += more_bytes
         self.unsent_bytes += more_unsent
         self._memory.change(more_bytes)
@@ -415,7 +421,7 @@ class FrameSender:
         """Forget a stream that has its whole answer."""
         self.served += 1
         del self.streams[stream.id]
-        self._places_taken -= stream.head.places
+        self._slots_taken -= stream.head.places
         self.arrivals.leave(stream)
         if not stream.has_ended:
             # The client need not send the rest of its request (RFC 9113, 8.1).
@@ -424,14 +430,14 @@ class FrameSender:
 
     def _drop(self, stream: Stream) -> None:
         if self.streams.pop(stream.id, None) is not None:
-            self._places_taken -= stream.head.places
+            self._slots_taken -= stream.head.places
         self.arrivals.leave(stream)
-        self._hold(-stream.held_bytes, -stream.unsent_bytes)
+        self._account_held_bytes(-stream.held_bytes, -stream.unsent_bytes)
         stream.clear()
         # Purge ended streams from the queues: if the client reads nothing, they never leave.
         for queue in (self._scheduled, self._parked, self._waiting):
             if len(queue) > len(self.streams) + _DROPPED_MAX:
-                left = [each for each in queue if each.id in self.streams]
+                left = [queued for queued in queue if queued.id in self.streams]
                 queue.clear()
                 queue.extend(left)
 

@@ -47,26 +47,26 @@ INITIAL_WINDOW_SIZE: Final = 4
 MAX_FRAME_SIZE: Final = 5
 MAX_HEADER_LIST_SIZE: Final = 6
 
-_HEAD: Final = Struct(">IBI")
-_TWO: Final = Struct(">II")
+_FRAME_HEADER: Final = Struct(">IBI")
+_GOAWAY_PAYLOAD: Final = Struct(">II")
 SETTING: Final = Struct(">HI")
 
 SETTINGS_ACK: Final = b"\0\0\0\x04\x01\0\0\0\0"
 
 
-def head(kind: int, flags: int, stream_id: int, size: int) -> bytes:
+def frame_header(kind: int, flags: int, stream_id: int, size: int) -> bytes:
     """Encode what stands before the content of a frame."""
-    return _HEAD.pack(size << 8 | kind, flags, stream_id)
+    return _FRAME_HEADER.pack(size << 8 | kind, flags, stream_id)
 
 
 def frame(kind: int, flags: int, stream_id: int, content: bytes = b"") -> bytes:
     """Encode a frame."""
-    return head(kind, flags, stream_id, len(content)) + content
+    return frame_header(kind, flags, stream_id, len(content)) + content
 
 
-def goaway(last_id: int, code: int, why: bytes = b"") -> bytes:
+def goaway(last_id: int, code: int, debug_data: bytes = b"") -> bytes:
     """Encode GOAWAY; streams above ``last_id`` are not answered."""
-    return frame(GOAWAY, 0, 0, _TWO.pack(last_id, code) + why)
+    return frame(GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(last_id, code) + debug_data)
 
 
 def reset(stream_id: int, code: int) -> bytes:
@@ -97,6 +97,6 @@ class HeaderFrame:
         self.start: Final = (len(block) << 8 | HEADERS).to_bytes(4) + bytes((flags,))
         self.block: Final = block
 
-    def to(self, stream_id: int) -> bytes:
+    def encode_for(self, stream_id: int) -> bytes:
         """Encode the frame for a stream."""
         return self.start + stream_id.to_bytes(4) + self.block

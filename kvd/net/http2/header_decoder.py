@@ -72,7 +72,7 @@ class HeaderDecoder:
                 index = first & 0x7F
                 at += 1
                 if index == 0x7F:
-                    index, at = _integer(block, at, 0x7F)
+                    index, at = _decode_integer(block, at, 0x7F)
                 if 0 < index <= _STATIC_COUNT:
                     field = _STATIC[index - 1]
                 elif _STATIC_COUNT < index <= _STATIC_COUNT + len(entries):
@@ -86,12 +86,12 @@ class HeaderDecoder:
                 index = first & mask
                 at += 1
                 if index == mask:
-                    index, at = _integer(block, at, mask)
+                    index, at = _decode_integer(block, at, mask)
                 if index:
                     name = self._name(index)
                 else:
-                    name, at = _string(block, at)
-                value, at = _string(block, at)
+                    name, at = _decode_string(block, at)
+                value, at = _decode_string(block, at)
                 field = (name, value)
                 if first & 0x40:
                     self._add(field)
@@ -136,7 +136,7 @@ class HeaderDecoder:
             size = block[at] & 0x1F
             at += 1
             if size == 0x1F:
-                size, at = _integer(block, at, 0x1F)
+                size, at = _decode_integer(block, at, 0x1F)
             resizes += 1
             if size > TABLE_BYTES or resizes > _RESIZES_MAX:
                 raise HeaderBlockError(
@@ -148,7 +148,7 @@ class HeaderDecoder:
         return at
 
 
-def _integer(block: bytes, at: int, value: int) -> tuple[int, int]:
+def _decode_integer(block: bytes, at: int, value: int) -> tuple[int, int]:
     """Read the bytes of an integer that follow its first, and where they end."""
     shift = 0
     for position in range(at, min(at + _INTEGER_BYTES_MAX, len(block))):
@@ -160,7 +160,7 @@ def _integer(block: bytes, at: int, value: int) -> tuple[int, int]:
     raise HeaderBlockError("HPACK integer is truncated or too large")
 
 
-def _string(block: bytes, at: int) -> tuple[bytes, int]:
+def _decode_string(block: bytes, at: int) -> tuple[bytes, int]:
     """Read a string, and where it ends."""
     if at >= len(block):
         raise HeaderBlockError("HPACK string literal is missing")
@@ -168,7 +168,7 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
     size = first & 0x7F
     at += 1
     if size == 0x7F:
-        size, at = _integer(block, at, 0x7F)
+        size, at = _decode_integer(block, at, 0x7F)
     end = at + size
     if end > len(block):
         raise HeaderBlockError("HPACK string literal is truncated")

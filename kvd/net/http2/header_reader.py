@@ -10,11 +10,11 @@ from typing import Final
 from kvd.net.http2.header_decoder import Field, HeaderDecoder
 from kvd.net.http2.request_headers import (
     TIMEOUT,
-    MalformedError,
-    RequestHead,
+    MalformedRequestError,
+    RequestHeaders,
     check_fields,
-    read_head,
-    usual_timeout,
+    find_grpc_timeout,
+    parse_request_headers,
 )
 
 HEADER_LIST_BYTES_MAX: Final = 32 << 10
@@ -26,11 +26,11 @@ Maximum number of fields of a request. Each may be one byte of a block, where HT
 line; what they cost us is the same.
 """
 
-_KNOWN_MAX: Final = 32
-_KNOWN_BLOCK_BYTES_MAX: Final = 512
+_CACHE_ENTRIES_MAX: Final = 32
+_CACHED_BLOCK_BYTES_MAX: Final = 512
 
 
-class HeadReader:
+class HeaderReader:
     """
     Reads the header blocks of one connection, in their order.
 
@@ -40,63 +40,66 @@ class HeadReader:
     :ivar timeout: time-out of the head that was read last; empty: none, or a wrong one.
     """
 
-    def __init__(self, route: Callable[[RequestHead], None]) -> None:
+    def __init__(self, route: Callable[[RequestHeaders], None]) -> None:
         self._route = route
         self._decoder = HeaderDecoder(HEADER_LIST_BYTES_MAX)
         self.timeout = b""
-        self._known: dict[bytes, tuple[RequestHead, bytes]] = {}  # with time-outs
-        self._known_since = 0  # changes of the table when they were read
-        self._known_but_timeout: dict[tuple[Field, ...], RequestHead] = {}
+        self._cache: dict[bytes, tuple[RequestHeaders, bytes]] = {}  # with time-outs
+        self._cache_table_version = 0  # changes of the table when they were read
+        self._cache_ignoring_timeout: dict[tuple[Field, ...], RequestHeaders] = {}
 
-    def read(self, block: bytes) -> RequestHead | None:
+    def read(self, block: bytes) -> RequestHeaders | None:
         """
         Read the head of a request; None if it is none.
 
         :raises HeaderBlockError: no other block can be read, either.
         """
         changes = self._decoder.changes
-        known = self._known.get(block)
-        if known is not None and self._known_since == changes:
+        known = self._cache.get(block)
+        if known is not None and self._cache_table_version == changes:
             self.timeout = known[1]
             return known[0]
         self.timeout = b""
         fields = self._decoder.decode(block)
         if fields is None or len(fields) > FIELDS_MAX:
             return None
-        self.timeout = usual_timeout(fields)
-        is_short = len(block) <= _KNOWN_BLOCK_BYTES_MAX
+        self.timeout = find_grpc_timeout(fields)
+        is_short = len(block) <= _CACHED_BLOCK_BYTES_MAX
         try:
             head = (
-                self._timed_head(fields)
+                self._lookup_ignoring_timeout(fields)
                 if self.timeout and is_short
-                else self._new_head(fields)
+                else self._parse_and_route(fields)
             )
-        except MalformedError:
+        except MalformedRequestError:
             return None
-        if is_short and _is_shared(head) and self._decoder.changes == changes:
-            if self._known_since != changes or len(self._known) >= _KNOWN_MAX:
-                self._known.clear()
-                self._known_since = changes
-            self._known[block] = head, self.timeout
+        if is_short and _is_cacheable(head) and self._decoder.changes == changes:
+            if (
+                self._cache_table_version != changes
+                or len(self._cache) >= _CACHE_ENTRIES_MAX
+            ):
+                self._cache.clear()
+                self._cache_table_version = changes
+            self._cache[block] = head, self.timeout
         return head
 
-    def _new_head(self, fields: list[Field]) -> RequestHead:
-        """:raises MalformedError: the fields are no head."""
-        head = read_head(fields)
+    def _parse_and_route(self, fields: list[Field]) -> RequestHeaders:
+        """:raises MalformedRequestError: the fields are no head."""
+        head = parse_request_headers(fields)
         self._route(head)
         return head
 
-    def _timed_head(self, fields: list[Field]) -> RequestHead:
-        """Find the head that differs in its time-out alone, or make one as :meth:`_new_head`."""
+    def _lookup_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
+        """Find the head that differs in its time-out alone, or make one as :meth:`_parse_and_route`."""
         rest = tuple([field for field in fields if field[0] != TIMEOUT])
-        known = self._known_but_timeout.get(rest)
+        known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:
             return known
-        head = self._new_head(fields)
-        if _is_shared(head):
-            if len(self._known_but_timeout) >= _KNOWN_MAX:
-                self._known_but_timeout.clear()
-            self._known_but_timeout[rest] = head
+        head = self._parse_and_route(fields)
+        if _is_cacheable(head):
+            if len(self._cache_ignoring_timeout) >= _CACHE_ENTRIES_MAX:
+                self._cache_ignoring_timeout.clear()
+            self._cache_ignoring_timeout[rest] = head
         return head
 
     def read_trailers(self, block: bytes) -> bool:
@@ -110,11 +113,11 @@ class HeadReader:
             return False
         try:
             check_fields(fields)
-        except MalformedError:
+        except MalformedRequestError:
             return False
         return True
 
 
-def _is_shared(head: RequestHead) -> bool:
+def _is_cacheable(head: RequestHeaders) -> bool:
     """True if later requests with the same fields may have this very head."""
     return head.is_frequent and head.places <= 1

@@ -11,16 +11,16 @@ from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import block
-from kvd.net.http2.request_headers import RequestHead
+from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 # Fields that HTTP/1 judges by rules of its own. The authority is the host.
-_OF_HTTP1: Final = frozenset((b"host", b"content-length", b"expect"))
+_HTTP1_ONLY_FIELDS: Final = frozenset((b"host", b"content-length", b"expect"))
 # Header fields about the connection, which HTTP/2 forbids (RFC 9113, 8.2.2).
-_OF_CONNECTION: Final = frozenset((b"connection", b"transfer-encoding"))
+_CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
 _CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
@@ -66,9 +66,9 @@ class _HttpRequest(StreamReceiver):
         """See ``StreamReceiver``."""
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._request())
-            stream.layer.arrivals.came(stream, 0, self._needed())
+            stream.layer.arrivals.came(stream, 0, self._remaining_body_bytes())
             if self._body_max and _EXPECTED in stream.head.fields:
-                stream.layer.send_head(stream, _CONTINUE)
+                stream.layer.send_headers(stream, _CONTINUE)
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
         """See ``StreamReceiver``."""
@@ -77,11 +77,11 @@ class _HttpRequest(StreamReceiver):
         self._body += data
         if ended or len(self._body) > self._body_max:
             stream.layer.arrivals.complete(stream)
-            self._begin()
+            self._submit()
         else:
-            stream.layer.arrivals.came(stream, len(data), self._needed())
+            stream.layer.arrivals.came(stream, len(data), self._remaining_body_bytes())
 
-    def _needed(self) -> int:
+    def _remaining_body_bytes(self) -> int:
         """Bytes that are still to come: one more than the route takes is enough."""
         rest = self._body_max + 1 - len(self._body)
         left = self._stream.left
@@ -106,7 +106,7 @@ class _HttpRequest(StreamReceiver):
         if self._call is not None:
             self._call.cancel()
 
-    def _begin(self) -> None:
+    def _submit(self) -> None:
         self._call = Call(self._request(), self)
         self._owner.server.submit(self._call)
 
@@ -115,7 +115,7 @@ class _HttpRequest(StreamReceiver):
         return CallRequest(
             method=head.method,
             target=head.path or head.authority,
-            fields=_fields(head),
+            fields=_http1_fields(head),
             body=self._take_body,
             client=self._owner.client,
             trusted=self._owner.secure,
@@ -133,7 +133,7 @@ class _HttpRequest(StreamReceiver):
         if response.framed:
             length = b"Content-Length: %d\r\n" % len(response.body)
         body = b"" if self._bodiless else response.body
-        self._head(
+        self._send_headers(
             response.status,
             cors + response.headers + self._owner.server.framing.date() + length,
             response.late,
@@ -144,13 +144,13 @@ class _HttpRequest(StreamReceiver):
             self._stream.layer.send(self._stream, body, more=True)
             self._stream.layer.end(self._stream)
 
-    def write_head(self, status: int, headers: bytes, cors: bytes) -> None:
+    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """See ``ResponseSink``."""
-        self._head(status, cors + headers + self._owner.server.framing.date())
+        self._send_headers(status, cors + headers + self._owner.server.framing.date())
 
-    def write_piece(self, piece: bytes) -> None:
+    def write_chunk(self, chunk: bytes) -> None:
         """See ``ResponseSink``."""
-        self._stream.layer.send(self._stream, piece)
+        self._stream.layer.send(self._stream, chunk)
         if self._call is not None:
             self._call.blocked = self._stream.blocked
 
@@ -158,15 +158,15 @@ class _HttpRequest(StreamReceiver):
         """See ``ResponseSink``."""
         self._stream.layer.end(self._stream)
 
-    def refuse(self, why: str) -> None:
+    def refuse(self, reason: str) -> None:
         """See ``ResponseSink``."""
-        self.write_response(plain_error(503, why), b"")
+        self.write_response(plain_error(503, reason), b"")
 
     def abort(self) -> None:
         """See ``ResponseSink``."""
         self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
 
-    def _head(
+    def _send_headers(
         self,
         status: int,
         headers: bytes,
@@ -177,12 +177,12 @@ class _HttpRequest(StreamReceiver):
     ) -> None:
         lines = header_lines(headers + late)
         fields = [(name.lower(), value) for name, value in lines]
-        fields = [field for field in fields if field[0] not in _OF_CONNECTION]
+        fields = [field for field in fields if field[0] not in _CONNECTION_FIELDS]
         frame = HeaderFrame(block(status, fields), ends_stream=last)
-        self._stream.layer.send_head(self._stream, frame, more=more)
+        self._stream.layer.send_headers(self._stream, frame, more=more)
 
 
-def _fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
+def _http1_fields(head: RequestHeaders) -> list[tuple[bytes, bytes]]:
     """
     The fields of a request as in HTTP/1, without those that say where a body ends.
 
@@ -194,6 +194,6 @@ def _fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
         if name == _CREDENTIALS:
             # The cache of header blocks knows the field in this spelling, and leaves it out.
             fields.append((b"Authorization", value))
-        elif name not in _OF_HTTP1:
+        elif name not in _HTTP1_ONLY_FIELDS:
             fields.append((name, value))
     return fields

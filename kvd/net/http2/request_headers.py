@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
 _NOT_IN_VALUE: Final = re.compile(rb"[\0\r\n]")  # what HTTP/1 ends a line with
 _BLANK: Final = b" \t"
-_OF_CONNECTION: Final = frozenset(
+_CONNECTION_FIELDS: Final = frozenset(
     (
         b"connection",
         b"proxy-connection",
@@ -24,7 +24,7 @@ _OF_CONNECTION: Final = frozenset(
     )
 )
 _LENGTH_DIGITS_MAX: Final = 18
-_PLACE_BYTES: Final = 2 << 10
+_SLOT_BYTES: Final = 2 << 10
 
 
 TIMEOUT: Final = b"grpc-timeout"
@@ -33,14 +33,14 @@ The field in which calls of one client differ: Go's sends what is left of its pa
 another number each time. Apart from it their heads are equal, and judged once.
 """
 
-_USUAL_TIMEOUT: Final = re.compile(rb"[0-9]{1,8}[HMSmun]")
+_VALID_TIMEOUT: Final = re.compile(rb"[0-9]{1,8}[HMSmun]")
 
 
-class MalformedError(Exception):
+class MalformedRequestError(Exception):
     """Fields that are no request: its stream is reset, the connection goes on."""
 
 
-class RequestHead:
+class RequestHeaders:
     """
     The head of a request. Requests of one client with equal blocks share it.
 
@@ -76,37 +76,37 @@ class RequestHead:
         self.context: object = None
 
 
-def usual_timeout(fields: list[Field]) -> bytes:
+def find_grpc_timeout(fields: list[Field]) -> bytes:
     """Find the timeout among fields, the last of several; empty if it is not allowed."""
     timeout = b""
     for name, value in fields:
         if name == TIMEOUT:
             timeout = value
-    return timeout if _USUAL_TIMEOUT.fullmatch(timeout) else b""
+    return timeout if _VALID_TIMEOUT.fullmatch(timeout) else b""
 
 
 def check_fields(fields: list[Field]) -> None:
     """
     Check regular fields, of a head or of trailers.
 
-    :raises MalformedError: one of them is not allowed.
+    :raises MalformedRequestError: one of them is not allowed.
     """
     for name, value in fields:
-        if not _NAME.fullmatch(name) or name in _OF_CONNECTION:
-            raise MalformedError
+        if not _NAME.fullmatch(name) or name in _CONNECTION_FIELDS:
+            raise MalformedRequestError
         if value and (
             _NOT_IN_VALUE.search(value) or value[0] in _BLANK or value[-1] in _BLANK
         ):
-            raise MalformedError
+            raise MalformedRequestError
         if name == b"te" and value != b"trailers":
-            raise MalformedError
+            raise MalformedRequestError
 
 
-def read_head(fields: list[Field]) -> RequestHead:
+def parse_request_headers(fields: list[Field]) -> RequestHeaders:
     """
     Make the head of a request of all its fields.
 
-    :raises MalformedError: they are none.
+    :raises MalformedRequestError: they are none.
     """
     method = scheme = path = authority = host = b""
     has_authority = False
@@ -116,7 +116,7 @@ def read_head(fields: list[Field]) -> RequestHead:
             break
         regular += 1
         if _NOT_IN_VALUE.search(value):
-            raise MalformedError
+            raise MalformedRequestError
         if name == b":method" and not method:
             method = value
         elif name == b":path" and not path:
@@ -127,7 +127,7 @@ def read_head(fields: list[Field]) -> RequestHead:
             authority = value
             has_authority = True
         else:
-            raise MalformedError
+            raise MalformedRequestError
     rest = fields[regular:]
     check_fields(rest)
     length = -1
@@ -137,26 +137,26 @@ def read_head(fields: list[Field]) -> RequestHead:
         if name == b"content-length":
             declared = _length(value)
             if length not in {-1, declared}:
-                raise MalformedError
+                raise MalformedRequestError
             length = declared
         elif name == b"host":
             host = value
     if method == b"CONNECT":
         if scheme or path or not authority:
-            raise MalformedError
+            raise MalformedRequestError
     elif not (method and scheme and path):
-        raise MalformedError
-    return RequestHead(
+        raise MalformedRequestError
+    return RequestHeaders(
         method=method,
         path=path,
         authority=authority or host,
         fields=rest,
         length=length,
-        places=1 + size // _PLACE_BYTES,
+        places=1 + size // _SLOT_BYTES,
     )
 
 
 def _length(value: bytes) -> int:
     if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX:
-        raise MalformedError
+        raise MalformedRequestError
     return int(value)

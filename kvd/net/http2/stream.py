@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvd.net.http2.request_headers import RequestHead
+from kvd.net.http2.request_headers import RequestHeaders
 
 if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender
@@ -14,8 +14,10 @@ if TYPE_CHECKING:
 BLOCKED_BYTES: Final = 64 << 10
 """Unsent bytes from which on a stream is blocked."""
 
-_PIECES_MAX: Final = 256  # of an answer that is made when it is sent, for one frame
-_PIECE_BYTES: Final = 64 << 10  # held for such an answer, if no piece is longer
+_CHUNKS_PER_FRAME_MAX: Final = (
+    256  # of an answer that is made when it is sent, for one frame
+)
+_CHUNK_BYTES: Final = 64 << 10  # held for such an answer, if no piece is longer
 
 
 class StreamReceiver:
@@ -61,7 +63,7 @@ class Stream:
     :ivar has_ended: the client sends no more.
     :ivar unsent_bytes: size of the unsent answer, also of what is not made yet.
     :ivar held_bytes: size of its part that waits in memory.
-    :ivar has_answer: true if nothing follows what is unsent, but ``last``.
+    :ivar is_response_complete: true if nothing follows what is unsent, but ``last``.
     :ivar last: the frame that ends the stream; none if its data do.
     :ivar is_scheduled: true while it waits for its turn to send.
     :ivar is_waiting: true until the client has taken what other streams have for it.
@@ -71,7 +73,7 @@ class Stream:
         self,
         layer: FrameSender,
         stream_id: int,
-        head: RequestHead,
+        head: RequestHeaders,
         send_window: int,
         receive_window: int,
     ) -> None:
@@ -87,7 +89,7 @@ class Stream:
         self.has_ended = False
         self.unsent_bytes = 0
         self.held_bytes = 0
-        self.has_answer = False
+        self.is_response_complete = False
         self.last = b""
         self.is_scheduled = False
         self.is_waiting = False
@@ -113,7 +115,7 @@ class Stream:
             self._queue = deque()
         self._queue.append(data)
         self.unsent_bytes += size
-        self.held_bytes += size if isinstance(data, bytes) else _PIECE_BYTES
+        self.held_bytes += size if isinstance(data, bytes) else _CHUNK_BYTES
 
     def take(self, size: int) -> bytes:
         """
@@ -125,13 +127,13 @@ class Stream:
         taken: list[bytes] = []
         queue = self._queue
         left = size
-        pieces = _PIECES_MAX
+        chunks = _CHUNKS_PER_FRAME_MAX
         while left > 0:
-            have = len(self._data) - self._at
-            if have > 0:
+            available = len(self._data) - self._at
+            if available > 0:
                 part = (
                     self._data
-                    if have <= left and not self._at
+                    if available <= left and not self._at
                     else self._data[self._at : self._at + left]
                 )
                 taken.append(part)
@@ -148,7 +150,7 @@ class Stream:
                         "the response body does not match its declared size"
                     )
                 break
-            if not pieces:
+            if not chunks:
                 break
             first = queue[0]
             if isinstance(first, bytes):
@@ -156,14 +158,14 @@ class Stream:
                 self._held_now = len(first)
                 queue.popleft()
                 continue
-            piece = next(first, None)
-            pieces -= 1
-            if piece is None:
+            chunk = next(first, None)
+            chunks -= 1
+            if chunk is None:
                 queue.popleft()
-                self._held_now = _PIECE_BYTES
-            elif piece:
-                self._data = piece
-                self._held_now = max(len(piece) - _PIECE_BYTES, 0)
+                self._held_now = _CHUNK_BYTES
+            elif chunk:
+                self._data = chunk
+                self._held_now = max(len(chunk) - _CHUNK_BYTES, 0)
                 self.held_bytes += self._held_now
             else:
                 break

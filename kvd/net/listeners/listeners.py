@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
 from kvd.base.after_reading import AfterReading
-from kvd.base.gocompat.urls import place_of
+from kvd.base.gocompat.urls import parse_address
 from kvd.base.reactor import Reactor
 from kvd.net.listeners.poll_set import PollSet
 from kvd.net.listeners.tcp import PolledServer
@@ -74,7 +74,7 @@ class PortFactory(Factory):
 
 
 @attrs.define(eq=False)
-class Ports:
+class ListenerGroup:
     """
     The listening ports of one option, opened and closed together.
 
@@ -108,13 +108,13 @@ class Ports:
         :return: one line for each URL whose port cannot be opened.
         """
         problems = []
-        shared = self._shared()
+        shared = self._shared_addresses()
         for url in self.urls:
-            either = not url.startswith(PREFIX) and _address(url) in shared
-            if either and urlsplit(url).scheme == "https":
+            is_shared = not url.startswith(PREFIX) and _address(url) in shared
+            if is_shared and urlsplit(url).scheme == "https":
                 continue  # the http one listens for both
             try:
-                opened = self._listen(url, either=either)
+                opened = self._listen(url, is_shared=is_shared)
             except (CannotListenError, OSError) as error:
                 cause = getattr(error, "socketError", error)
                 reason = getattr(cause, "strerror", "") or cause
@@ -127,7 +127,7 @@ class Ports:
             opened.stopReading()
         return problems
 
-    def _shared(self) -> frozenset[tuple[str, int]]:
+    def _shared_addresses(self) -> frozenset[tuple[str, int]]:
         """Addresses that an http and an https URL have in common."""
         plain, secure = (
             {_address(url) for url in self.urls if urlsplit(url).scheme == scheme}
@@ -136,7 +136,7 @@ class Ports:
         # Port 0 is a free port, another one for each URL.
         return frozenset(address for address in plain & secure if address[1])
 
-    def _listen(self, url: str, *, either: bool) -> Port:
+    def _listen(self, url: str, *, is_shared: bool) -> Port:
         if url.startswith(PREFIX):
             path = socket_path(url)
             remove_stale_socket(path)
@@ -148,7 +148,7 @@ class Ports:
         host, port = _address(url)
         opened = self._reactor.listenTCP(
             port,
-            self._factory_for(url, either=either),
+            self._factory_for(url, is_shared=is_shared),
             backlog=_BACKLOG,
             interface=host,
         )
@@ -159,10 +159,10 @@ class Ports:
             opened.transport = partial(PolledServer, poll_set)  # type: ignore[assignment]  # which it calls
         return opened
 
-    def _factory_for(self, url: str, *, either: bool) -> Any:  # noqa: ANN401 -- a factory of Twisted's
-        if self._tls is None or not (either or urlsplit(url).scheme == "https"):
+    def _factory_for(self, url: str, *, is_shared: bool) -> Any:  # noqa: ANN401 -- a factory of Twisted's
+        if self._tls is None or not (is_shared or urlsplit(url).scheme == "https"):
             return self._factory
-        accept = self._tls.accept_either if either else self._tls.accept
+        accept = self._tls.accept_plain_or_tls if is_shared else self._tls.accept
         return accept(self._factory, speaks_http2=self._speaks_http2)
 
     def reject(self) -> None:
@@ -206,12 +206,12 @@ def endpoint(
     except ValueError:
         return HostnameEndpoint(reactor, host, port, seconds)
     kind = TCP4ClientEndpoint if version == 4 else TCP6ClientEndpoint
-    made: IStreamClientEndpoint = kind(reactor, host, port, seconds)
-    return made
+    result: IStreamClientEndpoint = kind(reactor, host, port, seconds)
+    return result
 
 
 def _address(url: str) -> tuple[str, int]:
-    _, host, port = place_of(url)
+    _, host, port = parse_address(url)
     if not host or port is None:
         raise ValueError(f"expected a URL like http://host:port: {url}")
     return host, port

@@ -22,7 +22,7 @@ _EVENTS_MAX: Final = 256  # readable connections that one poll returns at most
 READ_SECONDS: Final = 0.01
 """Time limit for reading in one turn: 64 TLS handshakes would take ten times as long."""
 
-_ANSWERS_MAX: Final = 16  # answers that are sent together at most
+_BATCHED_RESPONSES_MAX: Final = 16  # answers that are sent together at most
 _READABLE: Final = 1  # EPOLLIN
 
 
@@ -42,7 +42,7 @@ class PollSet:
 
     :param poller: the poller, which no other poll set uses.
     :param read_seconds: time limit for reading in one turn.
-    :ivar turn: grows with each round of reading or writing.
+    :ivar iteration: grows with each round of reading or writing.
     """
 
     def __init__(
@@ -60,9 +60,9 @@ class PollSet:
         self._read: dict[int, PolledServer] = {}  # connections by descriptor
         self._unwritten: list[PolledServer] = []
         self._readable: list[tuple[int, int]] = []  # events, the next one at the end
-        self._answered: list[PolledServer] = []  # with an answer that waits
+        self._batched: list[PolledServer] = []  # with an answer that waits
         self._is_reading = False
-        self.turn = 0
+        self.iteration = 0
 
     # -- for the connections --------------------------------------------------------------
 
@@ -84,7 +84,7 @@ class PollSet:
             self._reactor.callLater(0, self._write)
         self._unwritten.append(connection)
 
-    def answer_later(self, connection: PolledServer) -> bool:
+    def batch_response(self, connection: PolledServer) -> bool:
         """
         Let a connection's answer wait for those of others in this turn.
 
@@ -92,31 +92,35 @@ class PollSet:
         """
         if len(self._read) < 2:
             return False
-        if len(self._answered) >= _ANSWERS_MAX:
-            self._answer()
-        if not (self._answered or self._is_reading):
-            self._after_reading.call(self._answer)
-        self._answered.append(connection)
+        if len(self._batched) >= _BATCHED_RESPONSES_MAX:
+            self._flush_batched()
+        if not (self._batched or self._is_reading):
+            self._after_reading.call(self._flush_batched)
+        self._batched.append(connection)
         return True
 
-    def _answer(self) -> None:
-        answered, self._answered = self._answered, []
-        for connection in answered:
+    def _flush_batched(self) -> None:
+        batched, self._batched = self._batched, []
+        for connection in batched:
             try:
-                connection.answer_now()
+                connection.flush_batched()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "internal error while writing to a connection")
+                self._abort_after_error(
+                    connection, "internal error while writing to a connection"
+                )
 
     def _write(self) -> None:
-        self.turn += 1
+        self.iteration += 1
         unwritten, self._unwritten = self._unwritten, []
         for connection in unwritten:
             try:
                 connection.write_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "internal error while writing to a connection")
+                self._abort_after_error(
+                    connection, "internal error while writing to a connection"
+                )
 
-    def _broken(self, connection: PolledServer, when: str) -> None:
+    def _abort_after_error(self, connection: PolledServer, when: str) -> None:
         _log.failure("{when}", when=when)
         connection.abortConnection()
 
@@ -133,10 +137,10 @@ class PollSet:
         Read the connections that have something, for a bounded time; those that are left
         come first in the next turn.
         """
-        self._after_reading.read(self._read_some)
+        self._after_reading.read(self._read_ready_connections)
 
-    def _read_some(self) -> None:
-        self.turn += 1
+    def _read_ready_connections(self) -> None:
+        self.iteration += 1
         if not self._readable:
             self._readable = self._poller.poll(0, _EVENTS_MAX)
             self._readable.reverse()
@@ -150,13 +154,13 @@ class PollSet:
             try:
                 connection.read_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(
+                self._abort_after_error(
                     connection, "internal error while reading from a connection"
                 )
             if readable and self._reactor.seconds() >= until:
                 break
         self._is_reading = False
-        self._answer()
+        self._flush_batched()
 
     def connectionLost(self, reason: Failure) -> None:
         """Close all connections: the reactor stops."""
@@ -164,7 +168,9 @@ class PollSet:
             try:
                 connection.connectionLost(reason)
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
-                self._broken(connection, "internal error while closing a connection")
+                self._abort_after_error(
+                    connection, "internal error while closing a connection"
+                )
 
 
 classImplements(PollSet, IReadDescriptor)

@@ -69,7 +69,7 @@ class PortService(MultiService):
         )
         self._starting: Deferred[None] | None = None
         self._stopping = False
-        self._end_of_stop: Deferred[None] | None = None
+        self._stop_finished: Deferred[None] | None = None
 
     # -- start ----------------------------------------------------------------------
 
@@ -89,15 +89,15 @@ class PortService(MultiService):
 
         :raises ConfigError: what is configured cannot be had.
         """
-        room = self._process.prepare(sockets_each=sockets_each)
+        limits = self._process.prepare(sockets_each=sockets_each)
         self._watchdog.start()
         log_start(self._log, self._source, self._warnings)
         self._log_configuration()
-        if room is not None:
-            self._tls.limit_handshakes(room.handshakes)
+        if limits is not None:
+            self._tls.limit_handshakes(limits.handshakes)
         self._tls.start()
         self._process.on_hangup(self.reload)
-        return room
+        return limits
 
     def _log_configuration(self) -> None:
         """Log where the data and the ports are."""
@@ -114,14 +114,14 @@ class PortService(MultiService):
         error = failure.value
         if self._stopping and isinstance(error, CancelledError):
             return
-        lines = self._lines_about(error)
+        lines = self._describe_start_error(error)
         for line in lines:
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
             self._log.failure("cannot start because of an unexpected error", failure)
         self._end()
 
-    def _lines_about(self, error: BaseException | None) -> Sequence[str]:
+    def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         """Tell an operator why the service cannot start; empty for an error of ours."""
         return error.problems if isinstance(error, ConfigError) else ()
 
@@ -142,15 +142,15 @@ class PortService(MultiService):
         The Deferred fires when the service has stopped. It is safe to call this more
         than once.
         """
-        if self._end_of_stop is None:
+        if self._stop_finished is None:
             self._stopping = True
             self._log.info("stopping")
-            self._end_of_stop = Deferred()
+            self._stop_finished = Deferred()
             stopping = Deferred.fromCoroutine(self._stop())
             stopping.addErrback(lambda failure: self._log.failure("stopping", failure))
             stopping.addCallback(lambda _: self._stopped())
-            stopping.addBoth(self._end_of_stop.callback)
-        return completion_of(self._end_of_stop)
+            stopping.addBoth(self._stop_finished.callback)
+        return completion_of(self._stop_finished)
 
     async def _stop(self) -> None:
         """Stop everything that has begun to start."""

@@ -20,7 +20,7 @@ from zope.interface import implementer_only
 
 from kvd.net.listeners.poll_set import PollSet
 
-_ANSWER_BYTES_MAX: Final = 16 << 10  # longer answers do not wait for others
+_BATCHED_BYTES_MAX: Final = 16 << 10  # longer answers do not wait for others
 
 _Accepted = Any  # a port's arguments for its transport are Twisted's business
 
@@ -47,9 +47,11 @@ class PolledServer(tcp.Server):
     def __init__(self, poll_set: PollSet, *accepted: _Accepted) -> None:
         self._poll_set: Final = poll_set
         self._descriptor = -1  # the one in the poll set, if it is there
-        self._turn = -1  # turn of the last write that went past Twisted's buffer
+        self._last_write_iteration = (
+            -1
+        )  # turn of the last write that went past Twisted's buffer
         self._waiting = b""  # an answer that waits for others
-        self._wanted = False  # Twisted has something to write, or to end
+        self._wants_write = False  # Twisted has something to write, or to end
         self._queued = False  # waits for the end of the turn
         self._polled = False  # known to the reactor as a writer
         self._half_closed = False  # loseWriteConnection was called
@@ -83,7 +85,7 @@ class PolledServer(tcp.Server):
         if data:
             self.protocol.dataReceived(data)
             return
-        self.answer_now()
+        self.flush_batched()
         self.stopReading()
         if lost:
             self.connectionLost(Failure(CONNECTION_LOST))  # type: ignore[no-untyped-call]  # Twisted's
@@ -98,23 +100,27 @@ class PolledServer(tcp.Server):
         turn leave with that, or together at its end, so that a stream of many small
         events is not as many packets.
         """
-        turn = self._poll_set.turn
+        iteration = self._poll_set.iteration
         if (
-            self._wanted
+            self._wants_write
             or self._waiting  # since an earlier turn
-            or self._turn == turn
+            or self._last_write_iteration == iteration
             or not self.connected
             or self._half_closed
         ):
             joined = self._waiting + data
-            if self._waiting and not self._wanted and len(joined) <= _ANSWER_BYTES_MAX:
+            if (
+                self._waiting
+                and not self._wants_write
+                and len(joined) <= _BATCHED_BYTES_MAX
+            ):
                 self._waiting = joined  # TLS's goodbye, for example
                 return
-            self.answer_now()
+            self.flush_batched()
             super().write(data)  # type: ignore[no-untyped-call]  # Twisted's
             return
-        self._turn = turn
-        if len(data) <= _ANSWER_BYTES_MAX and self._poll_set.answer_later(self):
+        self._last_write_iteration = iteration
+        if len(data) <= _BATCHED_BYTES_MAX and self._poll_set.batch_response(self):
             self._waiting = data
         else:
             self._send(data)
@@ -122,7 +128,7 @@ class PolledServer(tcp.Server):
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
         self.write(b"".join(iovec))
 
-    def answer_now(self) -> None:
+    def flush_batched(self) -> None:
         """Send an answer that waits; it comes before all that follows."""
         waiting, self._waiting = self._waiting, b""
         if waiting and self.connected:
@@ -137,28 +143,28 @@ class PolledServer(tcp.Server):
             super().write(data[sent:])  # type: ignore[no-untyped-call]  # Twisted's
 
     def loseConnection(self) -> None:
-        self.answer_now()
+        self.flush_batched()
         super().loseConnection()  # type: ignore[no-untyped-call]  # Twisted's
 
     def loseWriteConnection(self) -> None:
-        self.answer_now()
+        self.flush_batched()
         self._half_closed = True
         super().loseWriteConnection()  # type: ignore[no-untyped-call]  # Twisted's
 
     def abortConnection(self) -> None:
-        self.answer_now()
+        self.flush_batched()
         super().abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
         # Bytes may have been dropped: none may follow them past Twisted's buffer.
-        self._wanted = True
+        self._wants_write = True
 
     def startWriting(self) -> None:
-        self._wanted = True
+        self._wants_write = True
         if not self._queued and not self._polled:
             self._queued = True
             self._poll_set.write_later(self)
 
     def stopWriting(self) -> None:
-        self._wanted = False
+        self._wants_write = False
         if self._polled:
             self._polled = False
             super().stopWriting()  # type: ignore[no-untyped-call]  # Twisted's
@@ -166,9 +172,9 @@ class PolledServer(tcp.Server):
     def write_now(self) -> None:
         """Write what the socket takes; leave the rest, and any end, to the reactor."""
         self._queued = False
-        if not self._wanted or self.disconnected:
+        if not self._wants_write or self.disconnected:
             return
         ended = self.doWrite()  # type: ignore[no-untyped-call]  # Twisted's
-        if (ended is not None or self._wanted) and not self.disconnected:
-            self._wanted = self._polled = True
+        if (ended is not None or self._wants_write) and not self.disconnected:
+            self._wants_write = self._polled = True
             super().startWriting()  # type: ignore[no-untyped-call]  # Twisted's

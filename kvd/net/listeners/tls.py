@@ -20,11 +20,11 @@ from kvd.net.listeners.listeners import CONNECT_SECONDS, endpoint
 from kvd.net.tls.certificates import BOTH, issue, write_private
 from kvd.net.tls.material import FILE_BYTES_MAX, days_left, utc_now
 from kvd.net.tls.port import TlsPort
-from kvd.net.tls.rotation import WARN_DAYS, Rotation
+from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
 from kvd.net.tls.settings import TlsSettings, tls_settings
 
 # Days for which a self-signed certificate is valid, as in etcd.
-_OWN_DAYS: Final = 365.0
+_SELF_SIGNED_DAYS: Final = 365.0
 _NAMES: Final = ("client", "peer")
 
 
@@ -75,7 +75,7 @@ class PortTls:
             )
             for port_settings, what in zip(settings, _NAMES, strict=True)
         )
-        self._rotation = Rotation(
+        self._rotation = CertificateReloader(
             {
                 what: port
                 for what, port in zip(_NAMES, (self.client, self.peer), strict=True)
@@ -103,7 +103,7 @@ class PortTls:
         for port in (self.client, self.peer):
             try:
                 settings = port.settings
-                if settings.folder and not os.path.exists(settings.cert_file):
+                if settings.auto_tls_dir and not os.path.exists(settings.cert_file):
                     self._issue(settings)  # else there is one from before
                 port.load()
             except ConfigError as error:
@@ -143,7 +143,7 @@ class PortTls:
         """
         trusted = self.peer.settings.trusted_ca_file
         domain = "" if trusted else self._config.discovery_srv
-        return self._dial(self.peer, url, seconds, host=domain)
+        return self._outbound_endpoint(self.peer, url, seconds, host=domain)
 
     def connect_to_client_url(
         self, url: str, *, seconds: float = CONNECT_SECONDS
@@ -151,23 +151,23 @@ class PortTls:
         """Make the endpoint that connects to a member's client URL, for a proxy."""
         settings = self.client.settings
         own = settings.is_set or settings.trusted_ca_file
-        return self._dial(self.client if own else self.peer, url, seconds)
+        return self._outbound_endpoint(self.client if own else self.peer, url, seconds)
 
-    def _dial(
+    def _outbound_endpoint(
         self, port: TlsPort, url: str, seconds: float, host: str = ""
     ) -> IStreamClientEndpoint:
         if urlsplit(url).scheme != "https":
             return endpoint(self._reactor, url, seconds=seconds)
         plain = url.replace("https:", "http:", 1)
-        made = endpoint(self._reactor, plain, seconds=seconds)
-        return port.endpoint(made, host or _host_of(url))
+        tcp_endpoint = endpoint(self._reactor, plain, seconds=seconds)
+        return port.endpoint(tcp_endpoint, host or _host_of(url))
 
     def _renew(self) -> bool:
         """Renew our self-signed certificates that end soon."""
         renewed = False
         for port in (self.client, self.peer):
             settings = port.settings
-            if not settings.folder:
+            if not settings.auto_tls_dir:
                 continue
             own, key = port.material.chain[0], port.material.key
             if own.issuer != own.subject or not isinstance(
@@ -193,22 +193,24 @@ class PortTls:
             hosts=sorted(self._hosts()),
             usage=BOTH,
             now=self._now(),
-            days=_OWN_DAYS,
+            days=_SELF_SIGNED_DAYS,
             key=key,
         )
         try:
-            os.makedirs(settings.folder, mode=0o700, exist_ok=True)
+            os.makedirs(settings.auto_tls_dir, mode=0o700, exist_ok=True)
             if key is None:
                 write_private(settings.key_file, issued.key_pem)
             write_private(settings.cert_file, issued.certificate_pem)
         except OSError as error:
             reason = error.strerror or str(error)
             option = settings.option("auto-tls")
-            raise ConfigError([f"{option}: {settings.folder}: {reason}"]) from error
+            raise ConfigError(
+                [f"{option}: {settings.auto_tls_dir}: {reason}"]
+            ) from error
         self._log.info(
             "generated a self-signed certificate in {folder}; it encrypts traffic but "
             "does not prove this member's identity",
-            folder=settings.folder,
+            folder=settings.auto_tls_dir,
         )
 
     def _hosts(self) -> set[str]:

@@ -22,7 +22,7 @@ _BACKDATED: Final = timedelta(minutes=5)
 
 
 @attrs.frozen
-class Issued:
+class CertificateWithKey:
     """A certificate and its key."""
 
     certificate: x509.Certificate
@@ -41,15 +41,15 @@ class Issued:
         )
 
 
-def make_authority(
-    name: str, *, now: datetime, days: float, issuer: Issued | None = None
-) -> Issued:
+def make_ca(
+    name: str, *, now: datetime, days: float, issuer: CertificateWithKey | None = None
+) -> CertificateWithKey:
     """
     Make a certificate that may sign others.
 
     :param issuer: the authority that signs it, None: itself.
     """
-    return _make(
+    return _build_certificate(
         name,
         issuer,
         now=now,
@@ -62,22 +62,22 @@ def make_authority(
 
 
 def issue(
-    authority: Issued | None,
+    authority: CertificateWithKey | None,
     name: str,
     *,
     hosts: Iterable[str] = (),
     usage: Sequence[x509.ObjectIdentifier] = BOTH,
     now: datetime,
     days: float,
-    begins: datetime | None = None,
+    not_before: datetime | None = None,
     key: ec.EllipticCurvePrivateKey | None = None,
-) -> Issued:
+) -> CertificateWithKey:
     """
     Make a certificate for a server, a client or both.
 
     :param authority: signs it, None: itself.
     :param hosts: names and addresses that it is for.
-    :param begins: time from which it is valid; just before ``now`` if nothing is said.
+    :param not_before: time from which it is valid; just before ``now`` if nothing is said.
     :param key: its private key; a new one if nothing is said.
     """
     extensions: list[tuple[x509.ExtensionType, bool]] = [
@@ -89,19 +89,19 @@ def issue(
     names = [_general_name(host) for host in hosts]
     if names:
         extensions.append((x509.SubjectAlternativeName(names), False))
-    return _make(
+    return _build_certificate(
         name,
         authority,
         now=now,
         days=days,
         extensions=extensions,
-        begins=begins,
+        not_before=not_before,
         key=key,
     )
 
 
 def revoke(
-    authority: Issued,
+    authority: CertificateWithKey,
     certificates: Iterable[x509.Certificate | x509.RevokedCertificate],
     *,
     now: datetime,
@@ -113,7 +113,7 @@ def revoke(
     :param certificates: certificates that it revokes; entries of an earlier list are taken
         over.
     """
-    building = (
+    builder = (
         x509.CertificateRevocationListBuilder()
         .issuer_name(authority.certificate.subject)
         .last_update(now - _BACKDATED)
@@ -121,15 +121,15 @@ def revoke(
     )
     for certificate in certificates:
         if isinstance(certificate, x509.RevokedCertificate):
-            building = building.add_revoked_certificate(certificate)
+            builder = builder.add_revoked_certificate(certificate)
             continue
-        building = building.add_revoked_certificate(
+        builder = builder.add_revoked_certificate(
             x509.RevokedCertificateBuilder()
             .serial_number(certificate.serial_number)
             .revocation_date(now - _BACKDATED)
             .build()
         )
-    signed = building.sign(authority.key, hashes.SHA256())
+    signed = builder.sign(authority.key, hashes.SHA256())
     return signed.public_bytes(serialization.Encoding.PEM)
 
 
@@ -143,26 +143,28 @@ def write_private(path: str, data: bytes) -> None:
     os.replace(f"{path}.tmp", path)
 
 
-def _make(
+def _build_certificate(
     name: str,
-    issuer: Issued | None,
+    issuer: CertificateWithKey | None,
     *,
     now: datetime,
     days: float,
     extensions: Iterable[tuple[x509.ExtensionType, bool]],
-    begins: datetime | None = None,
+    not_before: datetime | None = None,
     key: ec.EllipticCurvePrivateKey | None = None,
-) -> Issued:
+) -> CertificateWithKey:
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     signer = issuer.key if issuer is not None else key
-    building = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer.certificate.subject if issuer is not None else subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins or now - max(_BACKDATED, timedelta(days=-2 * days)))
+        .not_valid_before(
+            not_before or now - max(_BACKDATED, timedelta(days=-2 * days))
+        )
         .not_valid_after(now + timedelta(days=days))
         .add_extension(
             x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False
@@ -173,8 +175,8 @@ def _make(
         )
     )
     for extension, critical in extensions:
-        building = building.add_extension(extension, critical=critical)
-    return Issued(building.sign(signer, hashes.SHA256()), key)
+        builder = builder.add_extension(extension, critical=critical)
+    return CertificateWithKey(builder.sign(signer, hashes.SHA256()), key)
 
 
 def _key_usage(*, authority: bool) -> x509.KeyUsage:

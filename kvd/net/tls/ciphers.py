@@ -31,7 +31,7 @@ SUITES_1_3: Final = frozenset(
         "TLS_CHACHA20_POLY1305_SHA256",
     }
 )
-REFUSED: Final = frozenset(
+INSECURE_SUITES: Final = frozenset(
     {
         "TLS_RSA_WITH_RC4_128_SHA",
         "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -46,7 +46,7 @@ REFUSED: Final = frozenset(
     }
 )
 # Forward secrecy and authenticated encryption only.
-USUAL: Final = tuple(
+DEFAULT_SUITES: Final = tuple(
     dict.fromkeys(
         name for name in SUITES.values() if "GCM" in name or "CHACHA20" in name
     )
@@ -59,4 +59,4 @@ def openssl_list(names: Iterable[str]) -> bytes:
     none.
     """
     wanted = [SUITES[name] for name in names if name not in SUITES_1_3]
-    return ":".join(wanted or USUAL).encode("ascii")
+    return ":".join(wanted or DEFAULT_SUITES).encode("ascii")

@@ -10,16 +10,16 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from OpenSSL import SSL, crypto
 
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import UNREADABLE, NameKey, name_key
+from kvd.net.certificate_names import PARSE_ERRORS, NameKey, name_key
 from kvd.net.tls.ciphers import SUITES_1_3, openssl_list
-from kvd.net.tls.material import Material, utc_now
+from kvd.net.tls.material import TlsMaterial, utc_now
 from kvd.net.tls.rejections import (
-    SIGNED_BY_ITSELF,
+    SELF_SIGNED_ERROR,
     VerifiedConnection,
     error_text,
     reason_for,
 )
-from kvd.net.tls.same_name_issuer import is_vouched_for
+from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
 from kvd.net.tls.settings import TlsSettings
 
 # A client that comes back within this time skips the costly part of a handshake. New
@@ -33,7 +33,7 @@ _HTTP2: Final = b"h2"
 _Verify: TypeAlias = Callable[[SSL.Connection, crypto.X509, int, int, int], bool]
 
 
-def accepting_context(settings: TlsSettings, material: Material) -> SSL.Context:
+def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     """
     Make the context for accepted connections.
 
@@ -53,7 +53,7 @@ def accepting_context(settings: TlsSettings, material: Material) -> SSL.Context:
     return context
 
 
-def dialling_context(settings: TlsSettings, material: Material) -> SSL.Context:
+def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     """
     Make the context for dialled connections: the other side must have a certificate
     that our authorities vouch for, or, without any of ours, the machine's.
@@ -62,7 +62,7 @@ def dialling_context(settings: TlsSettings, material: Material) -> SSL.Context:
     connection is encrypted but not authenticated, as in etcd.
     """
     context = _context(settings, material)
-    if settings.folder:
+    if settings.auto_tls_dir:
         context.set_verify(SSL.VERIFY_NONE)
         return context
     if not material.authorities:
@@ -71,7 +71,7 @@ def dialling_context(settings: TlsSettings, material: Material) -> SSL.Context:
     return context
 
 
-def _context(settings: TlsSettings, material: Material) -> SSL.Context:
+def _context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     oldest, newest = settings.versions
     if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
@@ -115,7 +115,7 @@ def _trust(
         ) from error
 
 
-def _verifier(material: Material) -> _Verify:
+def _verifier(material: TlsMaterial) -> _Verify:
     """
     Make the callback that checks a certificate and records why it is refused.
 
@@ -123,15 +123,15 @@ def _verifier(material: Material) -> _Verify:
     """
     revoked = material.revoked
 
-    def is_namesake(certificate: x509.Certificate) -> bool:
+    def has_same_name_issuer(certificate: x509.Certificate) -> bool:
         authorities = (
-            each for each in material.authorities if _key_of(each) not in revoked
+            ca for ca in material.authorities if _revocation_key(ca) not in revoked
         )
-        return is_vouched_for(certificate, authorities, now=utc_now())
+        return is_signed_by_trusted_ca(certificate, authorities, now=utc_now())
 
     def verify(
         connection: SSL.Connection,
-        shown: crypto.X509,
+        presented: crypto.X509,
         error_number: int,
         _depth: int,
         ok: int,
@@ -139,21 +139,21 @@ def _verifier(material: Material) -> _Verify:
         reason = "" if ok else reason_for(error_number)
         certificate = None
         try:
-            certificate = shown.to_cryptography()
-            if error_number == SIGNED_BY_ITSELF and is_namesake(certificate):
+            certificate = presented.to_cryptography()
+            if error_number == SELF_SIGNED_ERROR and has_same_name_issuer(certificate):
                 reason = ""
-            if not reason and revoked and _key_of(certificate) in revoked:
+            if not reason and revoked and _revocation_key(certificate) in revoked:
                 reason = "it has been revoked"
-        except UNREADABLE:
+        except PARSE_ERRORS:
             reason = reason or "it cannot be parsed"
         if reason and isinstance(connection, VerifiedConnection):
-            connection.rejection.against(certificate, reason)
+            connection.rejection.record(certificate, reason)
         return not reason
 
     return verify
 
 
-def _key_of(certificate: x509.Certificate) -> tuple[NameKey, int]:
+def _revocation_key(certificate: x509.Certificate) -> tuple[NameKey, int]:
     return name_key(certificate.issuer), certificate.serial_number
 
 

@@ -21,14 +21,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kvd.net.certificate_names import hosts_of
+from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.certificates import (
     BOTH,
     CLIENT,
     SERVER,
-    Issued,
+    CertificateWithKey,
     issue,
-    make_authority,
+    make_ca,
     revoke,
     write_private,
 )
@@ -39,7 +39,7 @@ _REVOKED: Final = "crl.pem"
 
 
 def generate(
-    folder: str,
+    directory: str,
     *,
     hosts: Sequence[str] = (),
     clients: Sequence[str] = (),
@@ -59,61 +59,67 @@ def generate(
     :raises OSError: a file cannot be written or read.
     :raises ValueError: what lies there is not what this wrote.
     """
-    os.makedirs(folder, mode=0o700, exist_ok=True)
-    made = _Folder(folder)
-    made.write(".gitignore", b"*\n")
-    authority = made.keep(
+    os.makedirs(directory, mode=0o700, exist_ok=True)
+    files = _CertificateDirectory(directory)
+    files.write(".gitignore", b"*\n")
+    authority = files.load_or_create(
         "ca",
-        partial(make_authority, "kvd example CA", now=now, days=_AUTHORITY_DAYS),
+        partial(make_ca, "kvd example CA", now=now, days=_AUTHORITY_DAYS),
     )
     certificate = partial(issue, authority, now=now, days=days)
     for name, usage in (("server", SERVER), ("peer", BOTH)):
-        before = hosts_of(made.certificate(name)) if made.has(name) else []
+        before = certificate_hosts(files.certificate(name)) if files.has(name) else []
         wanted = [*dict.fromkeys((*_HOSTS, *before, *hosts))]
         make = partial(certificate, f"kvd {name}", hosts=wanted, usage=usage)
-        made.keep(name, make, anew=renew or len(wanted) > len(before))
-    gone = made.revocations()
-    serials = {each.serial_number for each in gone}
+        files.load_or_create(name, make, replace=renew or len(wanted) > len(before))
+    revocations = files.revocations()
+    serials = {entry.serial_number for entry in revocations}
     for client in revoked:
-        found = made.certificate(f"client-{client}")
+        found = files.certificate(f"client-{client}")
         if found.serial_number not in serials:
-            gone.append(found)
+            revocations.append(found)
             serials.add(found.serial_number)
     # Before another certificate takes the place of one that is revoked.
-    made.write(_REVOKED, revoke(authority, gone, now=now, days=days))
+    files.write(_REVOKED, revoke(authority, revocations, now=now, days=days))
     for client in clients:
         name = f"client-{client}"
-        anew = made.has(name) and (
-            renew or made.certificate(name).serial_number in serials
+        replace = files.has(name) and (
+            renew or files.certificate(name).serial_number in serials
         )
-        made.keep(name, partial(certificate, client, usage=CLIENT), anew=anew)
-    return sorted(made.written, key=_REVOKED.__eq__)
+        files.load_or_create(
+            name, partial(certificate, client, usage=CLIENT), replace=replace
+        )
+    return sorted(files.written, key=_REVOKED.__eq__)
 
 
-class _Folder:
+class _CertificateDirectory:
     """
     The folder of generated files; each is written beside its place and then put there.
 
     :ivar written: the names of certificates and lists that were written.
     """
 
-    def __init__(self, folder: str) -> None:
-        self._folder = folder
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
         self.written: list[str] = []
 
-    def keep(
-        self, name: str, make: Callable[[], Issued], *, anew: bool = False
-    ) -> Issued:
+    def load_or_create(
+        self,
+        name: str,
+        make: Callable[[], CertificateWithKey],
+        *,
+        replace: bool = False,
+    ) -> CertificateWithKey:
         """Read an existing certificate, or make it now."""
         is_there = self.has(name)
-        if is_there and not anew:
+        if is_there and not replace:
             return self._read(name)
-        made = make()
+        created = make()
         if is_there:  # it does not fit the new key
             os.remove(self._path(f"{name}.pem"))
-        self.write(f"{name}.key", made.key_pem)
-        self.write(f"{name}.pem", made.certificate_pem)
-        return made
+        self.write(f"{name}.key", created.key_pem)
+        self.write(f"{name}.pem", created.certificate_pem)
+        return created
 
     def has(self, name: str) -> bool:
         return os.path.exists(self._path(f"{name}.pem"))
@@ -134,7 +140,7 @@ class _Folder:
         if name.endswith(".pem"):
             self.written.append(name)
 
-    def _read(self, name: str) -> Issued:
+    def _read(self, name: str) -> CertificateWithKey:
         with open(self._path(f"{name}.key"), "rb") as file:
             key = serialization.load_pem_private_key(file.read(), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
@@ -142,7 +148,7 @@ class _Folder:
                 f"{name}.key was not generated by this command; move it away or use "
                 "another directory"
             )
-        return Issued(self.certificate(name), key)
+        return CertificateWithKey(self.certificate(name), key)
 
     def _path(self, name: str) -> str:
-        return os.path.join(self._folder, name)
+        return os.path.join(self._directory, name)

@@ -31,7 +31,7 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvd.net.tls.rejections import UnwantedCertificate, VerifiedConnection, error_text
+from kvd.net.tls.rejections import CertificateNotAllowed, VerifiedConnection, error_text
 
 BYTES_MAX: Final = 16 << 20
 """
@@ -39,7 +39,7 @@ Size limit of all long handshakes of a port together, about: OpenSSL would take 
 each.
 """
 
-_USUAL_BYTES: Final = 12 << 10
+_NORMAL_HANDSHAKE_BYTES: Final = 12 << 10
 """Size up to which a handshake is not long; most have 2 KiB, or 5 with certificates."""
 
 
@@ -56,21 +56,21 @@ class InnerFactory(Shape):
 
 
 @attrs.frozen(kw_only=True)
-class HandshakeRules:
+class HandshakePolicy:
     """
     The limits and callbacks of handshakes.
 
     :ivar check: checks a connection whose certificate OpenSSL accepts.
-    :ivar ended: called for each failed handshake with address and reason.
-    :ivar done: called with each protocol that has taken its place.
+    :ivar on_failure: called for each failed handshake with address and reason.
+    :ivar on_success: called with each protocol that has taken its place.
     """
 
     clock: IReactorTime
     seconds: float
     pending_max: int
     check: Callable[[SSL.Connection], None]
-    ended: Callable[[str, str], None]
-    done: Callable[[IProtocol], None] = lambda _: None
+    on_failure: Callable[[str, str], None]
+    on_success: Callable[[IProtocol], None] = lambda _: None
 
 
 class PendingConnection(Protocol):
@@ -79,31 +79,31 @@ class PendingConnection(Protocol):
     def __init__(self, factory: PendingFactory, address: IAddress | None) -> None:
         self._factory = factory
         self._address = address
-        self._late: IDelayedCall | None = None
+        self._timeout_call: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         rules = self._factory.rules
-        self._late = rules.clock.callLater(
+        self._timeout_call = rules.clock.callLater(
             rules.seconds,
-            self.give_up,
+            self.abort_handshake,
             f"timed out after {rules.seconds:g} seconds",
         )
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
-        self._forget()
+        self._remove_from_pending()
 
-    def give_up(self, why: str) -> None:
+    def abort_handshake(self, why: str) -> None:
         """End the connection: it took too long, or there are too many."""
         raise NotImplementedError
 
     def stop(self) -> None:
         """End the connection because the port closes."""
-        self.give_up("")
+        self.abort_handshake("")
 
-    def _forget(self) -> None:
+    def _remove_from_pending(self) -> None:
         self._factory.pending.pop(self, None)
-        if self._late is not None and self._late.active():
-            self._late.cancel()
+        if self._timeout_call is not None and self._timeout_call.active():
+            self._timeout_call.cancel()
 
 
 class PendingFactory(Factory):
@@ -117,7 +117,7 @@ class PendingFactory(Factory):
     noisy = False
     connection: type[PendingConnection]
 
-    def __init__(self, inner: InnerFactory, rules: HandshakeRules) -> None:
+    def __init__(self, inner: InnerFactory, rules: HandshakePolicy) -> None:
         self.inner = inner
         self.rules = rules
         self.pending: dict[PendingConnection, None] = {}
@@ -126,10 +126,12 @@ class PendingFactory(Factory):
         if len(self.pending) >= self.rules.pending_max:
             oldest = next(iter(self.pending))
             del self.pending[oldest]
-            oldest.give_up("too many concurrent handshakes (tls-handshakes-max)")
-        made = self.connection(self, addr)
-        self.pending[made] = None
-        return made
+            oldest.abort_handshake(
+                "too many concurrent handshakes (tls-handshakes-max)"
+            )
+        pending_connection = self.connection(self, addr)
+        self.pending[pending_connection] = None
+        return pending_connection
 
     def logPrefix(self) -> str:
         return self.inner.logPrefix()
@@ -138,8 +140,8 @@ class PendingFactory(Factory):
         self.inner.doStart()
 
     def doStop(self) -> None:
-        for each in list(self.pending):
-            each.stop()
+        for connection in list(self.pending):
+            connection.stop()
         self.inner.doStop()
 
 
@@ -149,19 +151,22 @@ class Handshake(PendingConnection):
 
     _why = ""
     _quiet = False  # the end is not the other side's fault
-    _heard_bytes = 0
+    _received_bytes = 0
 
-    def hear(self, size: int) -> None:
+    def count_received(self, size: int) -> None:
         """Count bytes; the more others there are, the shorter a long handshake has to be."""
-        self._heard_bytes += size
-        heard = self._heard_bytes
-        if heard > _USUAL_BYTES and heard * len(self._factory.pending) > BYTES_MAX:
-            self._forget()  # other handshakes get its place at once
-            self.give_up(
+        self._received_bytes += size
+        received = self._received_bytes
+        if (
+            received > _NORMAL_HANDSHAKE_BYTES
+            and received * len(self._factory.pending) > BYTES_MAX
+        ):
+            self._remove_from_pending()  # other handshakes get its place at once
+            self.abort_handshake(
                 "the handshake is unusually large, and many others are in progress"
             )
 
-    def give_up(self, why: str) -> None:
+    def abort_handshake(self, why: str) -> None:
         self._why = self._why or why
         self._secured.abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
 
@@ -178,11 +183,11 @@ class Handshake(PendingConnection):
         return cast(SSL.Connection, self._secured.getHandle())  # type: ignore[no-untyped-call]  # Twisted's
 
     def handshakeCompleted(self) -> None:
-        self._forget()
+        self._remove_from_pending()
         try:
             self._factory.rules.check(self._connection)
-        except UnwantedCertificate as unwanted:
-            self.give_up(str(unwanted))
+        except CertificateNotAllowed as unwanted:
+            self.abort_handshake(str(unwanted))
             return
         inner = self._factory.inner.buildProtocol(self._address)
         if inner is None:  # the inner factory takes no connection now
@@ -192,13 +197,13 @@ class Handshake(PendingConnection):
             return
         self._secured.wrappedProtocol = inner
         inner.makeConnection(self._secured)
-        self._factory.rules.done(inner)
+        self._factory.rules.on_success(inner)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._forget()
+        self._remove_from_pending()
         if not self._quiet:
             why = self._why or self._reason(reason)
-            self._factory.rules.ended(_shown(self._address), why)
+            self._factory.rules.on_failure(_format_address(self._address), why)
 
     def _reason(self, reason: Failure) -> str:
         error = reason.value
@@ -217,6 +222,6 @@ class HandshakeFactory(PendingFactory):
     connection = Handshake
 
 
-def _shown(address: IAddress | None) -> str:
+def _format_address(address: IAddress | None) -> str:
     host = getattr(address, "host", None)
     return f"{host}:{getattr(address, 'port', 0)}" if host is not None else str(address)

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from OpenSSL import SSL
 
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import UNREADABLE, NameKey, name_key, read_name
+from kvd.net.certificate_names import PARSE_ERRORS, NameKey, display_name, name_key
 from kvd.net.tls.settings import TlsSettings
 
 FILE_BYTES_MAX = 4 << 20
@@ -32,7 +32,7 @@ ReadFile = Callable[[str], bytes]
 
 
 @attrs.frozen(kw_only=True)
-class Material:
+class TlsMaterial:
     """
     The content of the TLS files of one port.
 
@@ -49,69 +49,69 @@ class Material:
     next_crl: datetime | None = None
     fingerprint: str = ""
 
-    def ends(self) -> list[tuple[str, datetime]]:
+    def expiry_dates(self) -> list[tuple[str, datetime]]:
         """The name and the expiry of each certificate."""
         return [
-            (read_name(certificate), certificate.not_valid_after_utc)
+            (display_name(certificate), certificate.not_valid_after_utc)
             for certificate in (*self.chain, *self.authorities)
         ]
 
 
-def read_material(settings: TlsSettings, read_file: ReadFile) -> Material:
+def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
     """
     Read and check all TLS files of a port.
 
     :param read_file: reads at most ``FILE_BYTES_MAX`` and one byte of a file.
     :raises ConfigError: each bad file once, with option, path and what is wrong.
     """
-    reading = _Reading(settings, read_file)
-    chain = reading.certificates("cert-file", settings.cert_file)
-    key = reading.key(settings.key_file)
-    authorities = reading.certificates("trusted-ca-file", settings.trusted_ca_file)
-    revocations = reading.revocations(settings.crl_file, authorities)
-    if chain and key is not None and not _fits(chain[0], key):
-        reading.wrong(
+    reader = _MaterialReader(settings, read_file)
+    chain = reader.certificates("cert-file", settings.cert_file)
+    key = reader.key(settings.key_file)
+    authorities = reader.certificates("trusted-ca-file", settings.trusted_ca_file)
+    revocations = reader.revocations(settings.crl_file, authorities)
+    if chain and key is not None and not _key_matches(chain[0], key):
+        reader.add_problem(
             "key-file", settings.key_file, "does not match the certificate in cert-file"
         )
-    if reading.problems:
-        raise ConfigError(reading.problems)
-    return Material(
+    if reader.problems:
+        raise ConfigError(reader.problems)
+    return TlsMaterial(
         chain=chain,
         key=key,
         authorities=authorities,
         revoked=frozenset(
             (issuer, entry.serial_number)
-            for issuer, each in ((name_key(each.issuer), each) for each in revocations)
-            for entry in each
+            for issuer, crl in ((name_key(crl.issuer), crl) for crl in revocations)
+            for entry in crl
         ),
         next_crl=min(
-            (each.next_update_utc for each in revocations if each.next_update_utc),
+            (crl.next_update_utc for crl in revocations if crl.next_update_utc),
             default=None,
         ),
-        fingerprint=reading.digest.hexdigest(),
+        fingerprint=reader.digest.hexdigest(),
     )
 
 
 def read_fingerprint(settings: TlsSettings, read_file: ReadFile) -> str:
     """Read the files without parsing them, which takes 0.3 s with 60,000 revocations."""
-    reading = _Reading(settings, read_file)
+    reader = _MaterialReader(settings, read_file)
     for path in (
         settings.cert_file,
         settings.key_file,
         settings.trusted_ca_file,
         settings.crl_file,
     ):
-        reading.read("", path)
-    return reading.digest.hexdigest()
+        reader.read("", path)
+    return reader.digest.hexdigest()
 
 
-def _fits(certificate: x509.Certificate, key: PrivateKeyTypes) -> bool:
+def _key_matches(certificate: x509.Certificate, key: PrivateKeyTypes) -> bool:
     form = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     ours = key.public_key().public_bytes(*form)
     return certificate.public_key().public_bytes(*form) == ours
 
 
-class _Reading:
+class _MaterialReader:
     """One reading of all files of a port; collects what is wrong with them."""
 
     def __init__(self, settings: TlsSettings, read_file: ReadFile) -> None:
@@ -120,7 +120,7 @@ class _Reading:
         self.problems: list[str] = []
         self.digest = hashlib.sha256()
 
-    def wrong(self, option: str, path: str, what: str) -> None:
+    def add_problem(self, option: str, path: str, what: str) -> None:
         self.problems.append(f"{self._settings.option(option)}: {path} {what}")
 
     def certificates(self, option: str, path: str) -> tuple[x509.Certificate, ...]:
@@ -129,14 +129,16 @@ class _Reading:
             return ()
         try:
             found = tuple(x509.load_pem_x509_certificates(data))
-        except UNREADABLE:
-            self.wrong(option, path, "contains no PEM certificates")
+        except PARSE_ERRORS:
+            self.add_problem(option, path, "contains no PEM certificates")
             return ()
         try:
-            for each in found:
-                _read_through(each)
-        except UNREADABLE:
-            self.wrong(option, path, "contains a certificate that cannot be parsed")
+            for certificate in found:
+                _validate_certificate(certificate)
+        except PARSE_ERRORS:
+            self.add_problem(
+                option, path, "contains a certificate that cannot be parsed"
+            )
             return ()
         return found
 
@@ -147,11 +149,11 @@ class _Reading:
         try:
             key = serialization.load_pem_private_key(data, None)
         except TypeError:
-            self.wrong(
+            self.add_problem(
                 "key-file", path, "is encrypted; use a private key without a password"
             )
         except (ValueError, SSL.Error, UnsupportedAlgorithm):
-            self.wrong("key-file", path, "contains no PEM private key")
+            self.add_problem("key-file", path, "contains no PEM private key")
         else:
             return key
         return None
@@ -164,17 +166,19 @@ class _Reading:
             return []
         try:
             found = _revocation_lists(data)
-            for each in found:
-                _read_list_through(each)
-        except UNREADABLE:
-            self.wrong(
+            for crl in found:
+                _validate_crl(crl)
+        except PARSE_ERRORS:
+            self.add_problem(
                 "crl-file", path, "contains no valid certificate revocation list (CRL)"
             )
             return []
-        for each in found:
-            if authorities and not any(_signed(each, one) for one in authorities):
-                issuer = each.issuer.rfc4514_string()
-                self.wrong(
+        for crl in found:
+            if authorities and not any(
+                _is_crl_signed_by(crl, ca) for ca in authorities
+            ):
+                issuer = crl.issuer.rfc4514_string()
+                self.add_problem(
                     "crl-file",
                     path,
                     f"contains a CRL issued by {issuer}, which is not in "
@@ -191,13 +195,13 @@ class _Reading:
             data = self._read_file(path)
         except OSError as error:
             reason = error.strerror or str(error)
-            self.wrong(option, path, f"cannot be read: {reason}")
+            self.add_problem(option, path, f"cannot be read: {reason}")
             return None
         if len(data) > FILE_BYTES_MAX:
-            self.wrong(option, path, f"is larger than {FILE_BYTES_MAX} bytes")
+            self.add_problem(option, path, f"is larger than {FILE_BYTES_MAX} bytes")
             return None
-        if _is_cut(data):
-            self.wrong(option, path, "is truncated: a PEM block has no END line")
+        if _is_truncated_pem(data):
+            self.add_problem(option, path, "is truncated: a PEM block has no END line")
             return None
         self.digest.update(hashlib.sha256(data).digest())
         return data
@@ -207,11 +211,11 @@ def _revocation_lists(data: bytes) -> list[x509.CertificateRevocationList]:
     """Read revocation lists: several in PEM form, or one in DER form, as etcd takes it."""
     if _PEM_CRL not in data:
         return [x509.load_der_x509_crl(data)]
-    pieces = data.split(_PEM_CRL)[1:]
-    return [x509.load_pem_x509_crl(_PEM_CRL + piece) for piece in pieces]
+    blocks = data.split(_PEM_CRL)[1:]
+    return [x509.load_pem_x509_crl(_PEM_CRL + block) for block in blocks]
 
 
-def _is_cut(data: bytes) -> bool:
+def _is_truncated_pem(data: bytes) -> bool:
     """
     True if a block of a PEM file lacks its first or its last line, as after a full disk.
 
@@ -228,7 +232,7 @@ def _is_cut(data: bytes) -> bool:
     return is_open or (last.startswith(b"-") and not _PEM_LINE.match(last))
 
 
-def _read_through(certificate: x509.Certificate) -> None:
+def _validate_certificate(certificate: x509.Certificate) -> None:
     """
     Read every part of a certificate that is used later.
 
@@ -239,7 +243,7 @@ def _read_through(certificate: x509.Certificate) -> None:
     _ = certificate.not_valid_after_utc
 
 
-def _read_list_through(revocations: x509.CertificateRevocationList) -> None:
+def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
     """
     Read every part of a revocation list.
 
@@ -251,7 +255,7 @@ def _read_list_through(revocations: x509.CertificateRevocationList) -> None:
         _ = entry.serial_number
 
 
-def _signed(
+def _is_crl_signed_by(
     revocations: x509.CertificateRevocationList, authority: x509.Certificate
 ) -> bool:
     if name_key(revocations.issuer) != name_key(authority.subject):
@@ -259,7 +263,7 @@ def _signed(
     key = authority.public_key()
     try:
         return revocations.is_signature_valid(key)  # type: ignore[arg-type]  # others fail
-    except (InvalidSignature, *UNREADABLE):
+    except (InvalidSignature, *PARSE_ERRORS):
         return False
 
 

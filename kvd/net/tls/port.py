@@ -28,18 +28,18 @@ from zope.interface import implementer
 from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
 from kvd.net.certificate_names import read_common_name
-from kvd.net.tls.contexts import accepting_context, dialling_context
-from kvd.net.tls.handshake import HandshakeFactory, HandshakeRules, InnerFactory
-from kvd.net.tls.material import Material, ReadFile, read_fingerprint, read_material
+from kvd.net.tls.contexts import inbound_context, outbound_context
+from kvd.net.tls.handshake import HandshakeFactory, HandshakePolicy, InnerFactory
+from kvd.net.tls.material import ReadFile, TlsMaterial, read_fingerprint, read_material
 from kvd.net.tls.rejections import VerifiedConnection, check_host, check_names
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.sniffer import SnifferFactory
-from kvd.net.tls.transports import PromptTransport, RecordTransport
+from kvd.net.tls.transports import OutboundTransport, RecordTransport
 
-REFUSAL_SECONDS: Final = 60.0
+REJECTION_LOG_SECONDS: Final = 60.0
 """Time between two log lines with the same reason for a refused handshake."""
 
-REFUSALS_LOGGED_MAX: Final = 256
+REJECTIONS_LOGGED_MAX: Final = 256
 """
 Maximum number of log lines with different reasons in that time; clients can make up a new
 name for each.
@@ -51,17 +51,17 @@ class HandshakeError(PeerError):
 
 
 @attrs.define(slots=False, eq=False)
-class _Current:
+class _LoadedContexts:
     """The files as they were last read, and the contexts that are made from them."""
 
     settings: TlsSettings
-    material: Material
-    accepting: SSL.Context | None
+    material: TlsMaterial
+    inbound: SSL.Context | None
 
     @cached_property
-    def dialling(self) -> SSL.Context:
+    def outbound(self) -> SSL.Context:
         """The context for dialled connections; most members without TLS never need it."""
-        return dialling_context(self.settings, self.material)
+        return outbound_context(self.settings, self.material)
 
 
 @attrs.define(slots=False, eq=False)
@@ -85,8 +85,8 @@ class TlsPort:
     _clock: IReactorTime
     _handshake_seconds: float
     pending_max: int
-    _current: _Current | None = attrs.field(default=None, init=False)
-    _refusals_logged: dict[str, float] = attrs.field(factory=dict, init=False)
+    _current: _LoadedContexts | None = attrs.field(default=None, init=False)
+    _rejections_logged: dict[str, float] = attrs.field(factory=dict, init=False)
     _factories: list[HandshakeFactory] = attrs.field(factory=list, init=False)
     refused: int = attrs.field(default=0, init=False)  # accepted connections only
     accepted: int = attrs.field(default=0, init=False)
@@ -104,19 +104,19 @@ class TlsPort:
             return False
         check_tls_transport()
         material = read_material(*files)
-        accepting = None
+        inbound = None
         if material.chain:
-            accepting = accepting_context(self.settings, material)
-        current = _Current(self.settings, material, accepting)
+            inbound = inbound_context(self.settings, material)
+        current = _LoadedContexts(self.settings, material, inbound)
         if material.chain or material.authorities:
-            _ = current.dialling  # else a bad file would show when a member is dialled
+            _ = current.outbound  # else a bad file would show when a member is dialled
         self._current = current
         return True
 
     @property
-    def material(self) -> Material:
+    def material(self) -> TlsMaterial:
         """The content of the files as last read."""
-        return self._now().material
+        return self._loaded().material
 
     def files(self) -> list[tuple[str, list[datetime]]]:
         """The option of each file of certificates, and when those in it expire."""
@@ -133,7 +133,7 @@ class TlsPort:
             if certificates
         ]
 
-    def _now(self) -> _Current:
+    def _loaded(self) -> _LoadedContexts:
         if self._current is None:
             self.load()
         assert self._current is not None  # noqa: S101 -- for the type checker
@@ -149,27 +149,27 @@ class TlsPort:
 
         :param speaks_http2: the inner one does, beside HTTP/1.
         """
-        return self._accept(inner, self._rules(self.pending_max), speaks_http2)
+        return self._accept(inner, self._inbound_policy(self.pending_max), speaks_http2)
 
-    def accept_either(
+    def accept_plain_or_tls(
         self, inner: InnerFactory, *, speaks_http2: bool = False
     ) -> SnifferFactory:
         """Make the same for a port that takes plain connections, too."""
         # Half of them may be silent, half in the middle of a handshake.
-        rules = self._rules(max(self.pending_max // 2, 1))
+        rules = self._inbound_policy(max(self.pending_max // 2, 1))
         secure = self._accept(inner, rules, speaks_http2)
         return SnifferFactory(inner, secure, rules)
 
     def _accept(
-        self, inner: InnerFactory, rules: HandshakeRules, speaks_http2: bool
+        self, inner: InnerFactory, rules: HandshakePolicy, speaks_http2: bool
     ) -> TLSMemoryBIOFactory:
         handshakes = HandshakeFactory(inner, rules)
         self._factories.append(handshakes)
         factory = _tls_factory(
-            _Creator(lambda: self._accepting_connection(speaks_http2)),
+            _ConnectionCreator(lambda: self._inbound_connection(speaks_http2)),
             handshakes,
             clock=self._clock,
-            dials=False,
+            is_client=False,
         )
         factory.protocol = RecordTransport
         return factory
@@ -177,20 +177,20 @@ class TlsPort:
     @property
     def handshakes(self) -> int:
         """Accepted connections amid their handshake; of several ports the most of one."""
-        return max((len(each.pending) for each in self._factories), default=0)
+        return max((len(item.pending) for item in self._factories), default=0)
 
-    def _rules(self, pending_max: int) -> HandshakeRules:
-        return HandshakeRules(
+    def _inbound_policy(self, pending_max: int) -> HandshakePolicy:
+        return HandshakePolicy(
             clock=self._clock,
             seconds=self._handshake_seconds,
             pending_max=pending_max,
             check=self._check_client,
-            ended=self._refused,
-            done=self._accepted,
+            on_failure=self._on_handshake_failed,
+            on_success=self._on_handshake_completed,
         )
 
-    def _accepting_connection(self, speaks_http2: bool) -> SSL.Connection:
-        context = self._now().accepting
+    def _inbound_connection(self, speaks_http2: bool) -> SSL.Connection:
+        context = self._loaded().inbound
         assert context is not None  # noqa: S101 -- options are checked before
         connection = VerifiedConnection(context, speaks_http2=speaks_http2)
         connection.set_accept_state()
@@ -212,17 +212,17 @@ class TlsPort:
         """
         return peer_names(transport) if self.settings.client_cert_auth else ()
 
-    def _accepted(self, _protocol: IProtocol) -> None:
+    def _on_handshake_completed(self, _protocol: IProtocol) -> None:
         self.accepted += 1
 
-    def _refused(self, address: str, why: str) -> None:
+    def _on_handshake_failed(self, address: str, why: str) -> None:
         """Count a refused handshake; each reason is logged once in a while."""
         self.refused += 1
         now = self._clock.seconds()
-        logged = self._refusals_logged  # the oldest first
-        while logged and now - logged[next(iter(logged))] >= REFUSAL_SECONDS:
+        logged = self._rejections_logged  # the oldest first
+        while logged and now - logged[next(iter(logged))] >= REJECTION_LOG_SECONDS:
             del logged[next(iter(logged))]
-        if why in logged or len(logged) >= REFUSALS_LOGGED_MAX:
+        if why in logged or len(logged) >= REJECTIONS_LOGGED_MAX:
             return
         logged[why] = now
         self._log.warn(
@@ -242,34 +242,34 @@ class TlsPort:
         """
         return TlsEndpoint(plain, host, self, self._clock)
 
-    def dialling_connection(self, host: str) -> SSL.Connection:
+    def outbound_connection(self, host: str) -> SSL.Connection:
         """Make the OpenSSL side of a dialled connection, which sends the host's name (SNI)."""
-        connection = VerifiedConnection(self._now().dialling)
+        connection = VerifiedConnection(self._loaded().outbound)
         connection.set_connect_state()
         if not _is_address(host):
             connection.set_tlsext_host_name(host.encode("idna"))
         return connection
 
-    def rules_for(
+    def outbound_policy(
         self,
         host: str,
         *,
         ended: Callable[[str, str], None],
         done: Callable[[IProtocol], None],
-    ) -> HandshakeRules:
+    ) -> HandshakePolicy:
         """Make the rules for a connection to this host."""
 
         def check(connection: SSL.Connection) -> None:
-            if not self.settings.folder:
+            if not self.settings.auto_tls_dir:
                 check_host(connection, host)
 
-        return HandshakeRules(
+        return HandshakePolicy(
             clock=self._clock,
             seconds=self._handshake_seconds,
             pending_max=1,
             check=check,
-            ended=ended,
-            done=done,
+            on_failure=ended,
+            on_success=done,
         )
 
 
@@ -290,8 +290,8 @@ class TlsEndpoint:
 
         def cancel(_: object) -> None:
             attempt.cancel()
-            for each in list(handshakes.pending):
-                each.give_up("the connection attempt was canceled")
+            for item in list(handshakes.pending):
+                item.abort_handshake("the connection attempt was canceled")
 
         secured: Deferred[IProtocol] = Deferred(cancel)
 
@@ -303,16 +303,16 @@ class TlsEndpoint:
             if not secured.called:
                 secured.callback(protocol)
 
-        rules = self._port.rules_for(self._host, ended=ended, done=done)
+        rules = self._port.outbound_policy(self._host, ended=ended, done=done)
         # A factory of Twisted's, though zope's interface does not look like one.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
         factory = _tls_factory(
-            _Creator(lambda: self._port.dialling_connection(self._host)),
+            _ConnectionCreator(lambda: self._port.outbound_connection(self._host)),
             handshakes,
             clock=self._clock,
-            dials=True,
+            is_client=True,
         )
-        factory.protocol = PromptTransport
+        factory.protocol = OutboundTransport
 
         def failed(failure: Failure) -> None:
             if not secured.called:
@@ -325,7 +325,7 @@ class TlsEndpoint:
 
 @implementer(IOpenSSLServerConnectionCreator, IOpenSSLClientConnectionCreator)
 @attrs.define(eq=False)
-class _Creator:
+class _ConnectionCreator:
     """Makes the OpenSSL side of connections, with the context of this moment."""
 
     _connection: Callable[[], SSL.Connection]
@@ -340,9 +340,13 @@ class _Creator:
 
 
 def _tls_factory(
-    creator: object, handshakes: HandshakeFactory, *, clock: IReactorTime, dials: bool
+    creator: object,
+    handshakes: HandshakeFactory,
+    *,
+    clock: IReactorTime,
+    is_client: bool,
 ) -> TLSMemoryBIOFactory:
-    return TLSMemoryBIOFactory(creator, dials, handshakes, clock)  # type: ignore[arg-type]  # zope's interfaces
+    return TLSMemoryBIOFactory(creator, is_client, handshakes, clock)  # type: ignore[arg-type]  # zope's interfaces
 
 
 def _is_address(host: str) -> bool:
@@ -360,6 +364,6 @@ def peer_names(transport: object) -> tuple[str, ...]:
     handle = transport.getHandle()
     if not isinstance(handle, SSL.Connection):
         return ()
-    shown = handle.get_peer_certificate(as_cryptography=True)
-    name = read_common_name(shown) if shown is not None else ""
+    presented = handle.get_peer_certificate(as_cryptography=True)
+    name = read_common_name(presented) if presented is not None else ""
     return (name,) if name else ()

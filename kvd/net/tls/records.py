@@ -131,14 +131,14 @@ def record_layer(
     return DirectRecordLayer(connection, functions, handles)
 
 
-class DataPath:
+class RecordFastPath:
     """
     The way between TCP and a protocol that most requests and answers take after the
     handshake: one record in, the first answer at once as one record out.
 
     ::
 
-        TCP --- DataPath ---------- protocol
+        TCP --- RecordFastPath ---------- protocol
           |                           |
           '---- RecordTransport ------'     whatever else comes or happens
 
@@ -152,7 +152,7 @@ class DataPath:
     :param transport: a ``RecordTransport``, with whose state this is always in step.
     :ivar is_between_records: the handshake is done, and OpenSSL holds no bytes of either
         side.
-    :ivar is_asked: the protocol was given something, and has not written since.
+    :ivar expects_response: the protocol was given something, and has not written since.
     """
 
     def __init__(
@@ -164,7 +164,7 @@ class DataPath:
         self._below: Final = transport.transport
         self._layer: Final = layer
         self.is_between_records = False
-        self.is_asked = False
+        self.expects_response = False
 
     def _is_open(self) -> bool:
         transport = self._transport
@@ -182,7 +182,7 @@ class DataPath:
             or data[0] != _DATA
             or not self._is_open()
         ):
-            self._transport.receive_any(data)
+            self._transport.receive_slow_path(data)
             return
         try:
             content = self._layer.decrypt(data)
@@ -191,16 +191,16 @@ class DataPath:
         except SSL.Error:
             self._transport.finish_shutdown(Failure())  # type: ignore[no-untyped-call]
         else:
-            self.is_asked = True
+            self.expects_response = True
             self._transport.wrappedProtocol.dataReceived(content)
 
     def write(self, data: bytes) -> None:
         """Take what the protocol writes."""
         transport = self._transport
-        if not self.is_asked:
+        if not self.expects_response:
             transport.write_aggregator.write(data)
             return
-        self.is_asked = False
+        self.expects_response = False
         transport.write_aggregator.flush()  # what was written before
         if 0 < len(data) <= _CONTENT_BYTES_MAX and self._is_open():
             try:

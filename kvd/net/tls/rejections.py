@@ -9,18 +9,23 @@ import attrs
 from cryptography import x509
 from OpenSSL import SSL, crypto
 
-from kvd.net.certificate_names import dns_names, is_for, read_common_name, read_name
+from kvd.net.certificate_names import (
+    display_name,
+    dns_names,
+    is_valid_for_host,
+    read_common_name,
+)
 
-SIGNED_BY_ITSELF: Final = 18
+SELF_SIGNED_ERROR: Final = 18
 """OpenSSL's number for a self-signed certificate."""
 
 # OpenSSL's numbers (X509_V_ERR_...), which have no public table in Python.
-_WORDS: Final = {
+_REASONS: Final = {
     2: "its issuer's certificate is missing",
     7: "its signature is invalid",
     9: "it is not yet valid",
     10: "it has expired",
-    SIGNED_BY_ITSELF: "it is self-signed",
+    SELF_SIGNED_ERROR: "it is self-signed",
     19: "it is signed by an untrusted CA",
     20: "it is signed by an untrusted CA",
     21: "it is signed by an untrusted CA",
@@ -47,14 +52,14 @@ class Rejection:
     name: str = ""
     reason: str = ""
 
-    def against(self, certificate: x509.Certificate | None, reason: str) -> None:
+    def record(self, certificate: x509.Certificate | None, reason: str) -> None:
         """
         Record why a certificate is refused; the first reason counts.
 
         :param certificate: None: one that cannot be read.
         """
         if not self.reason:
-            self.name = read_name(certificate)
+            self.name = display_name(certificate)
             self.reason = reason
 
 
@@ -71,13 +76,13 @@ class VerifiedConnection(SSL.Connection):
         self.rejection = Rejection()
 
 
-class UnwantedCertificate(Exception):
+class CertificateNotAllowed(Exception):
     """The other side's certificate is valid, but not one that is allowed here."""
 
 
 def reason_for(error_number: int) -> str:
     """Describe a verification error of OpenSSL."""
-    return _WORDS.get(error_number, f"verification error {error_number}")
+    return _REASONS.get(error_number, f"verification error {error_number}")
 
 
 def check_names(
@@ -89,23 +94,25 @@ def check_names(
     """
     Check that the client's certificate has an allowed name.
 
-    :raises UnwantedCertificate: it does not.
+    :raises CertificateNotAllowed: it does not.
     """
     if not allowed_cn and not allowed_hostname:
         return
-    shown = connection.get_peer_certificate(as_cryptography=True)
-    if shown is None:
-        raise UnwantedCertificate("no certificate was presented")
-    name = read_common_name(shown)
+    presented = connection.get_peer_certificate(as_cryptography=True)
+    if presented is None:
+        raise CertificateNotAllowed("no certificate was presented")
+    name = read_common_name(presented)
     if allowed_cn and name not in allowed_cn:
         expected = " or ".join(map(repr, allowed_cn))
-        raise UnwantedCertificate(
+        raise CertificateNotAllowed(
             f"the certificate's common name is {name!r}, expected {expected}"
         )
-    if allowed_hostname and not any(is_for(shown, host) for host in allowed_hostname):
+    if allowed_hostname and not any(
+        is_valid_for_host(presented, host) for host in allowed_hostname
+    ):
         expected = " or ".join(map(repr, allowed_hostname))
-        names = ", ".join(dns_names(shown)) or "none"
-        raise UnwantedCertificate(
+        names = ", ".join(dns_names(presented)) or "none"
+        raise CertificateNotAllowed(
             f"the certificate is not valid for {expected}; it is valid for: {names}"
         )
 
@@ -114,13 +121,15 @@ def check_host(connection: SSL.Connection, host: str) -> None:
     """
     Check that the server's certificate is for the host that was dialled.
 
-    :raises UnwantedCertificate: it is not.
+    :raises CertificateNotAllowed: it is not.
     """
-    shown = connection.get_peer_certificate(as_cryptography=True)
-    if shown is None or not is_for(shown, host):
-        whose = read_name(shown) if shown is not None else "an unknown server"
-        raise UnwantedCertificate(
-            f"the certificate of {whose} is not valid for host {host}"
+    presented = connection.get_peer_certificate(as_cryptography=True)
+    if presented is None or not is_valid_for_host(presented, host):
+        owner = (
+            display_name(presented) if presented is not None else "an unknown server"
+        )
+        raise CertificateNotAllowed(
+            f"the certificate of {owner} is not valid for host {host}"
         )
 
 

@@ -24,7 +24,7 @@ _DAY_SECONDS: Final = 86_400.0
 
 
 @attrs.define(eq=False)
-class Rotation:
+class CertificateReloader:
     """
     Reads the files of all TLS ports again, when they have changed or on request.
 
@@ -100,7 +100,7 @@ class Rotation:
         now = self._now()
         ends = [
             (f"the certificate of {subject}", end)
-            for subject, end in port.material.ends()
+            for subject, end in port.material.expiry_dates()
         ]
         if port.material.next_crl is not None:
             ends.append(("the revocation list", port.material.next_crl))

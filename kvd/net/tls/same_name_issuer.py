@@ -16,12 +16,12 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
-from kvd.net.certificate_names import UNREADABLE
+from kvd.net.certificate_names import PARSE_ERRORS
 
 _DIGEST_BYTES_MIN: Final = 28
 _RSA_BITS_MIN: Final = 2048
 # Extensions that an authority's certificate may have; any other may limit what it vouches for.
-_UNDERSTOOD: Final = (
+_SUPPORTED_EXTENSIONS: Final = (
     x509.BasicConstraints,
     x509.KeyUsage,
     x509.SubjectKeyIdentifier,
@@ -29,7 +29,7 @@ _UNDERSTOOD: Final = (
 )
 
 
-def is_vouched_for(
+def is_signed_by_trusted_ca(
     certificate: x509.Certificate,
     authorities: Iterable[x509.Certificate],
     *,
@@ -53,7 +53,7 @@ def is_vouched_for(
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
-    except (InvalidSignature, *UNREADABLE):
+    except (InvalidSignature, *PARSE_ERRORS):
         return False
     return True
 
@@ -67,7 +67,7 @@ def _may_sign(authority: x509.Certificate, *, now: datetime) -> bool:
     is_authority = False
     for extension in authority.extensions:
         value = extension.value
-        if not isinstance(value, _UNDERSTOOD):
+        if not isinstance(value, _SUPPORTED_EXTENSIONS):
             return False
         if isinstance(value, x509.KeyUsage) and not value.key_cert_sign:
             return False

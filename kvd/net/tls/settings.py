@@ -19,7 +19,7 @@ class TlsSettings:
     The TLS options of the clients' or of the peers' port.
 
     :ivar prefix: beginning of the options' names, for the operator: ``peer-`` or empty.
-    :ivar folder: folder for a certificate of our own making; empty: none is made
+    :ivar auto_tls_dir: folder for a certificate of our own making; empty: none is made
         (``auto-tls``).
     :ivar client_cert_auth: clients must show a certificate of
         ``trusted_ca_file``; they must, too, whenever that file is set, as in etcd.
@@ -34,7 +34,7 @@ class TlsSettings:
     key_file: str = ""
     trusted_ca_file: str = ""
     crl_file: str = ""
-    folder: str = ""
+    auto_tls_dir: str = ""
     client_cert_auth: bool = False
     allowed_cn: tuple[str, ...] = ()
     allowed_hostname: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class TlsSettings:
     @property
     def is_set(self) -> bool:
         """True if there is, or will be, a certificate to show."""
-        return bool(self.cert_file or self.key_file or self.folder)
+        return bool(self.cert_file or self.key_file or self.auto_tls_dir)
 
     def option(self, name: str) -> str:
         """The name of an option for this port, from its name on the clients' port."""
@@ -68,18 +68,18 @@ def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
         return getattr(config, name.replace("-", "_"))
 
     cert_file, key_file = given(f"{prefix}cert-file"), given(f"{prefix}key-file")
-    old_ca_file, folder = given(f"{prefix}ca-file"), ""
+    old_ca_file, auto_tls_dir = given(f"{prefix}ca-file"), ""
     if given(f"{prefix}auto-tls") and not (cert_file or key_file):
-        folder = os.path.join(os.path.abspath(config.data_dir), _FIXTURES, port)
-        cert_file = os.path.join(folder, "cert.pem")
-        key_file = os.path.join(folder, "key.pem")
+        auto_tls_dir = os.path.join(os.path.abspath(config.data_dir), _FIXTURES, port)
+        cert_file = os.path.join(auto_tls_dir, "cert.pem")
+        key_file = os.path.join(auto_tls_dir, "key.pem")
     return TlsSettings(
         prefix=prefix,
         cert_file=cert_file,
         key_file=key_file,
         trusted_ca_file=given(f"{prefix}trusted-ca-file") or old_ca_file,
         crl_file=given(f"{port}-crl-file"),
-        folder=folder,
+        auto_tls_dir=auto_tls_dir,
         client_cert_auth=given(f"{prefix}client-cert-auth") or bool(old_ca_file),
         allowed_cn=given(f"{port}-cert-allowed-cn"),
         allowed_hostname=given(f"{port}-cert-allowed-hostname"),

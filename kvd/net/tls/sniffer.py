@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from kvd.net.tls.handshake import (
-    HandshakeRules,
+    HandshakePolicy,
     InnerFactory,
     PendingConnection,
     PendingFactory,
@@ -30,7 +30,7 @@ class SilentConnection(PendingConnection):
     _factory: SnifferFactory
 
     def dataReceived(self, data: bytes) -> None:
-        self._forget()
+        self._remove_from_pending()
         transport: Any = self.transport  # no interface has the protocol of a transport
         protocol = self._factory.factory_for(data).buildProtocol(self._address)
         if protocol is None:  # the factory takes no connection now
@@ -40,8 +40,8 @@ class SilentConnection(PendingConnection):
         protocol.makeConnection(transport)
         protocol.dataReceived(data)
 
-    def give_up(self, why: str) -> None:  # noqa: ARG002 -- nobody waits for a reason
-        self._forget()
+    def abort_handshake(self, why: str) -> None:  # noqa: ARG002 -- nobody waits for a reason
+        self._remove_from_pending()
         transport: Any = self.transport
         transport.abortConnection()
 
@@ -58,7 +58,7 @@ class SnifferFactory(PendingFactory):
     connection = SilentConnection
 
     def __init__(
-        self, plain: InnerFactory, secure: TLSMemoryBIOFactory, rules: HandshakeRules
+        self, plain: InnerFactory, secure: TLSMemoryBIOFactory, rules: HandshakePolicy
     ) -> None:
         super().__init__(cast(InnerFactory, secure), rules)
         self._plain = plain

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.twisted_compat import TLSTransport
 from kvd.net.tls.handshake import Handshake
-from kvd.net.tls.records import HEADER_BYTES, DataPath, record_layer
+from kvd.net.tls.records import HEADER_BYTES, RecordFastPath, record_layer
 
 RECORDS_MAX: Final = 16
 """
@@ -70,7 +70,7 @@ class RecordBoundary:
 
 class RecordTransport(TLSTransport):
     """
-    The TLS transport of connections: Twisted's, beside a :class:`DataPath` for
+    The TLS transport of connections: Twisted's, beside a :class:`RecordFastPath` for
     what most of them do most of the time.
 
     Twisted's ends the connection with the client's close_notify, which says only
@@ -78,7 +78,7 @@ class RecordTransport(TLSTransport):
     closes may still answer, as in Go.
     """
 
-    _path: DataPath
+    _path: RecordFastPath
 
     def __init__(
         self, factory: TLSMemoryBIOFactory, wrappedProtocol: IProtocol
@@ -90,7 +90,7 @@ class RecordTransport(TLSTransport):
 
     def makeConnection(self, transport: ITransport) -> None:
         super().makeConnection(transport)
-        path = DataPath(self, record_layer(self.getHandle()))
+        path = RecordFastPath(self, record_layer(self.getHandle()))
         self._path = path
         self.dataReceived = path.dataReceived  # type: ignore[method-assign]
         self.write = path.write  # type: ignore[method-assign]  # as Twisted's
@@ -100,7 +100,7 @@ class RecordTransport(TLSTransport):
         # Both refer to this transport: break the reference cycle.
         del self.dataReceived, self._path
 
-    def receive_any(self, data: bytes) -> None:
+    def receive_slow_path(self, data: bytes) -> None:
         """
         Read what is not one whole record of data, in Twisted's way. A client that sends many
         records without any data is cut off.
@@ -120,7 +120,7 @@ class RecordTransport(TLSTransport):
                 idle += records - self._contents + contents
         if not (self.is_handshake_done or self.is_shut_down):
             # Behind the last bytes of a handshake there may be a long request.
-            cast(Handshake, self.wrappedProtocol).hear(size_read)
+            cast(Handshake, self.wrappedProtocol).count_received(size_read)
         path.is_between_records = self._boundary.is_reached and self.is_handshake_done
 
     def deliver_plaintext(self) -> None:
@@ -138,7 +138,7 @@ class RecordTransport(TLSTransport):
             else:
                 self._contents += 1
                 if not self.is_aborted:
-                    self._path.is_asked = True
+                    self._path.expects_response = True
                     self.wrappedProtocol.dataReceived(content)
         self.send_ciphertext()
 
@@ -154,7 +154,7 @@ class RecordTransport(TLSTransport):
         protocol.readConnectionLost()
 
 
-class PromptTransport(RecordTransport):
+class OutboundTransport(RecordTransport):
     """
     The TLS transport of dialled connections: it closes without waiting for the other side's
     answer, as Go does.

@@ -11,14 +11,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.errors import InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
 
 _log: Final = Logger(__name__)
-SAVE_SECONDS = doubling(0.001, 14)  # etcd's bounds
+SAVE_SECONDS = exponential_bounds(0.001, 14)  # etcd's bounds
 ROOM_WAIT_SECONDS = 60.0
 PIECE_SECONDS = 0.01
 SHORT_PIECE_SECONDS: Final = 0.001

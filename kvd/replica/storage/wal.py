@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvd.base.histogram import Histogram, Peak, doubling
+from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.errors import InvariantViolated, StorageError
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import TEMPORARY, Identity, StorageSettings
@@ -28,7 +28,7 @@ from kvd.replica.storage.replay import Replay
 from kvd.replica.storage.segments import Segment, segment_name
 from kvd.replica.storage.tail import START, Position, seal_name
 
-FSYNC_SECONDS = doubling(0.001, 14)  # etcd's bounds
+FSYNC_SECONDS = exponential_bounds(0.001, 14)  # etcd's bounds
 _UNALLOCATED: Final = sys.maxsize
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import attrs
 
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 
-ROUND_TRIP_SECONDS = doubling(0.0001, 16)  # etcd's bounds
+ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)  # etcd's bounds
 
 
 class PeerCounts:

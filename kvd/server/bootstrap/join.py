@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.gocompat.urls import Place, place_of
+from kvd.base.gocompat.urls import UrlAddress, parse_address
 from kvd.config import Config
 from kvd.errors import MISSING_DATA_ADVICE, ConfigError, PeerError, UpgradeRequired
 from kvd.replica.storage.data_dir import Identity
@@ -59,7 +59,9 @@ class JoinRequest:
     _stored_identity: Identity | None
     _feature_level_max: int = NEWEST
     # The places of the URLs that were looked up.
-    _resolved_urls: dict[str, frozenset[Place]] = attrs.field(factory=dict, init=False)
+    _resolved_urls: dict[str, frozenset[UrlAddress]] = attrs.field(
+        factory=dict, init=False
+    )
 
     async def run(self) -> JoinResult:
         """
@@ -194,7 +196,7 @@ class JoinRequest:
         True if both lists of URLs lead to the same addresses; names are looked up if
         need be.
         """
-        if set(map(place_of, urls)) == set(map(place_of, others)):
+        if set(map(parse_address, urls)) == set(map(parse_address, others)):
             return True
         if len(urls) != len(others):
             return False
@@ -204,11 +206,11 @@ class JoinRequest:
             any(a & b for a in mine) for b in theirs
         )
 
-    async def _resolve(self, url: str) -> frozenset[Place]:
+    async def _resolve(self, url: str) -> frozenset[UrlAddress]:
         """Find the places of a URL; a name without an address is one of its own."""
         if url not in self._resolved_urls:
             found = await resolve_url(url, self._lookup)
-            self._resolved_urls[url] = found or frozenset({place_of(url)})
+            self._resolved_urls[url] = found or frozenset({parse_address(url)})
         return self._resolved_urls[url]
 
     def _validation_error(
@@ -231,19 +233,19 @@ def _count_advice(
     with the peer URLs of both.
     """
     for name, urls in wanted.items():
-        named = set(map(place_of, urls))
+        named = set(map(parse_address, urls))
         same = [
             record
             for record in facts.members
-            if named.intersection(map(place_of, record.peer_urls))
+            if named.intersection(map(parse_address, record.peer_urls))
         ]
         if len(same) > 1:
             return f'{len(same)} members are named "{name}"; give each a unique name'
-    known = {place_of(url) for item in facts.members for url in item.peer_urls}
+    known = {parse_address(url) for item in facts.members for url in item.peer_urls}
     unknown = [
         name
         for name, urls in wanted.items()
-        if not known.intersection(map(place_of, urls))
+        if not known.intersection(map(parse_address, urls))
     ]
     if unknown and own_name not in unknown:
         return (

@@ -21,7 +21,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from kvd.base.gocompat.urls import Place, address_of, place_of
+from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
@@ -70,10 +70,10 @@ def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
     return receiver.done
 
 
-async def resolve_url(url: str, lookup: Lookup) -> frozenset[Place]:
+async def resolve_url(url: str, lookup: Lookup) -> frozenset[UrlAddress]:
     """Find all places to which a URL leads, one for each address of its host."""
-    place = place_of(url)
-    if address_of(place.host):
+    place = parse_address(url)
+    if normalize_ip(place.host):
         return frozenset({place})
     addresses = await lookup(place.host)
     return frozenset(place._replace(host=address) for address in addresses)
@@ -109,7 +109,7 @@ class PeerUrlCheck:
         for option, difference, urls in found:
             raise ConfigError(f"{option}: {difference} ({_describe_addresses(urls)})")
 
-    async def _resolve_with_retries(self, url: str) -> frozenset[Place]:
+    async def _resolve_with_retries(self, url: str) -> frozenset[UrlAddress]:
         """The addresses of a URL, none if its name cannot be resolved in time."""
         while True:
             addresses = await resolve_url(url, self._lookup)
@@ -120,7 +120,7 @@ class PeerUrlCheck:
             self._log.warn(
                 "cannot resolve host {host} of peer URL {url}; retrying in "
                 "{seconds:g} s",
-                host=place_of(url).host,
+                host=parse_address(url).host,
                 url=url,
                 seconds=RETRY_SECONDS,
             )

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.net.listeners.listeners import Ports
+from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import Opened
 from kvd.replica.storage.persistence import Storage
@@ -86,7 +86,7 @@ class Bootstrap:
     _config: Config
     _reactor: Reactor
     _connect: Connect
-    _peer_ports: Ports
+    _peer_ports: ListenerGroup
     _wall_time_ns: Callable[[], int]
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST

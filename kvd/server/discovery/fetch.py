@@ -31,13 +31,13 @@ from twisted.web.iweb import IAgent, IPolicyForHTTPS, IResponse
 
 from kvd.base.reactor import Reactor
 from kvd.net.http_client import (
-    Body,
-    HostCheck,
-    TooLong,
+    BytesProducer,
+    HostnameVerifier,
+    ResponseTooLargeError,
     cancellable,
     collect_body,
     connection_pool,
-    words_of,
+    describe_failure,
 )
 from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.registry import FetchResponse
@@ -80,7 +80,7 @@ class _SystemTrustPolicy(BrowserLikePolicyForHTTPS):
         self, hostname: bytes, port: int
     ) -> IOpenSSLClientConnectionCreator:
         options = super().creatorForNetloc(hostname, port)
-        return HostCheck(options, hostname.decode("ascii"))
+        return HostnameVerifier(options, hostname.decode("ascii"))
 
 
 @attrs.frozen(kw_only=True)
@@ -125,7 +125,7 @@ class HttpFetch:
                 method.encode("ascii"),
                 url.encode("ascii"),
                 headers,
-                Body(form.encode("ascii")) if form else None,
+                BytesProducer(form.encode("ascii")) if form else None,
             )
             response = await cancellable(pending, _classify_failure)
             collected = collect_body(response, bytes_max=BYTES_MAX)
@@ -145,11 +145,11 @@ class HttpFetch:
 
 def _classify_failure(failure: Failure) -> Failure:
     """Sort a failed request by whether it may go better later."""
-    if failure.check(TooLong):
+    if failure.check(ResponseTooLargeError):
         why = f"discovery: bad discovery endpoint: {failure.value}"
         return Failure(DiscoveryFailed(why))
     if failure.check(ConnectError, ConnectionClosed, DNSLookupError, ResponseFailed):
-        return Failure(Unreachable(words_of(failure)))
+        return Failure(Unreachable(describe_failure(failure)))
     return failure
 
 

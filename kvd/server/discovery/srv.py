@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from kvd.base.gocompat.urls import address_of
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.server.discovery.failures import (
     DiscoveryFailed,
     InitialMembers,
@@ -208,7 +208,7 @@ class SrvDiscovery:
         return own
 
     async def _addresses(self, host: str) -> frozenset[str]:
-        address = address_of(host)
+        address = normalize_ip(host)
         if address:
             return frozenset({address})
         return await self._records.addresses(host)

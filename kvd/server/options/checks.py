@@ -13,12 +13,12 @@ from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
-from kvd.base.gocompat.urls import Place, address_of, place_of
+from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.config import Config
 from kvd.server.options.option import Setting, problem
 from kvd.server.options.schemes import scheme_problems
 
-Places: TypeAlias = Mapping[str, AbstractSet[Place]]
+Places: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """The places to which each of some URLs leads."""
 _ELECTION_MAX: Final = 50_000  # ms, etcd's
 _HANG_MIN: Final = 1_000  # ms; a shorter turn may be ordinary work, not a hang
@@ -172,7 +172,7 @@ def founding_problems(
     ):
         yield from _advertised_problems(config, members[config.name], given)
     urls = [url for _, urls in config.initial_cluster for url in urls]
-    if len(set(map(place_of, urls))) != len(urls):
+    if len(set(map(parse_address, urls))) != len(urls):
         text = ",".join(
             f"{name}={url}" for name, urls in sorted(members.items()) for url in urls
         )
@@ -190,8 +190,10 @@ def _advertised_problems(
     be the same address, so a difference that rests on a name is let pass.
     """
     advertised = config.initial_advertise_peer_urls
-    if all(address_of(place_of(url).host) for url in (*own, *advertised)):
-        places = ({url: {place_of(url)} for url in urls} for urls in (own, advertised))
+    if all(normalize_ip(parse_address(url).host) for url in (*own, *advertised)):
+        places = (
+            {url: {parse_address(url)} for url in urls} for urls in (own, advertised)
+        )
         for option, difference, _ in differences(config.name, *places):
             yield problem(given, option, difference)
 

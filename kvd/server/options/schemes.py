@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 from urllib.parse import urlsplit
 
-from kvd.base.gocompat.urls import address_of
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.config import Config
 from kvd.net.tls.settings import TlsSettings, tls_settings
 from kvd.server.options.option import Setting, problem
@@ -89,5 +89,5 @@ def open_peer_urls(config: Config) -> tuple[str, ...]:
 
 
 def _is_loopback(host: str) -> bool:
-    address = address_of(host)
+    address = normalize_ip(host)
     return bool(address) and ipaddress.ip_address(address).is_loopback

@@ -16,11 +16,11 @@ from urllib.parse import urlsplit
 import attrs
 
 from kvd.base.gocompat.flags import duration_seconds
-from kvd.base.gocompat.urls import address_of
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import ETCD_LEVELS
 from kvd.config import TokenSigning
 from kvd.net.listeners.unix import PATH_BYTES_MAX, PREFIX, socket_path
-from kvd.net.tls.ciphers import REFUSED, SUITES, SUITES_1_3
+from kvd.net.tls.ciphers import INSECURE_SUITES, SUITES, SUITES_1_3
 
 _DIGITS = re.compile(r"-?[0-9]{1,18}", re.ASCII)
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
@@ -278,7 +278,7 @@ class Suites(ValueType):
     def read(self, text: str) -> tuple[str, ...]:
         names = tuple(piece.strip() for piece in text.split(",") if piece.strip())
         for name in names:
-            if name in REFUSED:
+            if name in INSECURE_SUITES:
                 raise UnfitError(f"cipher suite {name} is insecure and not supported")
             if name not in SUITES and name not in SUITES_1_3:
                 raise UnfitError(f'unexpected TLS cipher suite "{name}"')
@@ -447,11 +447,11 @@ def check_url(url: str, *, bind: bool) -> None:
         raise ValueError(f"URL must not contain a path: {url}")
     if port is None or "@" in parts.netloc:
         raise ValueError(f'URL address does not have the form "host:port": {url}')
-    if bind and not address_of(host or ""):
+    if bind and not normalize_ip(host or ""):
         raise UnfitError(f"expected IP in URL for binding ({url})")
     if not host:
         raise UnfitError(f'must be "host:port" (unexpected empty host ({url}))')
-    if not address_of(host) and not _HOST.fullmatch(host):
+    if not normalize_ip(host) and not _HOST.fullmatch(host):
         raise ValueError(f"expected a host name or an IP address in URL: {url}")
     if port == 0 and not bind:
         raise ValueError(f"expected a port from 1 to {_PORT_MAX} in URL: {url}")

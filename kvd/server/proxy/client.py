@@ -30,7 +30,13 @@ from twisted.web.iweb import (
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
-from kvd.net.http_client import Body, NotSent, answered, cancellable, connection_pool
+from kvd.net.http_client import (
+    BytesProducer,
+    RequestNotSentError,
+    cancellable,
+    classify_failures,
+    connection_pool,
+)
 from kvd.server.proxy.header_fields import Fields
 
 IDLE_MAX: Final = 128
@@ -100,8 +106,8 @@ class MemberClient:
         Send a request; fires when the head of the response has come. Cancelling closes
         the connection.
 
-        Fails with :class:`kvd.net.http_client.NotSent` or
-        :class:`kvd.net.http_client.Lost`.
+        Fails with :class:`kvd.net.http_client.RequestNotSentError` or
+        :class:`kvd.net.http_client.ResponseLostError`.
         """
         headers = Headers()
         for name, value in upstream_request.fields:
@@ -113,9 +119,9 @@ class MemberClient:
             upstream_request.method,
             url.encode("ascii") + upstream_request.target,
             headers,
-            Body(upstream_request.body) if upstream_request.body else None,
+            BytesProducer(upstream_request.body) if upstream_request.body else None,
         )
-        return answered(pending, self._clock, self._answer_seconds)
+        return classify_failures(pending, self._clock, self._answer_seconds)
 
     def close(self) -> Deferred[None]:
         """Close the idle connections."""
@@ -143,7 +149,7 @@ class _EndpointFactory:
 @implementer(IStreamClientEndpoint)
 @attrs.define(eq=False)
 class _MemberEndpoint:
-    """Connects to a member; every failure to do so is :class:`NotSent`."""
+    """Connects to a member; every failure to do so is :class:`RequestNotSentError`."""
 
     _endpoint: IStreamClientEndpoint
     _prepare: Callable[[object], None]
@@ -155,7 +161,7 @@ class _MemberEndpoint:
 
         def failed(failure: Failure) -> Failure:
             # A failed handshake, too: its own KvdError would end the request.
-            return Failure(NotSent(failure.getErrorMessage()))
+            return Failure(RequestNotSentError(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)
         return cancellable(attempt, failed).addCallback(connected)

@@ -12,16 +12,16 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.base.gocompat import strings
-from kvd.base.histogram import Histogram, doubling
+from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.exchange import (
-    Answer,
+    AnyResponse,
     Request,
     Response,
 )
-from kvd.net.http_client import Lost, NotSent
+from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.client import (
     SAFE,
     MemberClient,
@@ -33,7 +33,7 @@ from kvd.server.proxy.relay import relayed
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 _OTHER: Final = "other"  # clients may invent any number of methods
-_BOUNDS: Final = doubling(0.0005, 13)  # seconds, etcd's
+_BOUNDS: Final = exponential_bounds(0.0005, 13)  # seconds, etcd's
 # What makes of a GET a watch, whose answer may never come to an end.
 _WAIT: Final = [f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")]
 _NO_ENDPOINT: Final = common_responses.message(
@@ -98,7 +98,7 @@ class Forwarder:
 
     def answer(
         self, request: Request, *, host: bytes | None
-    ) -> Response | Deferred[Answer]:
+    ) -> Response | Deferred[AnyResponse]:
         """
         Forward a request, and answer with a member's response.
 
@@ -128,7 +128,7 @@ class Forwarder:
             counts.dropped[label, Dropped.NO_BODY] += 1
             return _NO_ROOM
 
-        def give_back(answer: Answer | Failure) -> Answer | Failure:
+        def give_back(answer: AnyResponse | Failure) -> AnyResponse | Failure:
             self.bodies.give_back(*place)
             return answer
 
@@ -137,17 +137,20 @@ class Forwarder:
 
     async def _first_answer(
         self, urls: tuple[str, ...], upstream_request: UpstreamRequest, *, endless: bool
-    ) -> Answer:
+    ) -> AnyResponse:
         method = upstream_request.method.decode("ascii")
         counts, label = self.counts, _label(method)
         began = self._clock.seconds()
         for tried, url in enumerate(urls, start=1):
             try:
                 response = await self._upstream.send(url, upstream_request)
-            except (NotSent, Lost) as problem:
+            except (RequestNotSentError, ResponseLostError) as problem:
                 self.endpoints.failed(url, str(problem))
                 counts.dropped[label, Dropped.NOT_SENT] += 1
-                if isinstance(problem, Lost) and upstream_request.method not in SAFE:
+                if (
+                    isinstance(problem, ResponseLostError)
+                    and upstream_request.method not in SAFE
+                ):
                     counts.dropped[label, Dropped.NO_ANSWER] += 1
                     return _no_answer(tried, "; the request may have taken effect")
             else:

@@ -17,7 +17,13 @@ from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.errors import PeerError
-from kvd.net.http_client import Lost, NotSent, TooLong, answered, collect_body
+from kvd.net.http_client import (
+    RequestNotSentError,
+    ResponseLostError,
+    ResponseTooLargeError,
+    classify_failures,
+    collect_body,
+)
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
 from kvd.server.proxy.client import (
@@ -96,10 +102,10 @@ class MemberQuery:
         try:
             response = await self._upstream.send(url, _MEMBERS)
             collected = collect_body(response, bytes_max=BYTES_MAX)
-            body = await answered(collected, self._clock, None)
-        except TooLong:
+            body = await classify_failures(collected, self._clock, None)
+        except ResponseTooLargeError:
             raise PeerError("the member list in the response is too large") from None
-        except (NotSent, Lost) as problem:
+        except (RequestNotSentError, ResponseLostError) as problem:
             raise PeerError(str(problem)) from None
         if response.code != 200:
             raise PeerError(f"unexpected HTTP status {response.code}")

@@ -13,7 +13,13 @@ from kvd.frontend.ui.page_files import API, PREFIX, PageFiles, is_entry, redirec
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.port import HttpPort, always, empty, foreign_write, not_found
+from kvd.net.http.port import (
+    HttpPort,
+    constant_handler,
+    empty,
+    not_found,
+    reject_cross_origin_write,
+)
 from kvd.net.http.request_line import CONNECT, RequestLine
 from kvd.server.proxy.forwarder import Forwarder
 
@@ -30,7 +36,7 @@ class ProxyPort(HttpPort):
 
     # A client that has closed its sending side gets no answer, as in etcd: most such clients are
     # gone, and nothing limits the time that a member takes.
-    answers_half_closed = False
+    serves_half_closed = False
 
     def __init__(
         self,
@@ -67,7 +73,7 @@ class ProxyPort(HttpPort):
 
     def _own_answer(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
         """Handler of a request that is not forwarded; else None."""
-        refused = self.foreign_host_handler(line, fields)
+        refused = self.disallowed_host_handler(line, fields)
         if refused is not None:
             return refused
         elsewhere = self.unclean_path_handler(line)
@@ -84,15 +90,15 @@ class ProxyPort(HttpPort):
         if (
             fields.origin
             and line.method not in _READS
-            and self.is_foreign(line, fields)
+            and self.is_cross_origin(line, fields)
         ):
-            return foreign_write  # also with a password, which nobody here can check
+            return reject_cross_origin_write  # also with a password, which nobody here can check
         if line.path == _LOCAL:
             return self._local
         if self._page is None or line.path.startswith(API):
             return None
         if is_entry(line.method, line.path, fields):
-            return always(redirect_to_ui(line.prefix))
+            return constant_handler(redirect_to_ui(line.prefix))
         return self._page.answer if line.path.startswith(PREFIX) else None
 
     def _metrics_page(self, _request: Request) -> Response:

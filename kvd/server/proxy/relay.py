@@ -22,9 +22,9 @@ from twisted.web.client import ResponseDone
 from twisted.web.http import PotentialDataLoss
 from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 
-from kvd.net.http.exchange import Outlet, Stream, StreamedResponse
+from kvd.net.http.exchange import BodyProducer, BodySink, StreamedResponse
 from kvd.net.http.response_framing import REASONS
-from kvd.net.http_client import words_of
+from kvd.net.http_client import describe_failure
 from kvd.server.proxy.header_fields import answer_fields
 
 _BODILESS: Final = frozenset({204, 304})
@@ -61,7 +61,7 @@ def relayed(
         length = 0
     may_end = length is None and (endless or _EVENTS in fields)
 
-    def begin(outlet: Outlet) -> Stream:
+    def begin(outlet: BodySink) -> BodyProducer:
         relay = Relay(outlet, endless=may_end, clock=clock, read_seconds=read_seconds)
         relay.begin(response)
         return relay
@@ -82,7 +82,7 @@ class Relay(Protocol, TimeoutMixin):
     Passes a body on at the client's speed: while the client does not read, the member's
     connection is not read either, so that only the transports buffer.
 
-    It is the protocol of the body for Twisted's client, and ``Stream`` for ours.
+    It is the protocol of the body for Twisted's client, and ``BodyProducer`` for ours.
 
     ::
 
@@ -97,7 +97,12 @@ class Relay(Protocol, TimeoutMixin):
     _log = Logger()
 
     def __init__(
-        self, outlet: Outlet, *, endless: bool, clock: IReactorTime, read_seconds: float
+        self,
+        outlet: BodySink,
+        *,
+        endless: bool,
+        clock: IReactorTime,
+        read_seconds: float,
     ) -> None:
         self._outlet = outlet
         self._endless = endless
@@ -132,7 +137,7 @@ class Relay(Protocol, TimeoutMixin):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not reason.check(ResponseDone, PotentialDataLoss):
-            self._break_off(words_of(reason))
+            self._break_off(describe_failure(reason))
         elif not self._over:
             self._end()
             self._outlet.end()
@@ -167,12 +172,12 @@ class Relay(Protocol, TimeoutMixin):
 
     @property
     def is_idle(self) -> bool:
-        """See ``Stream.is_idle``."""
+        """See ``BodyProducer.is_idle``."""
         return self._endless and self._between_events
 
     @property
     def held_bytes(self) -> int:
-        """See ``Stream.held_bytes``: nothing, the member is not read meanwhile."""
+        """See ``BodyProducer.held_bytes``: nothing, the member is not read meanwhile."""
         return 0
 
     def stop(self) -> None:

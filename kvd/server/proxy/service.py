@@ -23,7 +23,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.frontend.metrics.exposition import Exposition, ProcessFigures
 from kvd.net.http.client_shares import ClientShares
-from kvd.net.listeners.listeners import Ports
+from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
@@ -84,7 +84,7 @@ class ProxyService(PortService):
         self._discovery: Deferred[tuple[str, ...]] | None = None
         self._worker = worker
         self._folder = ProxyFolder(disk or RealDisk(), os.path.abspath(config.data_dir))
-        self._ports = Ports(
+        self._ports = ListenerGroup(
             reactor,
             "listen-client-urls",
             config.client_urls,
@@ -170,7 +170,7 @@ class ProxyService(PortService):
         if self._stopping:
             return
         self._ports.accept(self._port)
-        self._port.start_answering()
+        self._port.start_serving()
         self._announce()
 
     def _log_configuration(self) -> None:

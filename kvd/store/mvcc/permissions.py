@@ -72,7 +72,7 @@ class Ranges:
                 return True
             if end <= key:
                 return False
-            key = next(keys.from_(end), None)
+            key = next(keys.iter_from(end), None)
         return True
 
 

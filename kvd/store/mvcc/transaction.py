@@ -270,7 +270,7 @@ class Transaction:
     def end_lease(self, lease: Lease) -> Generator[None, None, None]:
         """Gather the deletion of all keys that are attached to a lease, and nothing else."""
         live = self._store.live
-        for at, key in enumerate(lease.keys.from_(b""), start=1):
+        for at, key in enumerate(lease.keys.iter_from(b""), start=1):
             self.delete_key(key, cast(bytes, live.get(key)))
             if not at % STEP_KEYS:
                 yield

@@ -116,10 +116,10 @@ class Expiries:
     def due(self, time_ns: int, *, most: int) -> int:
         """Count the nodes that expire up to ``time_ns``, but not beyond ``most``."""
         found = 0
-        for soonest, _, directory in self._soonest.from_((*_LEAST, "")):
+        for soonest, _, directory in self._soonest.iter_from((*_LEAST, "")):
             if soonest > time_ns or found >= most:
                 break
-            for expiration, _ in self._groups[directory].from_(_LEAST):
+            for expiration, _ in self._groups[directory].iter_from(_LEAST):
                 if expiration > time_ns or found >= most:
                     break
                 found += 1
@@ -131,7 +131,7 @@ class Expiries:
         """
         below = path + "/"
         gone = [path] if path in self._groups else []
-        for directory in self._paths.from_(below):
+        for directory in self._paths.iter_from(below):
             if not directory.startswith(below):
                 break
             gone.append(directory)

@@ -196,7 +196,7 @@ class WatcherHub:
             at = key.find("/", at + 1)
 
     def _below(self, prefix: str) -> Iterator[str]:
-        for path in self._paths.from_(prefix):
+        for path in self._paths.iter_from(prefix):
             if not path.startswith(prefix):
                 return
             yield path

@@ -20,7 +20,7 @@ from kvd.base.deprecation import renamed
 from kvd.client import Client
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.v3 import Client as V3Client
-from kvd.net.http_client import Body
+from kvd.net.http_client import BytesProducer
 from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member
@@ -106,7 +106,7 @@ class InMemory:
         global reactor to send request bodies.
         """
         agent = Agent(self._world.reactor)
-        return HTTPClient(agent, data_to_body_producer=Body)
+        return HTTPClient(agent, data_to_body_producer=BytesProducer)
 
     # -- time -----------------------------------------------------------------------
 

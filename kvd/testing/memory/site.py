@@ -14,12 +14,12 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.key_responses import error_response
 from kvd.net.http.exchange import (
-    Answer,
+    AnyResponse,
     Client,
     Handler,
-    PendingAnswer,
+    PendingResponse,
     Request,
-    chainable,
+    as_chainable,
 )
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.request_line import RequestLine
@@ -85,7 +85,7 @@ class MemorySite(ClientPort):
 
     def _begin(
         self, handler: Handler, request: Request
-    ) -> Answer | Deferred[Answer] | PendingAnswer:
+    ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
         client = cast(_Connected, request.client)
         client.began = self.clock.seconds()
         planned = self._plan.take(self._name, request.method, request.path)
@@ -111,9 +111,9 @@ class MemorySite(ClientPort):
 
     async def _later(
         self, seconds: float, handler: Handler, request: Request
-    ) -> Answer:
+    ) -> AnyResponse:
         await deferLater(self.clock, seconds)
-        answer = chainable(handler(request))
+        answer = as_chainable(handler(request))
         return await answer if isinstance(answer, Deferred) else answer
 
     def pending(self) -> Iterator[PendingRequest]:

@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvd.base.gocompat.flags import FlagError, NotAFlag, take, undefined
+from kvd.base.gocompat.flags import FlagError, NotAFlag, pop_flag, undefined_flag_error
 
 KNOWN = {"name": True, "on": False}
 
 
 def needs_text(name):
     if name not in KNOWN:
-        raise undefined(name, " (see --help)")
+        raise undefined_flag_error(name, " (see --help)")
     return KNOWN[name]
 
 
@@ -25,7 +25,7 @@ def needs_text(name):
     ],
 )
 def test_a_flag_takes_the_next_word_only_if_it_needs_one(words, flag, rest):
-    assert take(words, needs_text) == flag
+    assert pop_flag(words, needs_text) == flag
     assert words == rest
 
 
@@ -40,10 +40,10 @@ def test_a_flag_takes_the_next_word_only_if_it_needs_one(words, flag, rest):
 )
 def test_a_flag_that_cannot_be_read_is_refused_in_gos_words(words, problem):
     with pytest.raises(FlagError, match=problem):
-        take(words, needs_text)
+        pop_flag(words, needs_text)
 
 
 @pytest.mark.parametrize("word", ["a", "-", "--", ""])
 def test_a_word_without_a_dash_and_a_name_is_no_flag(word):
     with pytest.raises(NotAFlag):
-        take([word], needs_text)
+        pop_flag([word], needs_text)

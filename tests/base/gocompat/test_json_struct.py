@@ -103,12 +103,12 @@ def test_a_value_of_another_type_is_refused(text):
     with pytest.raises(
         BadDocumentError, match=r"^(the document|peerURLs): expected an? "
     ):
-        json_struct.fields_of(document, MEMBER)
+        json_struct.unmarshal_struct(document, MEMBER)
 
 
 def fields(text: bytes | str, struct: Struct = MEMBER) -> json_struct.Fields:
     data = text.encode() if isinstance(text, str) else text
-    return json_struct.fields_of(json_struct.read(data, depth_max=9), struct)
+    return json_struct.unmarshal_struct(json_struct.read(data, depth_max=9), struct)
 
 
 def peer_urls(text: bytes | str) -> list[str] | None:

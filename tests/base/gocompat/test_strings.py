@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvd.base.gocompat import strings
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
-from kvd.net.http.headers import HeaderBlocks, Refusal
+from kvd.net.http.headers import HeaderBlockCache, RequestRejected
 from tests.turns import TURN_MAX_MS, turn_ms
 
 MS = 10**6
@@ -144,7 +144,7 @@ def test_lines_of_a_chunked_body_are_bounded():
 
 
 def test_usual_header_blocks_are_remembered_but_not_all():
-    blocks = HeaderBlocks(count_max=500)
+    blocks = HeaderBlockCache(count_max=500)
     first = blocks.judge(b"Host: a", False)
     assert blocks.known == {b"Host: a": first}
     blocks.judge(b"Host: b", True)
@@ -159,17 +159,17 @@ def test_usual_header_blocks_are_remembered_but_not_all():
 
 
 def test_a_refused_block_is_refused_again():
-    blocks = HeaderBlocks(count_max=500)
+    blocks = HeaderBlockCache(count_max=500)
     for _ in range(2):
-        with pytest.raises(Refusal):
+        with pytest.raises(RequestRejected):
             blocks.judge(b"Host: a\r\nHost: a", False)
     assert not blocks.known
 
 
 @pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
 def test_a_length_beyond_63_bits_is_refused(digits):
-    with pytest.raises(Refusal):
-        HeaderBlocks(count_max=9).judge(
+    with pytest.raises(RequestRejected):
+        HeaderBlockCache(count_max=9).judge(
             f"Host: a\r\nContent-Length: {digits}".encode(), False
         )
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.base.gocompat.urls import BadUrlError, address_of, peer_urls, place_of
+from kvd.base.gocompat.urls import BadUrlError, normalize_ip, parse_address, peer_urls
 
 TAKEN = [
     ("http://a:1", "http://a:1"),
@@ -193,7 +193,7 @@ def test_any_text_is_taken_or_refused_and_what_is_taken_stays_as_it_is(text):
     ],
 )
 def test_urls_of_one_port_lead_to_one_place(one, other, same):
-    assert (place_of(one) == place_of(other)) is same
+    assert (parse_address(one) == parse_address(other)) is same
 
 
 @pytest.mark.parametrize(
@@ -201,4 +201,4 @@ def test_urls_of_one_port_lead_to_one_place(one, other, same):
     [("localhost", "127.0.0.1"), ("fd:0::1", "fd::1"), ("a.example", ""), ("", "")],
 )
 def test_a_name_but_localhost_is_no_address(host, address):
-    assert address_of(host) == address
+    assert normalize_ip(host) == address

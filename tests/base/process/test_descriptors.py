@@ -9,8 +9,8 @@ import pytest
 from kvd.base.process.descriptors import (
     ConnectionLimits,
     Limits,
-    allow_descriptors,
     divide_descriptors,
+    raise_descriptor_limit,
 )
 
 
@@ -52,14 +52,14 @@ NO_LIMIT = resource.RLIM_INFINITY
 )
 def test_descriptors_are_taken_as_needed_and_allowed(before, after, allowed):
     descriptors = Descriptors(*before)
-    assert allow_descriptors(2000, descriptors.limits) == allowed
+    assert raise_descriptor_limit(2000, descriptors.limits) == allowed
     assert descriptors.now == after
 
 
 @pytest.mark.parametrize("refusal", [PermissionError(1, "no"), ValueError("no")])
 def test_a_limit_that_cannot_be_raised_stays(refusal):
     descriptors = Descriptors(1024, 4096, refusal=refusal)
-    assert allow_descriptors(2000, descriptors.limits) == 1024
+    assert raise_descriptor_limit(2000, descriptors.limits) == 1024
     assert descriptors.now == (1024, 4096)
 
 
@@ -88,11 +88,11 @@ def test_the_limits_are_the_processs_own():
 )
 def test_few_descriptors_are_shared_out(had, clients, handshakes, room):
     found = divide_descriptors(
-        had, clients=clients, handshakes=handshakes, sockets_each=1
+        had, clients=clients, handshakes=handshakes, sockets_per_client=1
     )
     assert found == ConnectionLimits(clients=room[0], handshakes=room[1])
 
 
 def test_a_client_of_a_proxy_takes_two():
-    room = divide_descriptors(1024, clients=10_000, handshakes=0, sockets_each=2)
+    room = divide_descriptors(1024, clients=10_000, handshakes=0, sockets_per_client=2)
     assert room.clients == 262

@@ -68,7 +68,7 @@ def test_after_much_work_without_a_collection_there_is_one(monkeypatch):
             pauses._observe("start", {"generation": by_itself})
             pauses._observe("stop", {"generation": by_itself})
         worked[0] += seconds
-        pauses.catch_up()
+        pauses.collect_if_overdue()
         return collected
 
     assert collected_after(0) == []

@@ -16,7 +16,7 @@ from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
 from kvd.base.process.descriptors import ConnectionLimits, Limits
 from kvd.base.process.host import Embedded, StallWatchdog, Standalone
 from kvd.base.process.logs import Logs, Outputs
-from kvd.base.process.systemd import NOT_AGAIN
+from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.errors import ConfigError
 from tests.base.process.test_descriptors import Descriptors
 
@@ -222,7 +222,7 @@ def test_a_supervisor_is_told_that_the_process_need_not_be_started_again(
     left = []
     monkeypatch.setattr(os, "_exit", left.append)
     process = Standalone(FakeReactor(), notify=supervisor)
-    process.end(NOT_AGAIN)
+    process.end(EXIT_NO_RESTART)
     process._set_exit_status()
     assert left == [status]
 

@@ -17,7 +17,7 @@ from twisted.logger import (
 )
 from twisted.python.failure import Failure
 
-from kvd.base.process.logs import Lines, Logs, Outputs
+from kvd.base.process.logs import LineObserver, Logs, Outputs
 from kvd.errors import ConfigError
 
 
@@ -262,7 +262,7 @@ def test_a_file_that_cannot_be_opened_again_goes_on(tmp_path, outputs):
 
 
 def lines_of(file, *events):
-    publisher = LogPublisher(Lines(file))
+    publisher = LogPublisher(LineObserver(file))
     for level, text, fields in events:
         Logger("kvd.replica.storage.wal.Wal", observer=publisher).emit(
             level, text, **fields

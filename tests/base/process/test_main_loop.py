@@ -8,7 +8,7 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.selectreactor import SelectReactor
 
-from kvd.base.process.main_loop import dispatch_directly, measure_turns
+from kvd.base.process.main_loop import dispatch_directly, measure_iterations
 
 
 class Reader:
@@ -133,7 +133,7 @@ def test_a_turn_is_measured_from_one_poll_to_the_next():
     polled = []
     reactor = SimpleNamespace(doIteration=polled.append)
     now = iter((5.0, 5.001, 5.2))
-    turns = measure_turns(reactor, lambda: next(now))
+    turns = measure_iterations(reactor, lambda: next(now))
     for delay in (0, 1.5, None):
         reactor.doIteration(delay)
     assert polled == [0, 1.5, None]

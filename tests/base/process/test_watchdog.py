@@ -94,7 +94,7 @@ def test_a_process_that_waits_or_has_much_to_do_is_not_ended(does):
 
 
 def test_a_system_without_such_a_timer_is_told_of(monkeypatch):
-    monkeypatch.setattr("kvd.base.process.watchdog._OWN_TIME", 1 << 20)
+    monkeypatch.setattr("kvd.base.process.watchdog._THREAD_CPU_CLOCK", 1 << 20)
     lines = []
     globalLogPublisher.addObserver(lines.append)
     clock = Clock()

@@ -376,7 +376,7 @@ def metrics_port(make_port):
         clock=port.clock,
         wall_time_ns=port.wall_time_ns,
     )
-    port.site.start_answering()
+    port.site.start_serving()
     return port
 
 

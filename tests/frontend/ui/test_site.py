@@ -226,5 +226,5 @@ def test_without_a_leader_the_page_tells_of_the_cluster_and_of_no_keys():
         said = page.ask_api(name, **params)
         assert said.status == 503
         assert json.loads(said.body)["code"] == "unavailable"
-    page.site.start_answering()
+    page.site.start_serving()
     assert page.api("children")["children"] == []

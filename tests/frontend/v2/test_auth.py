@@ -659,7 +659,7 @@ def test_header_blocks_are_remembered_without_credentials(port):
     assert list(known) == [b"Host: k\r\nX: 1"]
     assert "uthorization" not in repr(known)
     (judged,) = known.values()
-    with_credentials = port.site.blocks.known_but_credentials(first.encode())
+    with_credentials = port.site.blocks.lookup_ignoring_credentials(first.encode())
     value = basic("ann")[15:].encode()
     assert with_credentials.authorization == value
     assert (b"authorization", value) in with_credentials.fields  # a proxy's to send

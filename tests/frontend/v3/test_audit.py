@@ -64,7 +64,7 @@ class Audited:
             audit=None,
             after_reading=AfterReading(port.clock),
         )
-        port.site.start_answering()
+        port.site.start_serving()
         self.api = api
         self.rpcs = api.rpcs
         self.headers = ""

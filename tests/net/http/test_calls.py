@@ -23,10 +23,10 @@ class Client:
     def write_response(self, response, cors):
         self._note("response", response.status)
 
-    def write_head(self, status, headers, cors):
+    def write_headers(self, status, headers, cors):
         self._note("head", status)
 
-    def write_piece(self, piece):
+    def write_chunk(self, piece):
         self._note("piece", piece.count(b"action"))
 
     def finish(self):
@@ -75,7 +75,7 @@ def test_the_answer_to_one_call_may_cancel_another_one(make_port):
         first = Client(b"/v2/keys/", lambda _, second=second: second.call.cancel())
         for client in (first, second):
             entry.submit(client.call)
-        port.site.start_answering()
+        port.site.start_serving()
         if entry is not port.site:
             entry.connect(port.site)
         assert first.written == [("response", 200)]
@@ -91,7 +91,7 @@ def test_some_calls_do_not_wait_for_the_port_to_open(make_port):
     for client in (early, other):
         port.site.submit(client.call)
     assert len(port.member.reads) == 1
-    port.site.start_answering()
+    port.site.start_serving()
     assert other.written == [("response", 200)]
     assert len(port.member.reads) == 1
     port.settle()

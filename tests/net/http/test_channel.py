@@ -434,7 +434,7 @@ def test_requests_wait_until_the_member_is_ready(make_port, read):
     assert client.said == b""
     assert client.end == "open"
     assert not flood.wire.reading
-    port.site.start_answering()
+    port.site.start_serving()
     assert [a.status for a in read(client.said)] == [200, 200]
     port.clock.pump([1] * 100)
     assert flood.end == "aborted"  # its line never ended
@@ -452,7 +452,7 @@ def test_some_requests_do_not_wait_for_it(make_port, read):
     half.send("\r\n")
     port.settle()
     assert [a.status for a in read(half.said)] == [200]
-    port.site.start_answering()
+    port.site.start_serving()
     port.settle()
     assert [a.status for a in read(client.said)] == [200, 200]
     assert (client.end, half.end) == ("open", "open")

@@ -259,7 +259,7 @@ def test_a_connection_that_waits_for_the_member_to_serve_is_not_idle(make_port):
     client = port.connect().send(GET)
     port.clock.pump([1] * 60)
     assert client.end == "open"
-    port.site.start_answering()
+    port.site.start_serving()
     assert client.said
     port.clock.pump([1] * 12)
     assert client.end == "closed"

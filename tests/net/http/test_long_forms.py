@@ -13,12 +13,14 @@ from twisted.internet.task import Clock
 
 from kvd.net.http import long_forms
 from kvd.net.http.exchange import Request
-from kvd.net.http.headers import HeaderBlocks
+from kvd.net.http.headers import HeaderBlockCache
 from kvd.net.http.query import add_fields
 from kvd.net.http.slices import SliceQueue
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
-BLOCK = HeaderBlocks(count_max=9).judge(f"Host: k\r\n{FORM}".strip().encode(), False)
+BLOCK = HeaderBlockCache(count_max=9).parse(
+    f"Host: k\r\n{FORM}".strip().encode(), False
+)
 LONG = "Gr\u00f6\u00dfe+%= \U0001f600" * 20_000
 GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 

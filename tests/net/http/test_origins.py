@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.net.http.origins import Origins
+from kvd.net.http.origins import OriginPolicy
 
 NAMED = "https://console.example"
 
@@ -32,8 +32,8 @@ NAMED = "https://console.example"
     ],
 )
 def test_a_page_is_foreign_unless_its_site_is_asked_or_named(origin, host, foreign):
-    origins = Origins(("*", NAMED))
-    assert origins.is_foreign(origin.encode(), host.encode(), ()) is foreign
+    origins = OriginPolicy(("*", NAMED))
+    assert origins.is_cross_origin(origin.encode(), host.encode(), ()) is foreign
 
 
 @pytest.mark.parametrize(
@@ -44,9 +44,9 @@ def test_the_browser_knows_its_site_behind_a_proxy(said, foreign):
     """Scripts cannot set a field that begins with Sec-."""
     fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", said.encode()))
     origin = b"https://console.example"
-    assert Origins(()).is_foreign(origin, b"10.0.0.1:2379", fields) is foreign
+    assert OriginPolicy(()).is_cross_origin(origin, b"10.0.0.1:2379", fields) is foreign
 
 
 def test_a_page_without_tls_is_foreign_to_the_same_host_with_it():
     fields = ((b"sec-fetch-site", b"cross-site"),)
-    assert Origins(()).is_foreign(b"http://kvd", b"kvd", fields)
+    assert OriginPolicy(()).is_cross_origin(b"http://kvd", b"kvd", fields)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.net.http.exchange import PendingAnswer, Response, chainable
+from kvd.net.http.exchange import PendingResponse, Response, as_chainable
 
 ANSWER = Response(200, b"", b"x")
 
@@ -10,15 +10,15 @@ ANSWER = Response(200, b"", b"x")
 @pytest.fixture
 def pending():
     cancelled = []
-    return PendingAnswer(lambda: cancelled.append(True)), cancelled
+    return PendingResponse(lambda: cancelled.append(True)), cancelled
 
 
 def test_the_listener_hears_the_answer_once(pending):
     pending, cancelled = pending
     heard = []
     pending.listen(heard.append)
-    pending.give(ANSWER)
-    pending.give(ANSWER)
+    pending.deliver(ANSWER)
+    pending.deliver(ANSWER)
     pending.cancel()
     assert heard == [ANSWER]
     assert cancelled == [], "it was answered before"
@@ -29,21 +29,21 @@ def test_after_a_cancel_nobody_listens(pending):
     heard = []
     pending.listen(heard.append)
     pending.cancel()
-    pending.give(ANSWER)
+    pending.deliver(ANSWER)
     assert (heard, cancelled) == ([], [True])
 
 
 def test_a_deferred_stands_for_it_where_one_is_needed(pending):
     pending, _ = pending
-    deferred = chainable(pending)
-    pending.give(ANSWER)
+    deferred = as_chainable(pending)
+    pending.deliver(ANSWER)
     assert deferred.result is ANSWER
-    assert chainable(ANSWER) is ANSWER
+    assert as_chainable(ANSWER) is ANSWER
 
 
 def test_the_deferred_can_be_cancelled(pending):
     pending, cancelled = pending
-    deferred = chainable(pending)
+    deferred = as_chainable(pending)
     deferred.addErrback(lambda _: None)
     deferred.cancel()
     assert cancelled == [True]

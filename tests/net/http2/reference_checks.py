@@ -15,7 +15,7 @@ from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import block
 from kvd.net.http2.places import ALL_COUNT, Places
-from kvd.net.http2.request_headers import RequestHead
+from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.net.http2.wire import read_frames
 
@@ -26,12 +26,12 @@ class Listener(StreamReceiver):
     """Notes what comes; answers when it is told to."""
 
     def __init__(self) -> None:
-        self.heads: list[RequestHead] = []
+        self.heads: list[RequestHeaders] = []
         self.bodies: dict[int, bytes] = {}
         self.ended: list[int] = []
         self.lost: list[int] = []
 
-    def route(self, head: RequestHead) -> None:
+    def route(self, head: RequestHeaders) -> None:
         head.receiver = self
 
     def opened(self, stream: Stream) -> None:
@@ -79,7 +79,7 @@ class OurJudge:
         return _verdict(self.layer.take_output())
 
     def answer(self, stream_id: int) -> None:
-        self.layer.send_head(self.layer.streams[stream_id], EMPTY)
+        self.layer.send_headers(self.layer.streams[stream_id], EMPTY)
         self.layer.take_output()
 
 

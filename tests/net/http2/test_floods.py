@@ -10,8 +10,8 @@ from kvd.frontend.v3.calls import LongMessage
 from kvd.net.http.stalled_clients import BUSY_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.answer_memory import ALL_BYTES_MAX, HELD_BYTES_MAX
-from kvd.net.http2.connection import STREAMS_MAX, WAITING_FRAMES_MAX
-from kvd.net.http2.frame_layer import ALLOWANCE
+from kvd.net.http2.connection import STREAMS_PER_SLICE, WAITING_FRAMES_MAX
+from kvd.net.http2.frame_layer import OVERHEAD_FRAMES_PER_SECOND
 from kvd.net.http2.frames import END_HEADERS, SETTING, frame, settings, window_update
 from kvd.net.http2.stream import Stream
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
@@ -53,7 +53,7 @@ def begun_and_reset(number: int) -> bytes:
 def test_a_flood_of_frames_ends_the_connection(port, first, each, cost):
     client = RawClient(port)
     client.send(first)
-    client.send(each * (ALLOWANCE // cost - 20))
+    client.send(each * (OVERHEAD_FRAMES_PER_SECOND // cost - 20))
     assert client.end == "open"
     assert calm(client.send(each * 50))
     assert not port.site.calls
@@ -62,21 +62,21 @@ def test_a_flood_of_frames_ends_the_connection(port, first, each, cost):
 def test_as_many_frames_in_more_time_are_no_flood(port):
     client = RawClient(port)
     for _ in range(5):
-        client.send(PING * (ALLOWANCE - 50))
+        client.send(PING * (OVERHEAD_FRAMES_PER_SECOND - 50))
         port.clock.advance(1)
     assert client.end == "open"
 
 
 def test_streams_that_are_begun_and_reset_have_a_limit(port):
     client = RawClient(port)
-    for start in range(0, ALLOWANCE, 1000):
+    for start in range(0, OVERHEAD_FRAMES_PER_SECOND, 1000):
         sent = b"".join([begun_and_reset(each) for each in range(start, start + 1000)])
         said = client.send(sent)
         assert not port.site.calls  # each was cancelled at once
         if client.end != "open":
             break
     assert calm(said)
-    assert start >= ALLOWANCE // 4
+    assert start >= OVERHEAD_FRAMES_PER_SECOND // 4
 
 
 def test_a_head_without_an_end_has_a_limit(port):
@@ -247,10 +247,10 @@ def test_a_client_that_opens_no_window_is_cut_off():
 def test_a_client_that_takes_no_answers_to_its_pings_is_cut_off(port):
     client = RawClient(port)
     client.client.wire.producer.pauseProducing()
-    client.send(PING * (ALLOWANCE - 100))
+    client.send(PING * (OVERHEAD_FRAMES_PER_SECOND - 100))
     assert client.end == "open"
     port.clock.advance(1)
-    client.send(PING * (WAITING_FRAMES_MAX - ALLOWANCE + 101))
+    client.send(PING * (WAITING_FRAMES_MAX - OVERHEAD_FRAMES_PER_SECOND + 101))
     assert client.end == "aborted"
 
 
@@ -314,7 +314,7 @@ def test_thousands_of_calls_end_in_several_turns(end):
         client.client.lose()
     else:
         client.client.protocol.drain()
-    assert sum(each.told == ["stop"] for each in port.watches) == STREAMS_MAX
+    assert sum(each.told == ["stop"] for each in port.watches) == STREAMS_PER_SLICE
     port.settle()
     assert all(each.told == ["stop"] for each in port.watches)
 

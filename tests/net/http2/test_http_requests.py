@@ -197,7 +197,7 @@ def test_ports_without_http2_close_on_its_preface():
         clock=Clock(),
         wall_time_ns=lambda: 0,
     )
-    port.start_answering()
+    port.start_serving()
     wire = Wire()
     connection = port.buildProtocol(IPv4Address("TCP", "", 1))
     connection.makeConnection(wire)

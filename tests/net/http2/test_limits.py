@@ -8,7 +8,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.arrivals import WAITING_BYTES_MAX
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
 from kvd.net.http2.places import ALL_COUNT, FREE_COUNT, LOT_COUNT, Places
-from kvd.net.http2.request_headers import read_head
+from kvd.net.http2.request_headers import parse_request_headers
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.client_port import Client
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
@@ -321,7 +321,9 @@ def test_a_request_that_is_not_complete_is_refused_at_the_end(make_port):
 
 
 def test_a_long_piece_of_an_answer_counts_until_it_is_sent():
-    head = read_head([(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")])
+    head = parse_request_headers(
+        [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]
+    )
     head.receiver = StreamReceiver()
     stream = Stream(None, 1, head, 0, 0)
     stream.put(iter([bytes(MIB), b"x"]), MIB + 1)

@@ -17,7 +17,7 @@ from kvd.net.http2.frames import (
     settings,
     window_update,
 )
-from kvd.net.http2.request_headers import usual_timeout
+from kvd.net.http2.request_headers import find_grpc_timeout
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
 
 HEAD = headers(1, flags=END_HEADERS)  # a body follows
@@ -236,7 +236,7 @@ def test_windows_count_on_both_levels(port):
     [((b"1S", b"5S"), b"5S"), ((b"x", b"1S"), b"1S"), ((b"x",), b"")],
 )
 def test_of_several_timeouts_the_last_one_counts(values, timeout):
-    assert usual_timeout([(b"grpc-timeout", value) for value in values]) == timeout
+    assert find_grpc_timeout([(b"grpc-timeout", value) for value in values]) == timeout
 
 
 def test_more_data_than_the_window_are_refused(port):

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock
 
-from kvd.net.listeners.listeners import Ports, endpoint
+from kvd.net.listeners.listeners import ListenerGroup, endpoint
 from tests.base.gocompat.test_urls import TAKEN
 
 
@@ -68,7 +68,7 @@ class Reactor(MemoryReactorClock):
 
 def test_nothing_is_accepted_before_there_is_a_factory():
     reactor = Reactor()
-    ports = Ports(reactor, "option", ("http://localhost:5", "http://[::1]:6"))
+    ports = ListenerGroup(reactor, "option", ("http://localhost:5", "http://[::1]:6"))
     assert ports.open() == []
     assert reactor.asked == [("127.0.0.1", 5), ("::1", 6)]
     assert [port.reading for port in reactor.opened] == [False, False]
@@ -91,7 +91,7 @@ def test_nothing_is_accepted_before_there_is_a_factory():
 
 
 def test_closing_what_never_accepted_is_fine():
-    ports = Ports(Reactor(), "option", ("http://127.0.0.1:5",))
+    ports = ListenerGroup(Reactor(), "option", ("http://127.0.0.1:5",))
     ports.open()
     closed = []
     ports.close().addCallback(closed.append)
@@ -100,7 +100,7 @@ def test_closing_what_never_accepted_is_fine():
 
 
 def test_each_port_that_cannot_be_opened_is_a_line():
-    ports = Ports(
+    ports = ListenerGroup(
         Reactor(),
         "option",
         ("http://127.0.0.1:1", "http://127.0.0.1:2", "http://[::]:3"),
@@ -119,7 +119,7 @@ def test_each_port_that_cannot_be_opened_is_a_line():
 
 def test_an_address_with_a_zone_is_listened_on():
     reactor = Reactor()
-    assert Ports(reactor, "urls", ("http://[fe80::5%25lo]:7",)).open() == []
+    assert ListenerGroup(reactor, "urls", ("http://[fe80::5%25lo]:7",)).open() == []
     assert reactor.asked == [("fe80::5%lo", 7)]
 
 
@@ -145,7 +145,7 @@ def test_a_url_that_leads_nowhere_is_refused(url):
 def test_a_socket_in_the_file_system_is_for_this_user_alone(tmp_path):
     reactor = Reactor()
     path = str(tmp_path / "kvd.sock")
-    ports = Ports(reactor, "listen-client-urls", (f"unix://{path}",))
+    ports = ListenerGroup(reactor, "listen-client-urls", (f"unix://{path}",))
     assert ports.open() == []
     assert reactor.asked == [(path, "0o600")]
     assert not reactor.opened[0].reading
@@ -158,7 +158,7 @@ def test_what_is_no_socket_is_not_removed(tmp_path):
     reactor = Reactor()
     (tmp_path / "notes").write_text("mine")
     urls = (f"unix://{tmp_path}/notes", f"unix://{tmp_path}/none/kvd.sock")
-    ports = Ports(reactor, "listen-client-urls", urls)
+    ports = ListenerGroup(reactor, "listen-client-urls", urls)
     there, nowhere = ports.open()
     assert "the path exists and is not a socket" in there
     assert "No such file or directory" in nowhere
@@ -179,7 +179,7 @@ class Tls:
     def accept(self, factory, *, speaks_http2):
         return Named("https", factory)
 
-    def accept_either(self, factory, *, speaks_http2):
+    def accept_plain_or_tls(self, factory, *, speaks_http2):
         return Named("either", factory)
 
 
@@ -201,7 +201,7 @@ def test_http_and_https_urls_of_one_address_have_one_port(order):
         "https://127.0.0.1:0",
         "unix:///none/x",
     )
-    ports = Ports(reactor, "option", urls[::order], Tls())
+    ports = ListenerGroup(reactor, "option", urls[::order], Tls())
     assert len(ports.open()) == 1
     opened = {
         port: getattr(each.factory, "name", "http")

@@ -13,9 +13,9 @@ from twisted.logger import globalLogPublisher
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import hosts_of
+from kvd.net.certificate_names import certificate_hosts
 from kvd.net.listeners.tls import PortTls
-from kvd.net.tls.certificates import issue, make_authority
+from kvd.net.tls.certificates import issue, make_ca
 from kvd.net.tls.material import utc_now
 from kvd.net.tls.settings import tls_settings
 from tests.certificates import make_certificates
@@ -82,7 +82,7 @@ def test_a_certificate_of_our_own_is_made_once(config, tmp_path):
     assert sorted(each.name for each in folder.iterdir()) == ["cert.pem", "key.pem"]
     for each in folder.iterdir():
         assert stat.S_IMODE(each.stat().st_mode) == 0o600
-    assert hosts_of(first.client.material.chain[0]) == [
+    assert certificate_hosts(first.client.material.chain[0]) == [
         "fe80::5",
         "kvd.example",
         "localhost",
@@ -172,7 +172,7 @@ def test_a_certificate_that_was_half_made_anew_is_no_obstacle_to_a_start(
 def test_a_certificate_that_others_vouch_for_is_not_made_anew(config, tmp_path):
     """An operator has put it there."""
     now = utc_now()
-    authority = make_authority("ca", now=now, days=30)
+    authority = make_ca("ca", now=now, days=30)
     theirs = issue(authority, "kvd", hosts=["localhost"], now=now, days=2)
     folder = tmp_path / "data" / "fixtures" / "client"
     folder.mkdir(parents=True)

@@ -12,7 +12,7 @@ import pytest
 from cryptography import x509
 from twisted.internet.task import Clock
 
-from kvd.net.certificate_names import hosts_of
+from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 from tests.certificates import make_certificates
@@ -103,7 +103,7 @@ def test_a_revoked_client_stays_revoked_whatever_is_made_later(tmp_path, seed):
     names = {each.name for each in tmp_path.glob("client-*.pem")}
     assert names == {f"client-{name}.pem" for name in ("anna", "bert", "carl", "dora")}
     for name in ("server", "peer"):
-        hosts = hosts_of(certificate(tmp_path, name))
+        hosts = certificate_hosts(certificate(tmp_path, name))
         assert hosts == ["localhost", "127.0.0.1", "::1", "kvd1", "kvd4"], steps
 
 

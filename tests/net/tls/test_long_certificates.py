@@ -9,9 +9,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from OpenSSL import crypto
 
-from kvd.net.certificate_names import name_key, read_name
+from kvd.net.certificate_names import display_name, name_key
 from kvd.net.tls.contexts import _verifier
-from kvd.net.tls.rejections import SIGNED_BY_ITSELF
+from kvd.net.tls.rejections import SELF_SIGNED_ERROR
 from tests.net.tls.test_same_name_issuer import NOW
 from tests.turns import TURN_MAX_MS, turn_ms
 
@@ -36,7 +36,7 @@ def certificate():
     )
 
 
-@pytest.mark.parametrize(("error", "ok"), [(SIGNED_BY_ITSELF, False), (0, True)])
+@pytest.mark.parametrize(("error", "ok"), [(SELF_SIGNED_ERROR, False), (0, True)])
 def test_no_certificate_keeps_a_member_busy(certificate, error, ok):
     assert len(certificate.tbs_certificate_bytes) > 80_000
     known = SimpleNamespace(
@@ -47,6 +47,6 @@ def test_no_certificate_keeps_a_member_busy(certificate, error, ok):
 
     def handshake():
         assert verify(None, shown, error, 0, ok) == ok
-        assert read_name(shown.to_cryptography())
+        assert display_name(shown.to_cryptography())
 
     assert turn_ms(handshake) < TURN_MAX_MS

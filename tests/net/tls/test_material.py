@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization
 
 from kvd.errors import ConfigError
 from kvd.net.tls.certificates import CLIENT, revoke
-from kvd.net.tls.contexts import accepting_context, dialling_context
+from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.material import FILE_BYTES_MAX, read_material
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.world import NOW, Certificates
@@ -213,9 +213,9 @@ def test_half_written_and_damaged_files_are_a_line_for_the_operator(certificates
         }
         try:
             material = read_material(settings, files.__getitem__)
-            accepting_context(settings, material)
-            dialling_context(settings, material)
-            material.ends()
+            inbound_context(settings, material)
+            outbound_context(settings, material)
+            material.expiry_dates()
         except ConfigError as error:
             lines += error.problems
     assert len(lines) > 75

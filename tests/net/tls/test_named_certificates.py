@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
-from kvd.net.tls.certificates import BOTH, CLIENT, SERVER, issue, make_authority, revoke
+from kvd.net.tls.certificates import BOTH, CLIENT, SERVER, issue, make_ca, revoke
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.world import NOW, Certificates, Meeting
 
@@ -22,7 +22,9 @@ def certificates():
     made.add("no usage", made.issue("carl", usage=()))
     made.add("server only", made.issue("dora", usage=SERVER))
     made.add("expired", made.issue("emil", usage=CLIENT, days=-1))
-    future = made.issue("frida", usage=CLIENT, begins=NOW + timedelta(days=1), days=2)
+    future = made.issue(
+        "frida", usage=CLIENT, not_before=NOW + timedelta(days=1), days=2
+    )
     made.add("not yet", future)
     made.add("other CA", made.issue("gero", authority=made.other_ca, usage=CLIENT))
     made.add("self-signed", issue(None, "hanna", usage=CLIENT, now=NOW, days=5))
@@ -37,7 +39,7 @@ def certificates():
     made.add(
         "by no authority", issue(fake, "lena", usage=CLIENT, now=NOW, days=5), fake
     )
-    same_name = make_authority("our CA", now=NOW, days=10)
+    same_name = make_ca("our CA", now=NOW, days=10)
     made.add(
         "CA of the same name", made.issue("mona", authority=same_name, usage=CLIENT)
     )

@@ -16,11 +16,11 @@ from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
 from kvd.errors import ConfigError, PeerError
-from kvd.net.certificate_names import is_for
+from kvd.net.certificate_names import is_valid_for_host
 from kvd.net.tls.certificates import CLIENT, revoke
-from kvd.net.tls.contexts import dialling_context
+from kvd.net.tls.contexts import outbound_context
 from kvd.net.tls.material import read_material
-from kvd.net.tls.port import REFUSAL_SECONDS, REFUSALS_LOGGED_MAX
+from kvd.net.tls.port import REJECTION_LOG_SECONDS, REJECTIONS_LOGGED_MAX
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.world import ADDRESS, NOW, Certificates, Echo, Meeting, Plain, Wire
 from tests.turns import lines_of
@@ -97,8 +97,8 @@ def test_a_name_that_no_host_has_leaves_the_others_of_a_certificate(host, odd):
 )
 def test_a_certificate_is_for_its_names_and_its_addresses(certificates, host, is_there):
     issued = certificates.issue("x", hosts=["*.example.com", "fd::7"]).certificate
-    assert is_for(issued, host) is is_there
-    assert not is_for(certificates.issue("y").certificate, host)
+    assert is_valid_for_host(issued, host) is is_there
+    assert not is_valid_for_host(certificates.issue("y").certificate, host)
 
 
 def test_without_authorities_of_ours_the_machines_are_trusted(
@@ -203,7 +203,7 @@ def test_only_certain_names_may_dial(certificates, rule, why):
     assert bool(meeting.heard) is not bool(why)
     assert (accepting.accepted, accepting.refused) == ((0, 1) if why else (1, 0))
     if why:
-        assert list(accepting._refusals_logged) == [why]
+        assert list(accepting._rejections_logged) == [why]
 
 
 def test_a_slow_handshake_is_given_up(certificates):
@@ -214,11 +214,11 @@ def test_a_slow_handshake_is_given_up(certificates):
     protocol = factory.buildProtocol(ADDRESS)
     wire = Wire(protocol, Nobody(), clock)
     clock.advance(4.9)
-    assert not wire.ends[0][1].disconnecting
+    assert not wire.expiry_dates[0][1].disconnecting
     clock.advance(0.2)
-    assert wire.ends[0][1].disconnecting
+    assert wire.expiry_dates[0][1].disconnecting
     wire.end()
-    assert list(port._refusals_logged) == ["timed out after 5 seconds"]
+    assert list(port._rejections_logged) == ["timed out after 5 seconds"]
     assert heard == []
 
 
@@ -240,7 +240,7 @@ def test_of_too_many_handshakes_the_oldest_ends(certificates):
     port = server(certificates, clock, pending_max=2)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
     wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3)]
-    ended = [wire.ends[0][1].disconnecting for wire in wires]
+    ended = [wire.expiry_dates[0][1].disconnecting for wire in wires]
     assert ended == [True, False, False]
     for wire in wires:
         wire.end()
@@ -254,16 +254,16 @@ def test_many_long_handshakes_find_no_room(certificates):
     wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3000)]
     hello = b"\x01" + (100_000).to_bytes(3) + bytes(8000)
     for _ in range(2):
-        assert not any(wire.ends[0][1].disconnecting for wire in wires)
+        assert not any(wire.expiry_dates[0][1].disconnecting for wire in wires)
         for wire in wires:
             record = b"\x16\x03\x01" + len(hello).to_bytes(2) + hello
-            wire.ends[0][0].dataReceived(record)
+            wire.expiry_dates[0][0].dataReceived(record)
         hello = bytes(6000)
-    ended = sum(wire.ends[0][1].disconnecting for wire in wires)
+    ended = sum(wire.expiry_dates[0][1].disconnecting for wire in wires)
     assert 1000 < ended < 3000
     for wire in wires:
         wire.end()
-    assert next(iter(port._refusals_logged)).startswith(
+    assert next(iter(port._rejections_logged)).startswith(
         "the handshake is unusually large"
     )
 
@@ -281,7 +281,7 @@ def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificat
     endpoint.connect(Factory.forProtocol(Speaker))
     dialled = plain.factory.buildProtocol(ADDRESS)
     wire = Wire(factory.buildProtocol(ADDRESS), dialled, clock)
-    (accepted, below), (_, above) = wire.ends
+    (accepted, below), (_, above) = wire.expiry_dates
     accepted.dataReceived(above.value())
     above.clear()
     dialled.dataReceived(below.value())
@@ -297,14 +297,14 @@ def test_garbage_in_place_of_a_handshake_ends_quietly(certificates):
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
     wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
-    wire.ends[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
+    wire.expiry_dates[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
     wire.end()
-    assert list(port._refusals_logged) == ["http request"]
+    assert list(port._rejections_logged) == ["http request"]
     assert not clock.getDelayedCalls()
 
 
 def old_version(certificates):
-    context = dialling_context(CA_ONLY, read_material(CA_ONLY, certificates.read))
+    context = outbound_context(CA_ONLY, read_material(CA_ONLY, certificates.read))
     context.set_min_proto_version(SSL.TLS1_VERSION)
     context.set_max_proto_version(SSL.TLS1_1_VERSION)
     return context
@@ -313,7 +313,7 @@ def old_version(certificates):
 def test_nothing_older_than_tls_1_2_is_spoken(certificates):
     dialling = certificates.port(CA_ONLY, Clock())
     dialling.load()
-    dialling._current.dialling = old_version(certificates)
+    dialling._current.outbound = old_version(certificates)
     meeting = Meeting(server(certificates), dialling)
     assert meeting.heard in ([], ["gone"])
     assert refusal(meeting)
@@ -326,10 +326,10 @@ def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
     )
     dialling = certificates.port(CA_ONLY, Clock())
     dialling.load()
-    dialling._current.dialling.set_max_proto_version(SSL.TLS1_2_VERSION)
+    dialling._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
     meeting = Meeting(accepting, dialling)
     assert meeting.said
-    server_end = meeting.wire.ends[0][0]
+    server_end = meeting.wire.expiry_dates[0][0]
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
 
@@ -342,9 +342,9 @@ def test_new_files_count_for_new_connections_and_old_ones_live_on(certificates):
     certificates.add("server", certificates.issue("renewed", hosts=["localhost"]))
     assert accepting.load()
     after = Meeting(accepting, dialling)
-    shown = after.wire.ends[1][0].getPeerCertificate().to_cryptography()
+    shown = after.wire.expiry_dates[1][0].getPeerCertificate().to_cryptography()
     assert shown.subject.rfc4514_string() == "CN=renewed"
-    before.wire.ends[1][0].wrappedProtocol.transport.write(b"again")
+    before.wire.expiry_dates[1][0].wrappedProtocol.transport.write(b"again")
     before.wire.carry()
     assert before.said == [b"echo hello", b"echo again"]
 
@@ -392,7 +392,7 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
     first = Meeting(accepting, dialling)
-    session = first.wire.ends[1][0].getHandle().get_session()
+    session = first.wire.expiry_dates[1][0].getHandle().get_session()
     assert session is not None
 
     def resuming(host):
@@ -400,8 +400,8 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
         connection.set_session(session)
         return connection
 
-    original = dialling.dialling_connection
-    dialling.dialling_connection = resuming
+    original = dialling.outbound_connection
+    dialling.outbound_connection = resuming
     again = Meeting(accepting, dialling)
     assert again.said
     revoked = revoke(certificates.ca, [client.certificate], now=NOW)
@@ -409,7 +409,7 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
     accepting.load()
     refused = Meeting(accepting, dialling).end()
     assert refused.said == []
-    assert list(accepting._refusals_logged) == [
+    assert list(accepting._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
 
@@ -446,7 +446,7 @@ def test_a_list_revokes_however_it_spells_its_authority(certificates, spelt):
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
     assert Meeting(accepting, dialling).end().said == []
-    assert list(accepting._refusals_logged) == [
+    assert list(accepting._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
 
@@ -468,9 +468,9 @@ def test_a_certificate_that_openssl_alone_can_read_is_refused_as_any_other(
     assert of_no_version != good
     shown = crypto.load_certificate(crypto.FILETYPE_ASN1, of_no_version)
     with pytest.warns(DeprecationWarning, match="X509 objects"):  # no other way
-        dialling._current.dialling.use_certificate(shown)
+        dialling._current.outbound.use_certificate(shown)
     Meeting(accepting, dialling).end()
-    (why,) = accepting._refusals_logged
+    (why,) = accepting._rejections_logged
     assert why.startswith("certificate of (no name): ")
 
 
@@ -478,7 +478,7 @@ def test_connections_before_the_member_serves_are_closed_silently(certificates):
     accepting = server(certificates)
     dialling = certificates.port(CA_ONLY, Clock())
     meeting = Meeting(accepting, dialling, served=False)
-    assert meeting.wire.ends[0][1].disconnecting
+    assert meeting.wire.expiry_dates[0][1].disconnecting
     meeting.end()
     assert (accepting.accepted, accepting.refused) == (0, 0)
     assert meeting.heard == []
@@ -491,7 +491,7 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
     factory.doStart()
     wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
     factory.doStop()
-    assert wire.ends[0][1].disconnecting
+    assert wire.expiry_dates[0][1].disconnecting
     wire.end()
     assert not clock.getDelayedCalls()
     assert port.refused == 0
@@ -499,7 +499,7 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
 
 def test_a_dialled_member_need_not_answer_a_close(certificates):
     meeting = Meeting(server(certificates), certificates.port(CA_ONLY, Clock()))
-    (_, answered), (client, ours) = meeting.wire.ends
+    (_, answered), (client, ours) = meeting.wire.expiry_dates
     client.wrappedProtocol.transport.loseConnection()
     assert ours.disconnecting
     assert ours.value()  # the goodbye itself
@@ -517,14 +517,16 @@ def test_names_without_end_fill_no_log(certificates):
 
     globalLogPublisher.addObserver(observe)
     try:
-        for name in range(2 * REFUSALS_LOGGED_MAX):
-            port._refused("192.0.2.7:1", f"certificate of {name}: it is new")
-        assert len(lines) == REFUSALS_LOGGED_MAX
-        assert port.refused == 2 * REFUSALS_LOGGED_MAX
-        clock.advance(REFUSAL_SECONDS)
-        port._refused("192.0.2.7:1", "certificate of 0: it is new")
-        assert len(lines) == REFUSALS_LOGGED_MAX + 1
-        assert len(port._refusals_logged) == 1
+        for name in range(2 * REJECTIONS_LOGGED_MAX):
+            port._on_handshake_failed(
+                "192.0.2.7:1", f"certificate of {name}: it is new"
+            )
+        assert len(lines) == REJECTIONS_LOGGED_MAX
+        assert port.refused == 2 * REJECTIONS_LOGGED_MAX
+        clock.advance(REJECTION_LOG_SECONDS)
+        port._on_handshake_failed("192.0.2.7:1", "certificate of 0: it is new")
+        assert len(lines) == REJECTIONS_LOGGED_MAX + 1
+        assert len(port._rejections_logged) == 1
     finally:
         globalLogPublisher.removeObserver(observe)
 
@@ -542,7 +544,7 @@ def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
     wire = Wire(plain.factory.buildProtocol(ADDRESS), Nobody(), clock)
     attempt.cancel()
     assert outcome == ["CancelledError"]
-    assert wire.ends[0][1].disconnecting
+    assert wire.expiry_dates[0][1].disconnecting
     wire.end()
     assert not clock.getDelayedCalls()
 
@@ -550,5 +552,5 @@ def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
 def test_a_connection_that_waits_keeps_no_buffers(certificates):
     port = certificates.port(certificates.settings("server"), Clock())
     port.load()
-    for context in (port._now().accepting, port._now().dialling):
+    for context in (port._loaded().inbound, port._loaded().outbound):
         assert context.set_mode(0) & SSL.MODE_RELEASE_BUFFERS

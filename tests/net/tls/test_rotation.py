@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
 from kvd.net.tls.certificates import revoke
-from kvd.net.tls.rotation import Rotation
+from kvd.net.tls.rotation import CertificateReloader
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.world import NOW, Certificates
 
@@ -26,7 +26,7 @@ class World:
         self.lines = []
         settings = self.certificates.settings("server", trusted_ca_file="ca.pem")
         self.port = self.certificates.port(settings, self.clock)
-        self.rotation = Rotation(
+        self.rotation = CertificateReloader(
             {"client": self.port},
             clock=self.clock,
             now=lambda: self.began + timedelta(seconds=self.clock.seconds()),
@@ -59,9 +59,9 @@ def test_changed_files_are_read_within_the_interval(world):
     world.lines.clear()
     world.renew("renewed")
     world.clock.advance(9)
-    assert world.port.material.ends()[0][0] == "server"
+    assert world.port.material.expiry_dates()[0][0] == "server"
     world.clock.advance(1)
-    assert world.port.material.ends()[0][0] == "renewed"
+    assert world.port.material.expiry_dates()[0][0] == "renewed"
     assert world.lines[0] == (
         "info: client TLS: reloaded the certificate files; new connections will use "
         "them"
@@ -72,7 +72,7 @@ def test_a_reload_that_is_asked_for_is_done_at_once(world):
     world.rotation.start()
     world.renew("renewed")
     world.rotation.reload()
-    assert world.port.material.ends()[0][0] == "renewed"
+    assert world.port.material.expiry_dates()[0][0] == "renewed"
 
 
 def test_bad_files_are_complained_about_once_and_change_nothing(world):
@@ -87,7 +87,7 @@ def test_bad_files_are_complained_about_once_and_change_nothing(world):
             "still using the previously loaded files"
         )
     ]
-    assert world.port.material.ends()[0][0] == "server"
+    assert world.port.material.expiry_dates()[0][0] == "server"
     world.renew("renewed")
     world.clock.advance(10)
     world.certificates.put("server.key", b"rubbish")
@@ -120,7 +120,7 @@ def test_what_has_ended_is_said(world):
 def test_a_revocation_list_that_ends_is_warned_about(world):
     world.certificates.put("crl.pem", revoke(world.certificates.ca, [], now=NOW))
     port = world.certificates.port(TlsSettings(crl_file="crl.pem"), world.clock)
-    world.rotation = Rotation(
+    world.rotation = CertificateReloader(
         {"client": port},
         clock=world.clock,
         now=lambda: NOW + timedelta(days=1),

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.task import Clock
 
-from kvd.net.tls.certificates import Issued, revoke
-from kvd.net.tls.same_name_issuer import is_vouched_for
+from kvd.net.tls.certificates import CertificateWithKey, revoke
+from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
 from tests.net.tls.world import NOW, Certificates, Meeting
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
@@ -48,7 +48,7 @@ def made(signer, *extensions, key=None, begins=-1, days=5):
     )
     for extension in extensions:
         building = building.add_extension(extension, critical=extension is not HOSTS)
-    return Issued(building.sign(signer or key, hashes.SHA256()), key)
+    return CertificateWithKey(building.sign(signer or key, hashes.SHA256()), key)
 
 
 class Home:
@@ -117,8 +117,8 @@ def test_a_weak_digest_vouches_for_nothing():
             certificate.verify_directly_issued_by(authority)
 
     authorities = [home.ca.certificate]
-    assert is_vouched_for(certificate, authorities, now=NOW)
-    assert not is_vouched_for(Signed(), authorities, now=NOW)
+    assert is_signed_by_trusted_ca(certificate, authorities, now=NOW)
+    assert not is_signed_by_trusted_ca(Signed(), authorities, now=NOW)
 
 
 def test_a_revoked_one_is_refused():

@@ -37,7 +37,7 @@ class Site:
         self.heard = []
         factory = Factory.forProtocol(lambda: Echo(self.heard))
         self.tls = certificates.port(certificates.settings("server"), clock, **limits)
-        self.factory = self.tls.accept_either(factory)
+        self.factory = self.tls.accept_plain_or_tls(factory)
         self.inner = factory
 
     def connect(self):

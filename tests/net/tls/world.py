@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from kvd.net.tls.certificates import BOTH, SERVER, issue, make_authority
+from kvd.net.tls.certificates import BOTH, SERVER, issue, make_ca
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 
@@ -25,8 +25,8 @@ class Certificates:
 
     def __init__(self):
         self.files = {}
-        self.ca = make_authority("our CA", now=NOW, days=10)
-        self.other_ca = make_authority("another CA", now=NOW, days=10)
+        self.ca = make_ca("our CA", now=NOW, days=10)
+        self.other_ca = make_ca("another CA", now=NOW, days=10)
         self.put("ca.pem", self.ca.certificate_pem)
         self.put("other-ca.pem", self.other_ca.certificate_pem)
         hosts = ["localhost", "127.0.0.1"]
@@ -48,7 +48,7 @@ class Certificates:
 
     @cached_property
     def middle(self):
-        return make_authority("middle CA", now=NOW, days=10, issuer=self.ca)
+        return make_ca("middle CA", now=NOW, days=10, issuer=self.ca)
 
     def read(self, name):
         try:
@@ -90,11 +90,11 @@ class Wire:
     def __init__(self, server, client, *clocks):
         self.clocks = clocks
         self.lost = False
-        self.ends = []
+        self.expiry_dates = []
         for protocol in (server, client):
             transport = StringTransport(peerAddress=ADDRESS)
-            self.ends.append((protocol, transport))
-        for protocol, transport in self.ends:
+            self.expiry_dates.append((protocol, transport))
+        for protocol, transport in self.expiry_dates:
             protocol.makeConnection(transport)
 
     def carry(self):
@@ -103,7 +103,10 @@ class Wire:
             moved = False
             for clock in self.clocks:
                 clock.advance(0)  # small writes are joined until the turn is over
-            for (_, source), (sink, sink_transport) in (self.ends, self.ends[::-1]):
+            for (_, source), (sink, sink_transport) in (
+                self.expiry_dates,
+                self.expiry_dates[::-1],
+            ):
                 data = source.value()
                 source.clear()
                 if data and not sink_transport.disconnecting:
@@ -115,7 +118,7 @@ class Wire:
         """Tell both that the connection is gone, once either wants it so."""
         if not self.lost:
             self.lost = True
-            for protocol, _ in self.ends:
+            for protocol, _ in self.expiry_dates:
                 protocol.connectionLost(Failure(ConnectionDone()))
 
 
@@ -140,7 +143,7 @@ class Meeting:
         self.factory = Factory.forProtocol(lambda: Echo(self.heard))
         if not served:
             self.factory.buildProtocol = lambda _: None
-        accept = accepting.accept_either if either else accepting.accept
+        accept = accepting.accept_plain_or_tls if either else accepting.accept
         self.accepted = accept(self.factory)
         self.said = []
         plain = Plain()

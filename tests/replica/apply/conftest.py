@@ -36,13 +36,13 @@ class Machines:
     def request(self, machine: str, body: bytes, *, now: int = NOW) -> Outcome:
         index = self.applier.applied_index + 1
         request = Request(machine, RequestId(1, index), now, body)
-        return self.give(Entry(index, 1, EntryKind.NORMAL, encode_request(request)))
+        return self.deliver(Entry(index, 1, EntryKind.NORMAL, encode_request(request)))
 
     def change(self, change: ConfigChange) -> Outcome:
         index = self.applier.applied_index + 1
-        return self.give(Entry(index, 1, EntryKind.CHANGE, b""), change)
+        return self.deliver(Entry(index, 1, EntryKind.CHANGE, b""), change)
 
-    def give(self, entry: Entry, change: ConfigChange | None = None) -> Outcome:
+    def deliver(self, entry: Entry, change: ConfigChange | None = None) -> Outcome:
         if change is not None:
             outcome = self.applier.apply_change(entry, change)
         else:

@@ -33,7 +33,7 @@ def test_a_request_reaches_its_machine_and_its_answer_knows_its_asker(machines):
 
 
 def test_a_no_op_only_moves_the_applied_index(machines):
-    assert machines.give(Entry(1, 1, EntryKind.NOOP, b"")) == Outcome(None, None)
+    assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == Outcome(None, None)
     assert machines.applier.applied_index == 1
     assert machines.v2.index == 0
 
@@ -47,7 +47,7 @@ def test_an_unknown_machine_is_a_refusal_that_reaches_its_asker(machines):
 
 def test_garbage_is_a_refusal_without_an_asker(machines):
     for data in (b"", b"\x02" + bytes(40), bytes(25), b"\x01" + bytes(24) + b"\x05ab"):
-        outcome = machines.give(
+        outcome = machines.deliver(
             Entry(machines.applier.applied_index + 1, 1, EntryKind.NORMAL, data)
         )
         assert outcome.request is None
@@ -150,19 +150,19 @@ def apply_is_atomic(make_machines, make) -> None:
     for crash in range(len(log) + 1):
         before = make_machines(make)
         for entry, change in log[:crash]:
-            before.give(entry, change)
+            before.deliver(entry, change)
         chunks = list(before.applier.snapshot())
         after = make_machines(make)
         at_once(after.applier.restoring(chunks))()
         assert after.applier.applied_index == crash
         for entry, change in log[:crash]:  # everything once more: refused
             with pytest.raises(InvariantViolated):
-                after.give(entry, change)
+                after.deliver(entry, change)
         for entry, change in log[crash + 1 :]:  # one left out: refused
             with pytest.raises(InvariantViolated):
-                after.give(entry, change)
+                after.deliver(entry, change)
         for entry, change in log[crash:]:
-            after.give(entry, change)
+            after.deliver(entry, change)
         assert after.digest() == reference.digest()
 
 
@@ -248,10 +248,10 @@ def replay_is_deterministic(make_machines, make) -> None:
     for restart in (0, 17, 1_500, len(log)):
         again = make_machines(make)
         for entry, change in log[:restart]:
-            again.give(entry, change)
+            again.deliver(entry, change)
         again = again.restarted()
         for entry, change in log[restart:]:
-            again.give(entry, change)
+            again.deliver(entry, change)
         assert again.digest() == reference.digest()
         some = again.v2.index - 500
         for path in ("/", "/q", "/d3"):

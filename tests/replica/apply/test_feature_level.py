@@ -183,7 +183,7 @@ def test_an_old_member_stops_before_the_raise_and_a_newer_release_goes_on(old, n
     assert old.digest() == before
     upgraded = old.restarted(known=2)
     for machines in (upgraded, new):
-        machines.give(entry)
+        machines.deliver(entry)
         machines.request("later", b"1")
     assert upgraded.everything() == new.everything()
 

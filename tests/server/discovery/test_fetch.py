@@ -18,7 +18,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET
 
-from kvd.net.http_client import HostCheck
+from kvd.net.http_client import HostnameVerifier
 from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.fetch import (
     BYTES_MAX,
@@ -219,7 +219,9 @@ def connecting(proxy):
 
 
 def test_the_certificate_of_a_service_is_checked_as_a_members():
-    assert isinstance(_SystemTrustPolicy().creatorForNetloc(b"d", 443), HostCheck)
+    assert isinstance(
+        _SystemTrustPolicy().creatorForNetloc(b"d", 443), HostnameVerifier
+    )
 
 
 class Dialling:

@@ -159,7 +159,7 @@ class ProxyHouse:
             clock=self.clock,
             wall_time_ns=lambda: NOW_NS,
         )
-        self.site.start_answering()
+        self.site.start_serving()
 
     def connect(self) -> Client:
         return Client(self)

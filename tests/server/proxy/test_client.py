@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import CancelledError
 
-from kvd.net.http_client import HEAD_BYTES_MAX, Lost, NotSent
+from kvd.net.http_client import HEADER_BYTES_MAX, RequestNotSentError, ResponseLostError
 from kvd.server.proxy.client import IDLE_MAX, IDLE_SECONDS, UpstreamRequest
 from tests.server.proxy.members import Members, Taken
 
@@ -133,13 +133,13 @@ def test_an_interim_answer_is_not_the_answer(members):
 def test_without_a_connection_nothing_was_sent(members):
     members.down.add(URL)
     got = results(members.send(URL, PUT))
-    assert isinstance(problem(got), NotSent)
+    assert isinstance(problem(got), RequestNotSentError)
     assert "refused" in str(problem(got))
 
 
 def test_a_handshake_that_fails_is_no_connection(members):
     members.strange.add(URL)
-    assert isinstance(problem(results(members.send(URL, PUT))), NotSent)
+    assert isinstance(problem(results(members.send(URL, PUT))), RequestNotSentError)
 
 
 def test_a_connection_is_used_again(members):
@@ -171,18 +171,18 @@ def test_what_comes_after_an_answer_is_not_the_next_one(members):
 def test_endless_response_headers_close_the_connection(members, start, unit):
     got = results(members.send(URL, GET))
     members.last.answer(start)
-    for _ in range(HEAD_BYTES_MAX // len(unit)):
+    for _ in range(HEADER_BYTES_MAX // len(unit)):
         members.last.answer(unit)
     assert got == []
     members.last.answer(unit)
-    assert isinstance(problem(got), Lost)
+    assert isinstance(problem(got), ResponseLostError)
     assert "the response headers are larger than" in str(problem(got))
     assert members.last.end == "closed"
 
 
 def test_a_large_body_does_not_count_as_headers(members):
     got = results(members.send(URL, GET))
-    size = 2 * HEAD_BYTES_MAX
+    size = 2 * HEADER_BYTES_MAX
     members.last.answer(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
     taken = body_of(got[0])
     for _ in range(4):
@@ -218,7 +218,7 @@ def test_a_write_on_a_used_connection_that_was_closed_meanwhile_is_not(
     got = results(members.send(URL, question))
     assert wire.said()
     wire.break_off()
-    assert isinstance(problem(got), Lost)
+    assert isinstance(problem(got), ResponseLostError)
     assert len(members.wires) == 1
 
 
@@ -268,7 +268,7 @@ def test_an_answer_that_does_not_come_is_lost(members, began):
     if began:
         members.last.answer(began)
     members.last.break_off()
-    assert isinstance(problem(got), Lost)
+    assert isinstance(problem(got), ResponseLostError)
 
 
 @pytest.mark.parametrize(
@@ -284,7 +284,7 @@ def test_what_is_no_answer_is_lost(members, data):
     got = results(members.send(URL, GET))
     members.last.answer(data)
     members.clock.advance(0)
-    assert isinstance(problem(got), Lost)
+    assert isinstance(problem(got), ResponseLostError)
     assert members.last.end != "open"
 
 
@@ -296,7 +296,7 @@ def test_a_head_that_does_not_end_is_lost(members, line):
         assert not got
         members.last.answer((line + b"\r\n") * 10_000)
     members.clock.advance(0)
-    assert isinstance(problem(got), Lost)
+    assert isinstance(problem(got), ResponseLostError)
 
 
 @pytest.mark.parametrize(
@@ -373,7 +373,7 @@ def test_an_answer_that_does_not_begin_in_time_is_lost():
         members.clock.advance(2.9)
         assert got == []
         members.clock.advance(0.1)
-        assert isinstance(problem(got), Lost)
+        assert isinstance(problem(got), ResponseLostError)
         assert "no response within 3 s" in str(problem(got))
         assert members.last.end == "aborted"
 

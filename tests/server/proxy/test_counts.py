@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.net.http_client import Lost, NotSent
+from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.forwarder import Dropped
 
 
@@ -28,14 +28,14 @@ def test_the_time_of_a_watch_says_nothing(house):
 
 def test_each_attempt_that_failed_is_told_and_what_got_no_answer(house):
     house.send("PUT /v2/keys/a")
-    house.upstream.last.fail(NotSent("refused"))
-    house.upstream.last.fail(Lost("reset"))
+    house.upstream.last.fail(RequestNotSentError("refused"))
+    house.upstream.last.fail(ResponseLostError("reset"))
     assert house.counts.dropped == {
         ("PUT", Dropped.NOT_SENT): 2,
         ("PUT", Dropped.NO_ANSWER): 1,
     }
     house.send("GET /v2/keys/a")
-    house.upstream.last.fail(Lost("reset"))
+    house.upstream.last.fail(ResponseLostError("reset"))
     assert house.counts.dropped[("GET", Dropped.NOT_SENT)] == 1
     assert house.counts.dropped[("GET", Dropped.NO_ANSWER)] == 1
     house.ask("DELETE /v2/keys/a")
@@ -60,7 +60,7 @@ def test_methods_that_clients_invent_are_one(house):
         house.send(f"M{number} /v2/keys/a")
         house.upstream.last.answer(405, b"", length=0)
     house.send("M /v2/keys/a")
-    house.upstream.last.fail(Lost("reset"))
+    house.upstream.last.fail(ResponseLostError("reset"))
     assert house.counts.requests == {"other": 51}
     assert house.counts.handled == {("other", 405): 50}
     assert list(house.counts.taken_seconds) == ["other"]

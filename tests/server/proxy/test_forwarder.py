@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvd.net.http_client import Lost, NotSent
+from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from tests.client_port import Client
 from tests.server.proxy.conftest import ONE, THREE, TWO
 from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
@@ -93,8 +93,8 @@ def test_an_answer_without_a_phrase_is_one(house, status, phrase):
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"])
 def test_without_a_connection_the_next_one_is_tried_with_any_method(house, method):
     house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(NotSent("refused"))
-    house.upstream.last.fail(NotSent("refused"))
+    house.upstream.last.fail(RequestNotSentError("refused"))
+    house.upstream.last.fail(RequestNotSentError("refused"))
     assert [asked.url for asked in house.upstream.asked] == [ONE, TWO, THREE]
     assert {asked.question for asked in house.upstream.asked} == {
         house.upstream.last.question
@@ -105,7 +105,7 @@ def test_without_a_connection_the_next_one_is_tried_with_any_method(house, metho
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_what_only_reads_is_sent_again_when_an_answer_is_lost(house, read, method):
     client = house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(Lost("reset"))
+    house.upstream.last.fail(ResponseLostError("reset"))
     assert house.endpoints.available() == (TWO, THREE)
     house.upstream.last.answer(200, b"", length=0)
     assert read(client.said, [method])[0].status == 200
@@ -118,7 +118,7 @@ def test_a_write_that_may_have_been_carried_out_is_never_sent_twice(
 ):
     # etcd's client retried writes that are not idempotent (etcd #18424).
     client = house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(Lost("reset"))
+    house.upstream.last.fail(ResponseLostError("reset"))
     (answer,) = read(client.said)
     assert answer.status == 502
     assert message(answer) == (
@@ -139,7 +139,7 @@ def test_without_any_endpoint_it_is_503(make_house):
 def test_when_all_have_failed_it_is_502_and_then_503(house, read):
     client = house.send("PUT /v2/keys/a")
     for _ in range(3):
-        house.upstream.last.fail(NotSent("refused"))
+        house.upstream.last.fail(RequestNotSentError("refused"))
     (answer,) = read(client.said)
     assert answer.status == 502
     assert message(answer) == "httpproxy: unable to get response from 3 endpoint(s)"

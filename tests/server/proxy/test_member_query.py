@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import PeerError
-from kvd.net.http_client import Lost, NotSent
+from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.replica.transport.member_query import ASK_SECONDS
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
 from kvd.server.proxy.member_query import MemberQuery
@@ -101,14 +101,14 @@ def test_an_etcd_that_became_a_kvd_is_found_again():
         member.records = RECORDS
     house.ask()
     for _ in URLS:
-        house.upstream.last.fail(Lost("garbage"))
+        house.upstream.last.fail(ResponseLostError("garbage"))
     house.world.run(0.01)
     assert house.result.client_urls[0] == "http://m1:2379"
 
 
 def test_without_an_answer_each_members_error_is_given():
     house = House(()).ask()
-    house.upstream.last.fail(NotSent("refused"))
+    house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "

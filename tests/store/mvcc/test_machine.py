@@ -91,7 +91,7 @@ def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
     raised(subject, NOSPACE)
     other = subject.restored()
     assert other.v3.leases[-7].ttl == 100
-    assert list(other.v3.leases[-7].keys.from_(b"")) == [b"a"]
+    assert list(other.v3.leases[-7].keys.iter_from(b"")) == [b"a"]
     assert other.v3.alarms == [(5, NOSPACE)]
     assert finished(other.v3.checking()) == finished(subject.v3.checking())
     raised(other, NOSPACE, "DEACTIVATE")

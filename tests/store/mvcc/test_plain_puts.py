@@ -87,8 +87,8 @@ def test_both_ways_leave_and_answer_the_same(requests):
     assert one == other
     assert finished(short.v3.checking()) == finished(long.v3.checking())
     for lease, held in long.v3.leases.items():
-        assert list(short.v3.leases[lease].keys.from_(b"")) == list(
-            held.keys.from_(b"")
+        assert list(short.v3.leases[lease].keys.iter_from(b"")) == list(
+            held.keys.iter_from(b"")
         )
 
 

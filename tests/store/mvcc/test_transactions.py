@@ -157,7 +157,7 @@ def test_a_key_keeps_its_value_or_its_lease_where_asked(subject):
     first, second = subject.range(**EVERYTHING)[0]
     assert (first.value, first.lease) == (b"1", 0)
     assert (second.value, second.lease) == (b"2", 7)
-    assert list(subject.v3.leases[7].keys.from_(b"")) == [b"b"]
+    assert list(subject.v3.leases[7].keys.iter_from(b"")) == [b"b"]
 
 
 @pytest.mark.parametrize(
@@ -251,7 +251,7 @@ def test_keys_leave_their_lease_when_they_are_deleted_or_go_to_another(subject):
     subject.delete(b"a")
     subject.put(b"b", lease=8)
     subject.put(b"c", lease=7)
-    assert list(subject.v3.leases[7].keys.from_(b"")) == [b"c"]
+    assert list(subject.v3.leases[7].keys.iter_from(b"")) == [b"c"]
     subject.revoke(7)
     subject.revoke(8)
     assert subject.range(**EVERYTHING)[0] == []

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.wire import error_text
 from kvd.frontend.checks.expiry import check_days_left
 from kvd.frontend.checks.findings import Finding, findings_about
-from kvd.net.certificate_names import UNREADABLE, hosts_of, read_name
+from kvd.net.certificate_names import PARSE_ERRORS, certificate_hosts, display_name
 
 _, warning, problem = findings_about("certificates")
 _DAY_SECONDS: Final = 86_400
@@ -59,14 +59,14 @@ def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
             )
         for certificate in found[option]:
             yield _check_validity_period(
-                f"{option}: {read_name(certificate)}", certificate, now
+                f"{option}: {display_name(certificate)}", certificate, now
             )
     chain, ca_certificates = found.get("--cert-file"), found.get("--ca-file")
     if chain:
         yield from _check_private_key(chain[0], files.key)
     if chain and ca_certificates and not _is_issued_by_any(chain, ca_certificates):
         yield warning(
-            f"--cert-file: {read_name(chain[0])} was not issued by a CA in --ca-file",
+            f"--cert-file: {display_name(chain[0])} was not issued by a CA in --ca-file",
             "members that trust only these CAs will reject it; ignore this if "
             "clients have a separate CA",
         )
@@ -87,7 +87,11 @@ def check_presented(
     for url, result in handshakes.items():
         certificate = _parse_der(result.certificate) if result.certificate else None
         if result.error:
-            hosts = ", ".join(hosts_of(certificate)) or "no host" if certificate else ""
+            hosts = (
+                ", ".join(certificate_hosts(certificate)) or "no host"
+                if certificate
+                else ""
+            )
             names = f"; the certificate is for {hosts}" if hosts else ""
             yield problem(
                 f"{url}: {result.error}{names}",
@@ -96,7 +100,7 @@ def check_presented(
             )
         if certificate is not None:
             yield _check_validity_period(
-                f"{url}: {read_name(certificate)}", certificate, now
+                f"{url}: {display_name(certificate)}", certificate, now
             )
 
 
@@ -120,7 +124,7 @@ def _check_private_key(certificate: x509.Certificate, path: str) -> Iterator[Fin
     try:
         key = serialization.load_pem_private_key(data, None)
         fits = key.public_key() == certificate.public_key()
-    except UNREADABLE:
+    except PARSE_ERRORS:
         yield problem(
             "--key-file contains no readable private key",
             "use the unencrypted PEM key that belongs to --cert-file",
@@ -144,7 +148,7 @@ def _is_issued_by_any(
 ) -> bool:
     """True if an authority has issued a certificate of the chain."""
     for certificate, ca in product(chain, ca_certificates):
-        with suppress(InvalidSignature, *UNREADABLE):
+        with suppress(InvalidSignature, *PARSE_ERRORS):
             certificate.verify_directly_issued_by(ca)
             return True
     return False
@@ -160,7 +164,7 @@ def _parse_pem(data: bytes) -> list[x509.Certificate]:
                 certificate.public_key(),
                 certificate.subject,
             )
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return []
     return found
 
@@ -168,7 +172,7 @@ def _parse_pem(data: bytes) -> list[x509.Certificate]:
 def _parse_der(data: bytes) -> x509.Certificate | None:
     try:
         return x509.load_der_x509_certificate(data)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return None
 
 

@@ -20,12 +20,12 @@ from kvd.cli.kvctl.check.certificates import (
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.expiry import check_reported
 from kvd.frontend.checks.findings import Level
-from kvd.net.tls.certificates import issue, make_authority
+from kvd.net.tls.certificates import issue, make_ca
 from tests.cli.kvctl.looks import seen
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
-CA = make_authority("authority", now=NOW, days=365)
-BETWEEN = make_authority("between", now=NOW, days=365, issuer=CA)
+CA = make_ca("authority", now=NOW, days=365)
+BETWEEN = make_ca("between", now=NOW, days=365, issuer=CA)
 ANN = issue(CA, "ann", now=NOW, days=100)
 
 
@@ -80,7 +80,9 @@ def test_the_end_of_a_certificate_is_told_in_days(files, days, level, words):
 
 
 def test_a_certificate_of_the_future_is_a_problem(files):
-    later = issue(CA, "ann", now=NOW, days=9, begins=datetime(2026, 6, 5, tzinfo=UTC))
+    later = issue(
+        CA, "ann", now=NOW, days=9, not_before=datetime(2026, 6, 5, tzinfo=UTC)
+    )
     assert "not valid until 2026-06-05 00:00:00+00:00" in worst(files(later))[0]
 
 
@@ -125,7 +127,7 @@ def test_a_chain_may_have_several_links(files):
 
 
 def test_an_authority_of_the_same_name_is_another_one(files):
-    other = make_authority("authority", now=NOW, days=365)
+    other = make_ca("authority", now=NOW, days=365)
     assert "was not issued by a CA" in worst(files(authority=other))[0]
 
 
