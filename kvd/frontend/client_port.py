@@ -22,7 +22,7 @@ from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import Authorization
 from kvd.frontend.v2.keys import PREFIX, Keys
-from kvd.frontend.v2.root_users import SoleRoots, password_hash_in_v3
+from kvd.frontend.v2.root_users import RootUsers, password_hash_in_v3
 from kvd.frontend.v2.watches import Watches
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
@@ -75,7 +75,7 @@ class ClientPort(HttpPort):
     :ivar member: the member that it serves.
     :ivar authorization: authorization of its clients.
     :ivar roots: the only users who may write by an API without users of its own.
-    :ivar users_of_v3: checks passwords of the users of v3, for the web page.
+    :ivar v3_authentication: checks passwords of the users of v3, for the web page.
     :ivar keys: the operation behind ``/v2/keys``, including its audit records.
     :ivar gateway: the JSON gateway, or None if it is disabled.
 
@@ -119,8 +119,8 @@ class ClientPort(HttpPort):
         self.authentication = authenticate(
             member.auth.password_hash, lambda: member.auth.index
         )
-        self.users_of_v3 = authenticate(partial(password_hash_in_v3, member.v3))
-        self.roots = SoleRoots(member, authenticate)
+        self.v3_authentication = authenticate(partial(password_hash_in_v3, member.v3))
+        self.roots = RootUsers(member, authenticate)
         self.authorization = Authorization(
             member, self.roots, self.authentication, member.v2.stats
         )
@@ -135,7 +135,7 @@ class ClientPort(HttpPort):
         )
         # The audit log, if there is one, wraps all handlers that may change something.
         self._audited = _unaudited if audit is None else audit.wrap
-        self.keys = self._audited(self._keys.answer, is_for_keys=True)
+        self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
         self._foreign_write = self._audited(reject_cross_origin_write)
 
@@ -161,14 +161,16 @@ class ClientPort(HttpPort):
         path = line.path
         # The flag is tested here: most requests need no more, and a call would cost as much as the
         # rest of the routing.
-        refused = None if self.any_host else self.disallowed_host_handler(line, fields)
-        if refused is not None:
-            return path, refused, 0
+        rejecting_handler = (
+            None if self.any_host else self.disallowed_host_handler(line, fields)
+        )
+        if rejecting_handler is not None:
+            return path, rejecting_handler, 0
         if line.method == "OPTIONS" and path != "*":
             return path, empty, 0
-        elsewhere = None if line.clean else self.unclean_path_handler(line)
-        if elsewhere is not None:
-            return path, elsewhere, 0
+        path_handler = None if line.clean else self.unclean_path_handler(line)
+        if path_handler is not None:
+            return path, path_handler, 0
         if not self._has_v2 and path.startswith(_PATHS_OF_V2):
             return path, not_found, 0
         if fields.origin and self._is_foreign_write(line, fields):
@@ -179,7 +181,7 @@ class ClientPort(HttpPort):
             return path, self.keys, limit
         if path.startswith(GATEWAY_PREFIXES) and self.gateway is not None:
             limit = self.gateway.body_bytes_max(line.method, path)
-            return path, self.gateway.answer, limit
+            return path, self.gateway.handle, limit
         if path.startswith(_BELOW_IMPORT):
             limit = self._request_bytes_max if fields.form else 0
             return path, self._render_audited, limit
@@ -194,7 +196,7 @@ class ClientPort(HttpPort):
         render = partial(self.render, web_request=web_request)
         if handler is self._render_audited:
             handler = self._audited(render)
-        elif handler is self.keys or (self.gateway and handler == self.gateway.answer):
+        elif handler is self.keys or (self.gateway and handler == self.gateway.handle):
             handler = render  # These operations write their own audit records.
         return path, handler, limit
 

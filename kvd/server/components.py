@@ -23,7 +23,7 @@ from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
 from kvd.frontend.v3.audit import Audit as AuditOfV3
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.quota import untaken_bytes_max
+from kvd.frontend.v3.quota import undelivered_bytes_max
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
@@ -185,7 +185,7 @@ class Parts:
     @cached_property
     def v3(self) -> V3:
         """The keys, leases and users of the v3 API."""
-        untaken_max = untaken_bytes_max(self.config.quota_backend_bytes)
+        untaken_max = undelivered_bytes_max(self.config.quota_backend_bytes)
         return V3(untaken_bytes_max=untaken_max)
 
     @cached_property
@@ -322,7 +322,7 @@ class Parts:
         world, audit = self.world, None
         if self.audit_log is not None:
             audit = AuditOfV3(self.audit_log, self.v3)
-            audit.note_leases(self._writes_ends)
+            audit.audit_lease_expiry(self._writes_ends)
         context = ServiceContext(
             config=self.config,
             member=self.node,

@@ -26,7 +26,7 @@ from kvd.frontend.admin.variables import variables
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.page_files import is_entry, redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
-from kvd.frontend.v2.discovery_tokens import Tokens
+from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
 from kvd.frontend.v2.imports import Imports
 from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
@@ -61,7 +61,7 @@ class HttpApi:
         )
         self._stats = StatsApi(member, port.started_ns)
         self._imports = Imports(member, port.authorization, port.slices)
-        self._tokens = Tokens(
+        self._tokens = DiscoveryTokens(
             keys=port.keys,
             client_urls=member.config.advertise_client_urls,
             randbelow=randbelow,

@@ -19,7 +19,7 @@ from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.elections import Elections
-from kvd.frontend.v3.garbage_collector import GarbageCollection
+from kvd.frontend.v3.garbage_collector import GarbageCollector
 from kvd.frontend.v3.health import Health
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.leases import Leases
@@ -30,7 +30,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.frontend.v3.simple_tokens import SimpleTokens
-from kvd.frontend.v3.v2_auth_guard import Prove, V2Users
+from kvd.frontend.v3.v2_auth_guard import AuthenticateRoot, V2AuthGuard
 from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.saving import database_of
@@ -53,7 +53,7 @@ class V3Api:
     context: ServiceContext
     cluster: ClusterMachine
     users: AuthOfV2
-    prove: Prove
+    prove: AuthenticateRoot
     checks: PasswordChecks
     secret: bytes
     audit: Audit | None = None
@@ -82,8 +82,8 @@ class V3Api:
         return Watches(self.context, self.authorization)
 
     @cached_property
-    def _garbage(self) -> GarbageCollection:
-        return GarbageCollection(self.context)
+    def _garbage(self) -> GarbageCollector:
+        return GarbageCollector(self.context)
 
     def key_rpcs(self) -> Rpcs:
         """Make the methods of the KV and Watch services, without a check of users."""
@@ -152,7 +152,7 @@ class V3Api:
             **service_rpcs("grpc.health.v1.Health", Health()),
         }
         if self.context.config.enable_v2:
-            guard = V2Users(self.context, self.users, self.prove)
+            guard = V2AuthGuard(self.context, self.users, self.prove)
             services = guard.protect(services)
         # Clients see the order of refusals: that of the last check comes first.
         services = self.authorization.protect(services)

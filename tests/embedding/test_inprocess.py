@@ -75,11 +75,11 @@ class Body(Protocol):
     """Takes what comes, and remembers how it ended."""
 
     def __init__(self):
-        self.pieces = []
+        self.chunks = []
         self.reason = None
 
     def dataReceived(self, data):
-        self.pieces.append(data)
+        self.chunks.append(data)
 
     def connectionLost(self, reason):
         self.reason = reason
@@ -133,7 +133,7 @@ def test_the_answer_is_that_of_the_port(inside, method, target):
         for each in own.headers
         if each[0] not in framing and not each[0].startswith("Access-Control")
     }
-    assert b"".join(body.pieces) == own.body
+    assert b"".join(body.chunks) == own.body
     assert body.reason.check(ResponseDone)
 
 
@@ -142,7 +142,7 @@ def test_what_is_no_request_is_refused_as_by_the_port(inside):
     body = Body()
     response.deliverBody(body)
     own = inside.port.request("GET", "/v2/keys/%zz")
-    assert (response.code, b"".join(body.pieces)) == (own.status, own.body)
+    assert (response.code, b"".join(body.chunks)) == (own.status, own.body)
 
 
 def test_an_answer_that_is_there_comes_in_a_later_turn(inside):
@@ -205,17 +205,17 @@ def test_a_watch_gets_its_events_and_ends_with_its_client(inside):
     watch = client.watch("/a", recursive=True)
     first = watch.next()
     inside.settle()
-    assert inside.site.watches.open_now == 1
+    assert inside.site.watches.watcher_count == 1
     inside.settle(client.set("/a/b", "1"))
     event = inside.settle(first)
     assert isinstance(event, Event)
     assert event.node.value == "1"
     second = watch.next()
     inside.settle()
-    assert inside.site.watches.open_now == 1
+    assert inside.site.watches.watcher_count == 1
     second.addErrback(lambda failure: None)
     second.cancel()
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
     assert not inside.site.calls
 
 
@@ -240,7 +240,7 @@ def test_a_watch_ends_with_its_client(inside):
     inside.settle()
     inside.settle(client.close(), looking)
     assert seen == []
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
 
 
 def test_recipes_run_inside(inside):
@@ -261,7 +261,7 @@ def test_a_stopping_member_ends_watches_and_answers_what_is_under_way(inside):
     assert waiting(drained)
     assert inside.settle(write).node.value == "1"
     assert drained.called
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
     assert waiting(watch), "it goes on with whoever answers next"
     with pytest.raises(NoResponse, match="the member is stopping"):
         inside.settle(client.set("/a", "2"))
@@ -346,7 +346,7 @@ def test_limits_of_members_and_clients_hold():
     inside.settle(first)
     watches = [client.watch("/a", after_index=99).next() for _ in range(2)]
     inside.settle()
-    assert inside.site.watches.open_now == 1
+    assert inside.site.watches.watcher_count == 1
     assert all(map(waiting, watches)), "the second one tries again"
 
 
@@ -441,20 +441,20 @@ def test_a_stream_brings_piece_after_piece(inside):
     response, body = stream(inside), Body()
     inside.settle(inside.client().set("/a", "0"))
     response.deliverBody(body)
-    assert [b'"value":"0"' in each for each in body.pieces] == [True]
+    assert [b'"value":"0"' in each for each in body.chunks] == [True]
     inside.settle(inside.client().set("/a", "1"))
     body.transport.pauseProducing()
     inside.settle(inside.client().set("/a", "2"))
-    assert len(body.pieces) == 2
+    assert len(body.chunks) == 2
     body.transport.resumeProducing()
-    assert b'"value":"2"' in body.pieces[2]
+    assert b'"value":"2"' in body.chunks[2]
     body.transport.loseConnection()
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
     assert body.reason is None
     inside.clock.advance(0)
     assert body.reason is not None
     inside.settle(inside.client().set("/a", "3"))
-    assert len(body.pieces) == 3
+    assert len(body.chunks) == 3
 
 
 def test_a_stream_that_is_not_read_is_bounded():
@@ -462,9 +462,9 @@ def test_a_stream_that_is_not_read_is_bounded():
     response, body = stream(inside), Body()
     for number in range(5):
         inside.settle(inside.client().set("/a", str(number)))
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
     response.deliverBody(body)
-    assert body.pieces == []
+    assert body.chunks == []
     assert body.reason.check(ResponseDone)
 
 
@@ -481,7 +481,7 @@ def test_a_body_that_is_cut_off_is_not_taken_for_a_whole_one(inside):
     (call,) = inside.site.calls
     call.abort()
     assert not body.reason.check(ResponseDone)
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
 
 
 def test_a_call_whose_sink_raises_leaves_others_alone(logged_failures):
@@ -513,7 +513,7 @@ def test_a_call_whose_client_raises_is_dropped(inside, logged_failures):
     response, body = stream(inside), Broken()
     response.deliverBody(body)
     inside.settle(inside.client().set("/a", "1"))
-    assert inside.site.watches.open_now == 0
+    assert inside.site.watches.watcher_count == 0
     assert not inside.site.calls
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()

@@ -323,7 +323,7 @@ def test_a_stream_pauses_for_a_client_that_does_not_read_and_is_bounded():
     transport.producer.pauseProducing()
     for number in range(4):
         outer.put("w", str(number))
-    assert outer.site.watches.open_now == 0
+    assert outer.site.watches.watcher_count == 0
     assert transport.value().endswith(b"0\r\n\r\n")
 
 
@@ -331,9 +331,9 @@ def test_a_stream_pauses_for_a_client_that_does_not_read_and_is_bounded():
 def test_a_watcher_goes_with_its_client(stream):
     outer = Outer()
     channel, transport = watch(outer, stream)
-    assert outer.site.watches.open_now == 1
+    assert outer.site.watches.watcher_count == 1
     channel.connectionLost(Failure(ConnectionDone()))
-    assert outer.site.watches.open_now == 0
+    assert outer.site.watches.watcher_count == 0
     assert not outer.site.calls
     said = transport.value()
     outer.put("w", "1")
@@ -393,7 +393,7 @@ def test_an_answer_that_is_cut_off_is_not_taken_for_a_whole_one():
     call.abort()
     assert transport.disconnecting
     assert not transport.value().endswith(b"0\r\n\r\n")
-    assert outer.site.watches.open_now == 0
+    assert outer.site.watches.watcher_count == 0
 
 
 def test_users_are_known_by_their_passwords_and_by_nothing_else():

@@ -19,7 +19,7 @@ from twisted.internet import reactor  # noqa: E402 -- the one above, not the usu
 from twisted.internet.defer import Deferred  # noqa: E402
 from twisted.internet.task import LoopingCall  # noqa: E402
 
-from kvd.frontend.v3.calls import Caller, LongMessage, ResponseOutlet, Rpc  # noqa: E402
+from kvd.frontend.v3.calls import Caller, ChunkedMessage, ResponseOutlet, Rpc  # noqa: E402
 from kvd.net.listeners.listeners import ListenerGroup  # noqa: E402
 from kvd.store.mvcc import messages as pb  # noqa: E402
 from tests.client_port import Port  # noqa: E402
@@ -34,7 +34,9 @@ def put(_caller: Caller, request: pb.PutRequest) -> bytes:
     return pb.PutResponse(header=header).SerializeToString()
 
 
-def answer_range(_caller: Caller, request: pb.RangeRequest) -> LongMessage | Deferred:
+def answer_range(
+    _caller: Caller, request: pb.RangeRequest
+) -> ChunkedMessage | Deferred:
     if request.key == b"slow":
         return Deferred()
 
@@ -42,7 +44,7 @@ def answer_range(_caller: Caller, request: pb.RangeRequest) -> LongMessage | Def
         for _ in range(request.limit):
             yield RECORD
 
-    return LongMessage(len(RECORD) * request.limit, records())
+    return ChunkedMessage(len(RECORD) * request.limit, records())
 
 
 class Watch:
@@ -73,7 +75,7 @@ def main() -> None:
     port = Port(
         clock=reactor,
         rpcs={
-            path: Rpc(path, answer=answer, open_=open_)
+            path: Rpc(path, unary=answer, open_=open_)
             for path, answer, open_ in (
                 ("/etcdserverpb.KV/Put", put, None),
                 ("/etcdserverpb.KV/Range", answer_range, None),

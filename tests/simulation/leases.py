@@ -147,7 +147,7 @@ class LeaseWorld(World):
     def call(self, run, method, request):
         """A list that will hold the decoded response, or the error."""
         rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
-        answers = self.ask(run, lambda _: rpc.answer(Caller(), request))
+        answers = self.ask(run, lambda _: rpc.unary(Caller(), request))
 
         class Decoded(list):
             def __init__(self):
@@ -256,7 +256,7 @@ class Client:
             self._later(self._renew, lease_id, ttl, self.random.randrange(12))
 
         def begin():
-            rpc.answer(Caller(), request).addCallbacks(granted, lambda _: None)
+            rpc.unary(Caller(), request).addCallbacks(granted, lambda _: None)
 
         run.process.after(0, begin)
         self._later(self._grant, seconds=2.0 + 4.0 * self.random.random())

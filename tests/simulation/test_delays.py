@@ -32,7 +32,7 @@ def test_ordinary_seeds_find_a_lease_clock_that_stops_while_apply_lags(monkeypat
 
     def stop_while_lagging(self):
         if self._member.applied_index < self._member.last_index:
-            self._still_seconds += 0.1
+            self._paused_seconds += 0.1
         tick(self)
 
     monkeypatch.setattr(LeaseClock, "_tick", stop_while_lagging)

@@ -150,7 +150,7 @@ class Certain(LeaseClock):
     """Takes itself for the leader as long as it does not hear of another."""
 
     async def _confirm_leadership(self):
-        self._take_changes()
+        self._sync_lease_changes()
         return self._member.commit_index
 
 
@@ -165,7 +165,7 @@ class Hasty(LeaseClock):
     """Lets leases go on after an election as if they had never been renewed."""
 
     def _first_deadline(self, _lease_id, lease):
-        return self._began + lease.ttl / 2
+        return self._elected_at + lease.ttl / 2
 
 
 class Overtaken(LeaseClock):

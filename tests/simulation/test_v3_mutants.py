@@ -72,7 +72,7 @@ def test_a_progress_answer_ahead_of_events(monkeypatch):
         call.send(WatchResponse(watch_id=watches.NO_WATCHER))
         return 1
 
-    monkeypatch.setattr(watches.WatchCall, "tell_progress", answer_at_once)
+    monkeypatch.setattr(watches.WatchCall, "send_progress", answer_at_once)
     expect("was promised all", faults=("pause",), v3=True)
 
 

@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from kvd.frontend.v3.calls import Caller, joined
+from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.store.mvcc.refusals import Refused, Status
 from tests.simulation.world import World
 from tests.simulator.v3_history import hashes
@@ -26,7 +26,7 @@ class KeysWorld(World):
         def begin(_):
             answer = rpc.ask(Caller(), request)
             return answer.addCallback(
-                lambda encoded: rpc.method.response.FromString(joined(encoded))
+                lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
             )
 
         return self.ask(run, begin)

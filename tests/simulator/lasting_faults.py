@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
-from kvd.frontend.v3.lease_batcher import LeaderNumbers
+from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
 from kvd.store.membership.codec import encode_record
@@ -140,7 +140,7 @@ class LastingFaults:
         cluster.counts["judged_delays"] += 1
 
     def _judge_slow_disks(
-        self, leader: JudgedRun, renewals: dict[JudgedRun, LeaderNumbers]
+        self, leader: JudgedRun, renewals: dict[JudgedRun, LeaseRequestBatcher]
     ) -> None:
         """Keep-alives succeed promptly, and an abandoned lease expires on time."""
         self._fault = "slow disks"
@@ -181,7 +181,7 @@ class LastingFaults:
         )
 
     def _judge_pause(
-        self, paused: JudgedRun, renewals: dict[JudgedRun, LeaderNumbers]
+        self, paused: JudgedRun, renewals: dict[JudgedRun, LeaseRequestBatcher]
     ) -> None:
         """Requests that queue at a paused member succeed when it resumes."""
         self._fault = "a paused member"
@@ -198,7 +198,7 @@ class LastingFaults:
             if isinstance(result, BaseException):
                 raise Violated(f"a paused member: {what} that queued failed: {result}")
 
-    def _keep_alive(self, run: JudgedRun, renewals: LeaderNumbers) -> None:
+    def _keep_alive(self, run: JudgedRun, renewals: LeaseRequestBatcher) -> None:
         if self._ask("a keep-alive", run, lambda _: renewals.ask(_LEASE)) != _TTL:
             raise Violated(f"{self._fault}: a lease cannot be kept alive")
 
@@ -259,7 +259,7 @@ class LastingFaults:
             self._judge_member(run, renewals)
         self._judge_newcomer(self._random.choice(cluster.serving()))
 
-    def _judge_member(self, run: JudgedRun, renewals: LeaderNumbers) -> None:
+    def _judge_member(self, run: JudgedRun, renewals: LeaseRequestBatcher) -> None:
         login = pb.Request(issue_token=pb.IssueTokenRequest(user="root"))
         deletion = encode_command(Command(Op.DELETE, "/nothing"))
         self._ask("a read", run, lambda run: run.node.read_index())
@@ -280,7 +280,7 @@ class LastingFaults:
             lambda: machine.run is not None and machine.run is self._cluster.leader(),
         )
 
-    def _count_leases(self) -> list[tuple[JudgedRun, LeaderNumbers]]:
+    def _count_leases(self) -> list[tuple[JudgedRun, LeaseRequestBatcher]]:
         """Have all members count the time of leases; gives what renews them at each."""
         election_timeout = round(self._cluster.sizes.election_seconds * 1000)
         counting = []
@@ -292,9 +292,9 @@ class LastingFaults:
                 parts={"after_reading": run.after_reading},
                 election_timeout=election_timeout,
             )
-            renewals = LeaderNumbers(context, "renew")
+            renewals = LeaseRequestBatcher(context, "renew")
             clock = LeaseClock(context)
-            renewals.answer_with(clock.renew)
+            renewals.serve_as_leader(clock.renew)
             run.process.after(0, clock.start)
             counting.append((run, renewals))
         return counting

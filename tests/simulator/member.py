@@ -14,7 +14,7 @@ from kvd.config import Config
 from kvd.frontend.v3.authorization import Tokens
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.garbage_collector import GarbageCollection
+from kvd.frontend.v3.garbage_collector import GarbageCollector
 from kvd.raft.messages import Configuration
 from kvd.raft.state import State
 from kvd.replica.node.interfaces import Persistence
@@ -275,7 +275,7 @@ class JudgedRun(Run):
             secret=b"",
         )
         self.tokens = api.tokens
-        GarbageCollection(context, untaken_looks=UNTAKEN_LOOKS).start()
+        GarbageCollector(context, untaken_looks=UNTAKEN_LOOKS).start()
         return api.authorization.protect(api.key_rpcs())
 
     def _receive(self, log: InitialLog, persistence: Persistence) -> PeerListener:

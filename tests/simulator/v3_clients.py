@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.calls import Caller, Encoded, Rpc, joined
+from kvd.frontend.v3.calls import Caller, Encoded, Rpc, join_chunks
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.messages import (
     CompactionRequest,
@@ -112,7 +112,7 @@ class V3Client(RandomClient):
 
         def answered(encoded: Encoded) -> None:
             self.waiting -= 1
-            response: Response = rpc.method.response.FromString(joined(encoded))
+            response: Response = rpc.method.response.FromString(join_chunks(encoded))
             revision: int = response.header.revision
             self._revision = max(self._revision, revision)
             self._cluster.counts["v3_answered"] += 1
@@ -332,7 +332,7 @@ class SimulatedOutlet:
         self.blocked = False
 
     def send(self, response: Encoded) -> None:
-        self._hear(WatchResponse.FromString(joined(response)))
+        self._hear(WatchResponse.FromString(join_chunks(response)))
 
     def end(self, refusal: Refusal | None = None) -> None:
         if refusal == refusals.INTERNAL_ERROR:

@@ -9,14 +9,14 @@ from typing import Final, Protocol
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 TICK_SECONDS: Final = 0.1
-ENDED_MAX: Final = 16
+EXPIRE_BATCH_MAX: Final = 16
 """Calls that end in one turn; to leave the line for a lock takes a transaction."""
 
 # One hour of ticks; a call with a later deadline is looked at again after that time.
 _TICKS_MAX: Final = 36_000
 
 
-class Expiring(Protocol):
+class ExpiringCall(Protocol):
     """A call with a deadline."""
 
     def expire(self) -> None:
@@ -33,19 +33,19 @@ class Deadlines:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._calls: dict[Expiring, tuple[int, float]] = {}  # tick and deadline
-        self._due: dict[int, dict[Expiring, None]] = {}  # calls by tick
+        self._calls: dict[ExpiringCall, tuple[int, float]] = {}  # tick and deadline
+        self._due: dict[int, dict[ExpiringCall, None]] = {}  # calls by tick
         self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None
         self._next = 0  # the tick for which _tick_call is scheduled
-        self._late: deque[Expiring] = deque()  # due, or removed since
+        self._overdue: deque[ExpiringCall] = deque()  # due, or removed since
 
-    def add(self, call: Expiring, seconds: float) -> None:
+    def add(self, call: ExpiringCall, seconds: float) -> None:
         """End a call after so many seconds, unless it is removed before."""
         now = self._clock.seconds()
         self._add(call, now, now + seconds)
 
-    def _add(self, call: Expiring, now: float, deadline: float) -> None:
+    def _add(self, call: ExpiringCall, now: float, deadline: float) -> None:
         at = int(now / TICK_SECONDS)
         tick = min(int(deadline / TICK_SECONDS), at + _TICKS_MAX) + 1
         self._calls[call] = tick, deadline
@@ -57,7 +57,7 @@ class Deadlines:
         else:
             due[call] = None
 
-    def remove(self, call: Expiring) -> None:
+    def remove(self, call: ExpiringCall) -> None:
         """Forget a call, which may have no deadline."""
         if self._calls:
             tick, _ = self._calls.pop(call, (0, 0.0))
@@ -77,22 +77,22 @@ class Deadlines:
 
     def _expire(self) -> None:
         self._tick_call = None
-        is_ending = bool(self._late)
+        is_expiring = bool(self._overdue)
         while self._ticks and self._ticks[0] <= self._next:
-            self._late += self._due.pop(heappop(self._ticks))
-        if not is_ending:
-            self._end_some()
+            self._overdue += self._due.pop(heappop(self._ticks))
+        if not is_expiring:
+            self._expire_batch()
         # Ticks whose calls are all answered need not wake the process.
         while self._ticks and not self._due[self._ticks[0]]:
             del self._due[heappop(self._ticks)]
         if self._ticks:
             self._schedule()
 
-    def _end_some(self) -> None:
+    def _expire_batch(self) -> None:
         """End some of the calls that are due, and the others in the next turns."""
         now = self._clock.seconds()
-        for _ in range(min(len(self._late), ENDED_MAX)):
-            call = self._late.popleft()
+        for _ in range(min(len(self._overdue), EXPIRE_BATCH_MAX)):
+            call = self._overdue.popleft()
             known = self._calls.pop(call, None)
             if known is None:
                 continue  # removed by one before it
@@ -101,5 +101,5 @@ class Deadlines:
                 self._add(call, now, deadline)
             else:
                 call.expire()
-        if self._late:
-            self._clock.callLater(0, self._end_some)
+        if self._overdue:
+            self._clock.callLater(0, self._expire_batch)

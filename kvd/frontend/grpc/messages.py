@@ -89,8 +89,10 @@ class MessageReader:
 COMPRESSED: Final = Refusal(
     Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding"
 )
-CUT_OFF: Final = Refusal(
+TRUNCATED_MESSAGE: Final = Refusal(
     Status.INTERNAL, "grpc: the request ended in the middle of a message"
 )
-MISSING: Final = Refusal(Status.INTERNAL, "grpc: the call has no request")
-SEVERAL: Final = Refusal(Status.INTERNAL, "grpc: the call has more than one request")
+MISSING_REQUEST: Final = Refusal(Status.INTERNAL, "grpc: the call has no request")
+MULTIPLE_REQUESTS: Final = Refusal(
+    Status.INTERNAL, "grpc: the call has more than one request"
+)

@@ -15,31 +15,33 @@ CONTENT_TYPE: Final = b"application/grpc"
 STATUS: Final = b"grpc-status"
 
 _TYPE_FIELD: Final = (b"content-type", CONTENT_TYPE)
-_OF_GRPC: Final = frozenset((b"te", b"content-type", b"content-length", b"host"))
+_RESERVED_HEADERS: Final = frozenset(
+    (b"te", b"content-type", b"content-length", b"host")
+)
 _ESCAPED: Final = re.compile(rb"[^ -$&-~]")
 
-HEAD: Final = HeaderFrame(block(200, [_TYPE_FIELD]), ends_stream=False)
+RESPONSE_HEADERS: Final = HeaderFrame(block(200, [_TYPE_FIELD]), ends_stream=False)
 """The head of an answer that begins."""
 
-OK: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
+OK_TRAILERS: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
 """The trailers of a call without a refusal."""
 
 
-def refusal_fields(refusal: Refusal) -> list[Field]:
+def error_fields(refusal: Refusal) -> list[Field]:
     """Make the trailers of a refusal."""
     text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], refusal.text.encode())
     return [(STATUS, b"%d" % refusal.status), (b"grpc-message", text)]
 
 
-def refusal_trailers(refusal: Refusal) -> HeaderFrame:
+def error_trailers(refusal: Refusal) -> HeaderFrame:
     """Encode the end of a call that has sent something."""
-    fields = [field(name, value) for name, value in refusal_fields(refusal)]
+    fields = [field(name, value) for name, value in error_fields(refusal)]
     return HeaderFrame(b"".join(fields), ends_stream=True)
 
 
-def refusal_head(refusal: Refusal) -> HeaderFrame:
+def trailers_only_error(refusal: Refusal) -> HeaderFrame:
     """Encode an answer that consists of a refusal."""
-    fields = [_TYPE_FIELD, *refusal_fields(refusal)]
+    fields = [_TYPE_FIELD, *error_fields(refusal)]
     return HeaderFrame(block(200, fields), ends_stream=True)
 
 
@@ -51,7 +53,7 @@ def read_metadata(fields: list[Field]) -> dict[str, bytes]:
     """
     metadata: dict[str, bytes] = {}
     for name, value in fields:
-        if name not in _OF_GRPC and not name.startswith(b"grpc-"):
+        if name not in _RESERVED_HEADERS and not name.startswith(b"grpc-"):
             key = name.decode("ascii")
             if key not in metadata:
                 binary = name.endswith(b"-bin")

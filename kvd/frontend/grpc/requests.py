@@ -20,7 +20,7 @@ _TRANSACTION: Final = "TxnRequest"
 _PADDING_BYTES_MAX: Final = 512  # that a long-lived call may retain with its request
 
 
-class Shape:
+class MessageShape:
     """
     The fields of a message class that hold many values, by number.
 
@@ -29,16 +29,18 @@ class Shape:
     """
 
     def __init__(self) -> None:
-        self.messages: dict[int, Shape] = {}
+        self.messages: dict[int, MessageShape] = {}
         self.packed: set[int] = set()
 
 
-def shape_of(descriptor: Any, known: dict[str, Shape] | None = None) -> Shape:  # noqa: ANN401 -- protobuf has no type for one
+def shape_of(
+    descriptor: Any, known: dict[str, MessageShape] | None = None
+) -> MessageShape:  # noqa: ANN401 -- protobuf has no type for one
     """Make the shape of a message class; one may contain itself."""
     shapes = {} if known is None else known
     shape = shapes.get(descriptor.full_name)
     if shape is None:
-        shape = shapes[descriptor.full_name] = Shape()
+        shape = shapes[descriptor.full_name] = MessageShape()
         for field in descriptor.fields:
             if field.message_type is not None:
                 shape.messages[field.number] = shape_of(field.message_type, shapes)
@@ -47,13 +49,13 @@ def shape_of(descriptor: Any, known: dict[str, Shape] | None = None) -> Shape:  
     return shape
 
 
-def has_many_fields(shape: Shape, body: bytes, fields_max: int) -> bool:
+def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bool:
     """
     Tell whether a message has more fields than that; looks at no more of them.
 
     False for bytes that are no message: the parser finds that out as soon.
     """
-    outer: list[tuple[Shape, int]] = []
+    outer: list[tuple[MessageShape, int]] = []
     at, end, left = 0, len(body), fields_max
     try:
         while True:
@@ -126,7 +128,9 @@ class RequestParser:
 
         :raises Refused: it is no such message, or has too many fields.
         """
-        if len(body) > _SMALL_BYTES and has_many_fields(self._shape, body, FIELDS_MAX):
+        if len(body) > _SMALL_BYTES and exceeds_field_limit(
+            self._shape, body, FIELDS_MAX
+        ):
             raise Refused(self._too_many)
         try:
             request = self._read(body)

@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.deadlines import Deadlines
-from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, refusal_head
+from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.calls import (
-    HARMLESS,
     MESSAGE_OVERHEAD_BYTES,
+    READ_ONLY_TRAITS,
     Caller,
     Rpc,
     Rpcs,
-    read_timeout,
+    parse_grpc_timeout,
 )
 from kvd.net.http.exchange import Client
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 _SHOWN_BYTES: Final = 256  # of what a client has sent, in a refusal
-_FOREIGN: Final = Refusal(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
+_CROSS_ORIGIN: Final = Refusal(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
 
 
 class Services:
@@ -53,8 +53,8 @@ class Services:
         }
 
     def _method(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
-        if rpc.answer is not None:
-            return UnaryMethod(rpc.answer, self, counts)
+        if rpc.unary is not None:
+            return UnaryMethod(rpc.unary, self, counts)
         if rpc.open is None:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
         return StreamingMethod(rpc.open, self, counts)
@@ -72,31 +72,33 @@ class Services:
             return None
         method = self._methods.get(head.path)
         if method is None:
-            return _Refusal(self._unknown(head.path))
+            return _RejectingReceiver(self._unknown_method_error(head.path))
         if (
             (origin := fields.get(b"origin"))
             and self._origins.is_cross_origin(origin, head.authority, head.fields)
-            and not METHODS[head.path.decode("ascii")].traits & HARMLESS
+            and not METHODS[head.path.decode("ascii")].traits & READ_ONLY_TRAITS
         ):
-            return _Refusal(_FOREIGN)
+            return _RejectingReceiver(_CROSS_ORIGIN)
         encoding = fields.get(b"grpc-encoding")
         if encoding and encoding != b"identity":
             shown = encoding[:_SHOWN_BYTES].decode("latin-1")
             text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
-            return _Refusal(Refusal(Status.UNIMPLEMENTED, text))
+            return _RejectingReceiver(Refusal(Status.UNIMPLEMENTED, text))
         timeout = fields.get(TIMEOUT)
-        if timeout and read_timeout(timeout) is None:
-            return _Refusal(Refusal(Status.INTERNAL, "malformed grpc-timeout"))
+        if timeout and parse_grpc_timeout(timeout) is None:
+            return _RejectingReceiver(
+                Refusal(Status.INTERNAL, "malformed grpc-timeout")
+            )
         try:
             metadata = read_metadata(head.fields)
         except ValueError as error:
             text = f"malformed binary metadata: {error}"
-            return _Refusal(Refusal(Status.INTERNAL, text))
+            return _RejectingReceiver(Refusal(Status.INTERNAL, text))
         head.context = Caller(client, metadata)
         head.is_frequent = True
         return method
 
-    def _unknown(self, path: bytes) -> Refusal:
+    def _unknown_method_error(self, path: bytes) -> Refusal:
         """Refuse a call of a method that is not here, in the words of Go's gRPC."""
         text = path[:_SHOWN_BYTES].decode("utf-8", "replace")
         service, slash, method = text.removeprefix("/").rpartition("/")
@@ -109,11 +111,11 @@ class Services:
         return Refusal(Status.UNIMPLEMENTED, why)
 
 
-class _Refusal(StreamReceiver):
+class _RejectingReceiver(StreamReceiver):
     """Receives calls that are refused for their head."""
 
     def __init__(self, refusal: Refusal) -> None:
-        self._head = refusal_head(refusal)
+        self._head = trailers_only_error(refusal)
 
     def opened(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""

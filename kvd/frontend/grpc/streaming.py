@@ -10,11 +10,28 @@ from typing import TYPE_CHECKING, Final, cast
 from twisted.python.failure import Failure
 
 from kvd.frontend.grpc.call_counts import CallCounts
-from kvd.frontend.grpc.messages import CUT_OFF, MISSING, SEVERAL, MessageReader, prefix
-from kvd.frontend.grpc.metadata import HEAD, OK, refusal_head, refusal_trailers
+from kvd.frontend.grpc.messages import (
+    MISSING_REQUEST,
+    MULTIPLE_REQUESTS,
+    TRUNCATED_MESSAGE,
+    MessageReader,
+    prefix,
+)
+from kvd.frontend.grpc.metadata import (
+    OK_TRAILERS,
+    RESPONSE_HEADERS,
+    error_trailers,
+    trailers_only_error,
+)
 from kvd.frontend.grpc.requests import RequestParser
-from kvd.frontend.v3.calls import Caller, Encoded, OpenCall, RequestStream, read_timeout
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    RequestStream,
+    StreamHandler,
+    parse_grpc_timeout,
+)
+from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import refusals
@@ -31,17 +48,19 @@ class StreamingMethod(StreamReceiver):
     Receives all calls of one streaming method.
 
     :ivar bytes_max: maximum size of a request.
-    :ivar takes_several: true if a call has several requests; else it has one, as a unary call.
+    :ivar is_client_streaming: true if a call has several requests; else it has one, as a unary call.
     """
 
-    def __init__(self, open_: OpenCall, services: Services, counts: CallCounts) -> None:
+    def __init__(
+        self, open_: StreamHandler, services: Services, counts: CallCounts
+    ) -> None:
         self.open = open_
         self.parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
         self.counts = counts
         self.slices = services.slices
-        self.takes_several = counts.method.client_streams
+        self.is_client_streaming = counts.method.client_streams
 
     def opened(self, stream: Stream) -> None:
         """See ``StreamReceiver``; each call has a receiver of its own."""
@@ -71,7 +90,7 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max)
         self._requests: RequestStream | None = None
-        self._has_begun = False  # the head of the answer was sent
+        self._headers_sent = False  # the head of the answer was sent
         self._has_ended = False
         self._is_waiting = False  # the service takes no request yet
         self._is_reading = False
@@ -89,7 +108,7 @@ class StreamingCall(StreamReceiver):
         """Open the call at its service."""
         self._method.counts.started += 1
         head = self._stream.head
-        seconds = read_timeout(self._stream.timeout)
+        seconds = parse_grpc_timeout(self._stream.timeout)
         if seconds is not None:
             self._method.deadlines.add(self, seconds)
         try:
@@ -120,7 +139,7 @@ class StreamingCall(StreamReceiver):
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``; clients go on at another member."""
-        self._refuse(refusals.STOPPED)
+        self._abort(refusals.STOPPED)
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``."""
@@ -137,7 +156,7 @@ class StreamingCall(StreamReceiver):
 
     def expire(self) -> None:
         """See ``Expiring``."""
-        self._refuse(refusals.DEADLINE_EXCEEDED)
+        self._abort(refusals.DEADLINE_EXCEEDED)
 
     def _read(self) -> None:
         """Give the service the requests that it takes now."""
@@ -163,19 +182,19 @@ class StreamingCall(StreamReceiver):
                 # Let other calls have their turn; this request is read again later.
                 reader.put_back(body)
                 self._is_waiting = True
-                self._method.slices.later(self._go_on)
+                self._method.slices.later(self._resume_reading)
                 break
             left -= 1
-            if self._has_request and not self._method.takes_several:
-                raise Refused(SEVERAL)
+            if self._has_request and not self._method.is_client_streaming:
+                raise Refused(MULTIPLE_REQUESTS)
             self._has_request = True
             request = self._method.parse(body)
             self._method.counts.received += 1
             self._method.counts.received_bytes += len(body)
-            taken = self._requests.received(request)
-            if taken is not None:
+            ready = self._requests.received(request)
+            if ready is not None:
                 self._is_waiting = True
-                taken.addCallbacks(self._go_on, self._failed)
+                ready.addCallbacks(self._resume_reading, self._on_failure)
         if self._requests is None:
             return
         stream = self._stream
@@ -188,27 +207,27 @@ class StreamingCall(StreamReceiver):
         elif self._is_waiting:
             return
         elif reader.unread:
-            raise Refused(CUT_OFF)
-        elif not (self._has_request or self._method.takes_several):
-            raise Refused(MISSING)
+            raise Refused(TRUNCATED_MESSAGE)
+        elif not (self._has_request or self._method.is_client_streaming):
+            raise Refused(MISSING_REQUEST)
         elif not self._is_half_closed:
             self._is_half_closed = True
             self._requests.half_closed()
 
-    def _go_on(self, _: None = None) -> None:
+    def _resume_reading(self, _: None = None) -> None:
         self._is_waiting = False
         if not self._has_ended:
             self._read()
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if not self._has_ended:
             self._fail(failure)
 
     def _fail(self, failure: Failure) -> None:
         path = self._method.counts.method.path
-        self._refuse(refusal_for(failure, f"handling {path}"))
+        self._abort(translate_failure(failure, f"handling {path}"))
 
-    def _refuse(self, refusal: Refusal) -> None:
+    def _abort(self, refusal: Refusal) -> None:
         self._stop()
         self.end(refusal)
 
@@ -231,16 +250,16 @@ class StreamingCall(StreamReceiver):
         stream = self._stream
         layer = stream.layer
         self._method.counts.sent += 1
-        if not self._has_begun:
-            self._has_begun = True
-            layer.send_headers(stream, HEAD, more=True)
+        if not self._headers_sent:
+            self._headers_sent = True
+            layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         if isinstance(response, bytes):
             size = len(response)
             layer.send(stream, prefix(size) + response)
         else:
             size = response.size
             layer.send(stream, prefix(size), more=True)
-            layer.send_chunks(stream, response.pieces, size)
+            layer.send_chunks(stream, response.chunks, size)
         self._method.counts.sent_bytes += size
 
     def end(self, refusal: Refusal | None = None) -> None:
@@ -255,10 +274,10 @@ class StreamingCall(StreamReceiver):
         self._requests = None
         self._method.deadlines.remove(self)
         stream = self._stream
-        if not self._has_begun and refusal is not None:
-            stream.layer.send_headers(stream, refusal_head(refusal))
+        if not self._headers_sent and refusal is not None:
+            stream.layer.send_headers(stream, trailers_only_error(refusal))
             return
-        if not self._has_begun:
-            stream.layer.send_headers(stream, HEAD, more=True)
-        trailers = OK if refusal is None else refusal_trailers(refusal)
+        if not self._headers_sent:
+            stream.layer.send_headers(stream, RESPONSE_HEADERS, more=True)
+        trailers = OK_TRAILERS if refusal is None else error_trailers(refusal)
         stream.layer.end(stream, trailers.encode_for(stream.id))

@@ -13,23 +13,27 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.messages import (
-    CUT_OFF,
-    MISSING,
+    MISSING_REQUEST,
     PREFIX_BYTES,
+    TRUNCATED_MESSAGE,
     MessageReader,
     prefix,
 )
-from kvd.frontend.grpc.metadata import HEAD, OK, refusal_head
+from kvd.frontend.grpc.metadata import (
+    OK_TRAILERS,
+    RESPONSE_HEADERS,
+    trailers_only_error,
+)
 from kvd.frontend.grpc.requests import RequestParser
 from kvd.frontend.v3.calls import (
-    AnswerCall,
     Caller,
+    ChunkedMessage,
     Encoded,
-    LongMessage,
     PendingResponse,
-    read_timeout,
+    UnaryHandler,
+    parse_grpc_timeout,
 )
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import refusals
@@ -49,9 +53,9 @@ class UnaryMethod(StreamReceiver):
     """
 
     def __init__(
-        self, answer: AnswerCall, services: Services, counts: CallCounts
+        self, handler: UnaryHandler, services: Services, counts: CallCounts
     ) -> None:
-        self._answer = answer
+        self._handler = handler
         self._parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
@@ -72,7 +76,7 @@ class UnaryMethod(StreamReceiver):
         ):
             self.call(stream, data[PREFIX_BYTES:])
         else:
-            stream.receiver = _ArrivingRequest(self)
+            stream.receiver = _MultiFrameRequest(self)
             stream.receiver.received(stream, data, ended)
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- all are counted alike
@@ -85,25 +89,25 @@ class UnaryMethod(StreamReceiver):
             request = self._parse(body)
             self.counts.received += 1
             self.counts.received_bytes += len(body)
-            response = self._answer(cast(Caller, stream.head.context), request)
+            response = self._handler(cast(Caller, stream.head.context), request)
         except Refused as refused:
-            self.refuse(stream, refused.refusal)
+            self.reject(stream, refused.refusal)
             return
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             self.fail(stream, Failure())
             return
-        if isinstance(response, (bytes, LongMessage)):
+        if isinstance(response, (bytes, ChunkedMessage)):
             self.respond(stream, response)
             return
         pending = _PendingCall(self, stream, response)
         stream.receiver = pending
-        seconds = read_timeout(stream.timeout)
+        seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
             self.deadlines.add(pending, seconds)
         if isinstance(response, PendingResponse):
-            response.listener = pending.answered, pending.failed
+            response.listener = pending.on_response, pending.on_failure
         else:
-            response.addCallbacks(pending.answered, pending.failed)
+            response.addCallbacks(pending.on_response, pending.on_failure)
 
     def respond(self, stream: Stream, response: Encoded) -> None:
         """Send the only response of a call, and its end."""
@@ -113,26 +117,26 @@ class UnaryMethod(StreamReceiver):
         if isinstance(response, bytes):
             size = len(response)
             self.counts.sent_bytes += size
-            layer.answer(stream, HEAD, prefix(size) + response, OK)
+            layer.answer(stream, RESPONSE_HEADERS, prefix(size) + response, OK_TRAILERS)
             return
         self.counts.sent_bytes += response.size
-        layer.send_headers(stream, HEAD, more=True)
+        layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         layer.send(stream, prefix(response.size), more=True)
-        layer.send_chunks(stream, response.pieces, response.size, more=True)
-        layer.end(stream, OK.encode_for(stream.id))
+        layer.send_chunks(stream, response.chunks, response.size, more=True)
+        layer.end(stream, OK_TRAILERS.encode_for(stream.id))
 
-    def refuse(self, stream: Stream, refusal: Refusal) -> None:
+    def reject(self, stream: Stream, refusal: Refusal) -> None:
         """End a call that has sent nothing."""
         self.counts.count_failed(refusal.status)
-        stream.layer.send_headers(stream, refusal_head(refusal))
+        stream.layer.send_headers(stream, trailers_only_error(refusal))
 
     def fail(self, stream: Stream, failure: Failure) -> None:
         """End a call for which there is no response."""
-        doing = f"handling {self.counts.method.path}"
-        self.refuse(stream, refusal_for(failure, doing))
+        activity = f"handling {self.counts.method.path}"
+        self.reject(stream, translate_failure(failure, activity))
 
 
-class _ArrivingRequest(StreamReceiver):
+class _MultiFrameRequest(StreamReceiver):
     """Receives a request that comes in several frames."""
 
     def __init__(self, method: UnaryMethod) -> None:
@@ -148,21 +152,23 @@ class _ArrivingRequest(StreamReceiver):
             if self._body is None:
                 self._body = reader.next()
         except Refused as refused:
-            self._method.refuse(stream, refused.refusal)
+            self._method.reject(stream, refused.refusal)
             return
         if self._body is not None and reader.unread:
-            self._method.refuse(stream, CUT_OFF)
+            self._method.reject(stream, TRUNCATED_MESSAGE)
         elif not ended:
             stream.layer.arrivals.came(stream, len(data), reader.missing)
         elif self._body is None:
-            self._method.refuse(stream, CUT_OFF if reader.unread else MISSING)
+            self._method.reject(
+                stream, TRUNCATED_MESSAGE if reader.unread else MISSING_REQUEST
+            )
         else:
             stream.layer.arrivals.complete(stream)
             self._method.call(stream, self._body)
 
     def time_out(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
-        self._method.refuse(stream, refusals.DEADLINE_EXCEEDED)
+        self._method.reject(stream, refusals.DEADLINE_EXCEEDED)
 
     def closed(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
@@ -182,23 +188,23 @@ class _PendingCall(StreamReceiver):
         self._stream = stream
         self._response: Deferred[Encoded] | PendingResponse | None = response
 
-    def answered(self, response: Encoded) -> None:
+    def on_response(self, response: Encoded) -> None:
         """Send the response."""
         if self._response is not None:
             self._end()
             try:
                 self._method.respond(self._stream, response)
             except Exception:  # noqa: BLE001 -- our bug: the member lives
-                self._break_off()
+                self._reset_stream()
 
-    def failed(self, failure: Failure) -> None:
+    def on_failure(self, failure: Failure) -> None:
         """Send the reason why there is none."""
         try:
-            self._refuse(failure)
+            self._send_error(failure)
         except Exception:  # noqa: BLE001 -- likewise
-            self._break_off()
+            self._reset_stream()
 
-    def _refuse(self, failure: Failure) -> None:
+    def _send_error(self, failure: Failure) -> None:
         if self._response is None:
             if not isinstance(failure.value, CancelledError | Refused):
                 _log.failure("internal error after a gRPC call was canceled", failure)
@@ -206,7 +212,7 @@ class _PendingCall(StreamReceiver):
         self._end()
         self._method.fail(self._stream, failure)
 
-    def _break_off(self) -> None:
+    def _reset_stream(self) -> None:
         """Give the call up after a bug of ours that showed behind its answer."""
         _log.failure("internal error after sending a gRPC response")
         if self._stream.id in self._stream.layer.streams:
@@ -223,16 +229,16 @@ class _PendingCall(StreamReceiver):
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``."""
         if self.is_idle:
-            self._give_up(refusals.STOPPED)
+            self._abort(refusals.STOPPED)
 
     def expire(self) -> None:
         """See ``Expiring``."""
-        self._give_up(refusals.DEADLINE_EXCEEDED)
+        self._abort(refusals.DEADLINE_EXCEEDED)
 
-    def _give_up(self, refusal: Refusal) -> None:
+    def _abort(self, refusal: Refusal) -> None:
         response = self._response
         self._end()
-        self._method.refuse(self._stream, refusal)
+        self._method.reject(self._stream, refusal)
         if response is not None:
             response.cancel()
 

@@ -145,7 +145,7 @@ class MemberCollector(Collector):
         yield Sample("kvd_health_checks_total", counts.healthy, ("true",))
         yield Sample("kvd_health_checks_total", counts.unhealthy, ("false",))
         yield Sample("kvd_connections", len(self.site.connections))
-        yield Sample("kvd_watches", self.site.watches.open_now)
+        yield Sample("kvd_watches", self.site.watches.watcher_count)
 
     def _store(self) -> Iterator[Sample]:
         v2 = self.site.member.v2
@@ -174,14 +174,14 @@ class MemberCollector(Collector):
             etcd_mvcc_db_total_size_in_bytes=v3.size,
             etcd_mvcc_db_total_size_in_use_in_bytes=v3.live_size,
             etcd_server_quota_backend_bytes=self.quota.bytes_max,
-            etcd_debugging_mvcc_watcher_total=self.watches.open_now,
+            etcd_debugging_mvcc_watcher_total=self.watches.watcher_count,
             etcd_debugging_auth_revision=v3.accounts.revision,
             etcd_debugging_lease_granted_total=v3.leases_granted,
             etcd_debugging_lease_revoked_total=v3.leases_revoked,
             etcd_debugging_lease_renewed_total=self.lease_clock.renewed,
             etcd_debugging_server_lease_expired_total=self.lease_clock.expired,
         )
-        for api, is_on in self.site.authorization.switches().items():
+        for api, is_on in self.site.authorization.enabled_by_api().items():
             if api == "v3" or self.site.member.config.enable_v2:
                 yield Sample("kvd_authentication", is_on, (api,))
 
@@ -245,7 +245,7 @@ class MemberCollector(Collector):
         requests, size = node.proposals.outbox
         yield Sample("kvd_outbox_requests", requests)
         yield Sample("kvd_reads_pending", len(node.reads))
-        watchers = max(site.watches.open_now, self.watches.open_now)
+        watchers = max(site.watches.watcher_count, self.watches.watcher_count)
         pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
         queued = max((peer.waiting_bytes for peer in self.transport.peers()), default=0)
         yield from limit_samples(

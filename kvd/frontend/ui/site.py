@@ -98,7 +98,7 @@ class UiApi:
         self._search = Search(member.v2, slices)
         self._streams = Streams(member, slices, changes, cluster)
         # Counters of its own: /v2/stats/store is as with etcd, which has no such page.
-        self._authorization = port.authorization.counted_in(StoreStats())
+        self._authorization = port.authorization.with_stats(StoreStats())
 
     @app.route("/me", methods=["GET"])
     @endpoint
@@ -219,7 +219,7 @@ class UiApi:
             names = request.client.names
             of_v3 = next((name for name in names if name in v3.accounts.users), "")
         elif v3.accounts.enabled:
-            asked = self._port.users_of_v3.authenticate(
+            asked = self._port.v3_authentication.authenticate(
                 value, request.client.address, lambda _: None
             )
             principal = await asked if isinstance(asked, Deferred) else asked

@@ -51,9 +51,9 @@ def read_user(body: bytes, depth_max: int) -> UserForm:
     return UserForm(
         fields.get("user", ""),
         fields.get("password", ""),
-        _texts(fields, "roles"),
-        _texts(fields, "grant") or (),
-        _texts(fields, "revoke") or (),
+        _string_tuple(fields, "roles"),
+        _string_tuple(fields, "grant") or (),
+        _string_tuple(fields, "revoke") or (),
     )
 
 
@@ -73,7 +73,7 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
     )
 
 
-def _texts(fields: Fields, name: str) -> Texts:
+def _string_tuple(fields: Fields, name: str) -> Texts:
     texts = fields.get(name)
     return None if texts is None else tuple(texts)
 
@@ -84,28 +84,28 @@ def _permissions(fields: Fields | None) -> Permissions | None:
     kv = fields.get("kv")
     if kv is None:
         return NOTHING
-    return Permissions(_texts(kv, "read"), _texts(kv, "write"))
+    return Permissions(_string_tuple(kv, "read"), _string_tuple(kv, "write"))
 
 
-def changed_user_texts(user: User) -> Iterator[str]:
+def changed_user_json_parts(user: User) -> Iterator[str]:
     """JSON of a user after a change, with the names of its roles."""
     yield f'{{"user":{quoted(user.name)},"roles":'
-    yield from _strings(user.roles)
+    yield from _string_list_parts(user.roles)
     yield "}"
 
 
-def user_texts(name: str, roles: Iterable[Role]) -> Iterator[str]:
+def user_json_parts(name: str, roles: Iterable[Role]) -> Iterator[str]:
     """JSON of a user with its whole roles, which are left out when there are none."""
     yield f'{{"user":{quoted(name)}'
-    before = ',"roles":['
+    separator = ',"roles":['
     for role in roles:
-        yield before
-        yield from role_texts(role)
-        before = ","
-    yield "]}" if before == "," else "}"
+        yield separator
+        yield from role_json_parts(role)
+        separator = ","
+    yield "]}" if separator == "," else "}"
 
 
-def role_texts(role: Role) -> Iterator[str]:
+def role_json_parts(role: Role) -> Iterator[str]:
     """JSON of a role, stored or in a request."""
     yield f'{{"role":{quoted(role.name)}'
     for name, permissions in (
@@ -115,30 +115,30 @@ def role_texts(role: Role) -> Iterator[str]:
     ):
         if permissions is not None:
             yield f',"{name}":{{"kv":{{"read":'
-            yield from _strings(permissions.read)
+            yield from _string_list_parts(permissions.read)
             yield ',"write":'
-            yield from _strings(permissions.write)
+            yield from _string_list_parts(permissions.write)
             yield "}}"
     yield "}"
 
 
-def list_texts(name: str, documents: Iterable[Iterator[str]]) -> Iterator[str]:
+def list_json_parts(name: str, documents: Iterable[Iterator[str]]) -> Iterator[str]:
     """JSON of an object with one list; Go shows an empty one as null."""
     yield f'{{"{name}":'
-    before = "["
+    separator = "["
     for document in documents:
-        yield before
+        yield separator
         yield from document
-        before = ","
-    yield "]}" if before == "," else "null}"
+        separator = ","
+    yield "]}" if separator == "," else "null}"
 
 
-def _strings(texts: Texts) -> Iterator[str]:
+def _string_list_parts(texts: Texts) -> Iterator[str]:
     if texts is None:
         yield "null"
         return
-    before = "["
+    separator = "["
     for text in texts:
-        yield f"{before}{quoted(text)}"
-        before = ","
+        yield f"{separator}{quoted(text)}"
+        separator = ","
     yield "]" if texts else "[]"

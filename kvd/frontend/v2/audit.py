@@ -40,99 +40,105 @@ class Audit:
 
         :param is_for_keys: whether it handles what is below ``/v2/keys``.
         """
-        on_applied = self._key_applied if is_for_keys else self._other_applied
+        on_applied = self._on_key_applied if is_for_keys else self._on_other_applied
 
-        def answer(
+        def audited(
             request: Request,
         ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
             request.on_applied = on_applied
-            given = handler(request)
-            if isinstance(given, PendingResponse):
-                given.observe(self.note, request)
-                return given
-            if isinstance(given, Deferred):
-                return given.addBoth(self._answered, request, is_for_keys=is_for_keys)
-            self.note(request, given, is_for_keys=is_for_keys)
-            return given
+            result = handler(request)
+            if isinstance(result, PendingResponse):
+                result.observe(self.record_response, request)
+                return result
+            if isinstance(result, Deferred):
+                return result.addBoth(
+                    self._on_response, request, is_for_keys=is_for_keys
+                )
+            self.record_response(request, result, is_for_keys=is_for_keys)
+            return result
 
-        return answer
+        return audited
 
-    def _key_applied(self, request: Request, result: object) -> None:
+    def _on_key_applied(self, request: Request, result: object) -> None:
         """Record the change of a key, whether or not its client still waits."""
         if not isinstance(result, Event):
             return
         request.on_applied = None
         method, key, index = request.method, _key_of(request), result.etcd_index
         if method == "PUT":
-            facts = f'{_PUT}{quoted(key)},"index":{index}'
+            fields = f'{_PUT}{quoted(key)},"index":{index}'
         elif method == "DELETE":
-            facts = f'{_DELETE}[{quoted(key)}],"index":{index}'
+            fields = f'{_DELETE}[{quoted(key)}],"index":{index}'
         else:  # a key that is named by its index
             key = f"{key.removesuffix('/')}/{index:020d}"
-            facts = f'{_POST}{quoted(key)},"index":{index}'
-        self._log.write(facts, request.user, request.client.address, "ok")
+            fields = f'{_POST}{quoted(key)},"index":{index}'
+        self._log.write(fields, request.user, request.client.address, "ok")
 
-    def _other_applied(self, request: Request, result: object) -> None:
+    def _on_other_applied(self, request: Request, result: object) -> None:
         """Record an import, or a change of accounts or members, likewise."""
         if isinstance(result, (Event, Done, MemberRecord)):
             request.on_applied = None
             what = quoted(f"{request.method} {request.path}")
-            facts = f'"api":"v2","what":{what}'
-            self._log.write(facts, request.user, request.client.address, "ok")
+            fields = f'"api":"v2","what":{what}'
+            self._log.write(fields, request.user, request.client.address, "ok")
 
-    def _answered(
+    def _on_response(
         self, result: AnyResponse | Failure, request: Request, *, is_for_keys: bool
     ) -> AnyResponse | Failure:
         """Note the answer that was given in a later turn, or that there is none."""
-        answer = None if isinstance(result, Failure) else result
-        self.note(request, answer, is_for_keys=is_for_keys)
+        response = None if isinstance(result, Failure) else result
+        self.record_response(request, response, is_for_keys=is_for_keys)
         return result
 
-    def note_expired(self, v2: V2, is_ours: Callable[[int], bool]) -> None:
+    def note_expired(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
         """
         Write the keys that end by their time.
 
-        :param is_ours: tells by the time of a request if this member has to write its line.
+        :param is_responsible: tells by the time of a request if this member has to write its line.
         """
 
         def expired(event: Event) -> None:
-            if is_ours(event.time_ns):
+            if is_responsible(event.time_ns):
                 gone = names("deleted", [event.node.key])
-                facts = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
-                self._log.write(facts, "", "", "ok")
+                fields = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
+                self._log.write(fields, "", "", "ok")
 
         v2.note_expired(expired)
 
-    def note(
-        self, request: Request, answer: AnyResponse | None, *, is_for_keys: bool = True
+    def record_response(
+        self,
+        request: Request,
+        response: AnyResponse | None,
+        *,
+        is_for_keys: bool = True,
     ) -> None:
         """
         Record the response to a write or a denied request, unless it was applied.
 
-        :param answer: None: its client has left.
+        :param response: None: its client has left.
         """
         if request.on_applied is None:
             return
         method, path = request.method, request.path
-        status = 0 if answer is None else answer.status
+        status = 0 if response is None else response.status
         if status != 401 and method in _READS:
             return
         if is_for_keys:
             what = quoted(f"{method} {PREFIX}")
-            facts = f'"api":"v2","what":{what},"key":{quoted(_key_of(request))}'
+            fields = f'"api":"v2","what":{what},"key":{quoted(_key_of(request))}'
         else:
-            facts = f'"api":"v2","what":{quoted(f"{method} {path}")}'
+            fields = f'"api":"v2","what":{quoted(f"{method} {path}")}'
         result: Result = "ok"
         if not 0 < status < 300:
             result = "unknown" if not status or status >= 500 else "failed"
-            facts += f',"status":"{status or "CANCELLED"}"'
+            fields += f',"status":"{status or "CANCELLED"}"'
         if status == 401:
             result = "refused"
             claimed = read_credentials(request.block.authorization)
             # The client claimed a user's name, but did not prove it.
             if claimed is not None and not request.user:
-                facts += f',"name":{quoted(claimed.user)}'
-        self._log.write(facts, request.user, request.client.address, result)
+                fields += f',"name":{quoted(claimed.user)}'
+        self._log.write(fields, request.user, request.client.address, result)
 
 
 def _key_of(request: Request) -> str:

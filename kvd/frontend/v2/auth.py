@@ -46,10 +46,10 @@ T = TypeVar("T")
 ACCOUNTS_BYTES_MAX = 1 << 20
 """Size of all users and roles from which on new accounts and new grants are refused."""
 
-_ROOTS_SHOWN = 20
-_ON = "{user} enabled v2 authentication; users with full access: {roots}"
-_ALONE = (
-    f"{_ON}; only they can write through the v3 API until you enable v3 "
+_LOGGED_ROOTS_MAX = 20
+_ENABLED_MESSAGE = "{user} enabled v2 authentication; users with full access: {roots}"
+_ENABLED_V2_ONLY_MESSAGE = (
+    f"{_ENABLED_MESSAGE}; only they can write through the v3 API until you enable v3 "
     "authentication too: etcdctl --user root auth enable"
 )
 
@@ -91,34 +91,39 @@ class AuthApi:
     @endpoint
     def switch(self, request: server.Request) -> RouteResult:
         """Enable (PUT) or disable (DELETE) authentication."""
-        asked = parsed(request)
+        http_request = parsed(request)
         return self._authorization.as_root(
-            asked, lambda by: self._turn(asked, by, on=asked.method == "PUT")
+            http_request,
+            lambda by: self._set_enabled(
+                http_request, by, on=http_request.method == "PUT"
+            ),
         )
 
     @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
     @endpoint
     def list_accounts(self, request: server.Request, kind: str) -> RouteResult:
         """List all users or all roles."""
-        asked = parsed(request)
-        return self._authorization.as_root(asked, lambda _: self._list(kind, asked))
+        http_request = parsed(request)
+        return self._authorization.as_root(
+            http_request, lambda _: self._list(kind, http_request)
+        )
 
     @app.route("/users/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
     @endpoint
     def user(self, request: server.Request, name: str) -> RouteResult:
         """Show, create, update or delete a user."""
-        asked = parsed(request)
+        http_request = parsed(request)
         return self._authorization.as_root(
-            asked, lambda by: self._user(by, name, asked)
+            http_request, lambda by: self._handle_user(by, name, http_request)
         )
 
     @app.route("/roles/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
     @endpoint
     def role(self, request: server.Request, name: str) -> RouteResult:
         """Show, create, update or delete a role."""
-        asked = parsed(request)
+        http_request = parsed(request)
         return self._authorization.as_root(
-            asked, lambda by: self._role(by, name, asked)
+            http_request, lambda by: self._handle_role(by, name, http_request)
         )
 
     @app.route("/<any(users, roles):kind>/<name>/<path:rest>")
@@ -138,31 +143,35 @@ class AuthApi:
         if add_query({}, request.query):
             return self._internal_error()
         documents = (
-            map(self._user_texts, auth.user_names())
+            map(self._user_json_parts, auth.user_names())
             if kind == "users"
-            else map(account_json.role_texts, self._existing(auth.role_names()))
+            else map(
+                account_json.role_json_parts, self._existing_roles(auth.role_names())
+            )
         )
-        return self._json(account_json.list_texts(kind, documents))
+        return self._json(account_json.list_json_parts(kind, documents))
 
-    def _user_texts(self, name: str) -> Iterator[str]:
+    def _user_json_parts(self, name: str) -> Iterator[str]:
         user = self._get_user(name)
-        return account_json.user_texts(name, self._existing(user.roles if user else ()))
+        return account_json.user_json_parts(
+            name, self._existing_roles(user.roles if user else ())
+        )
 
-    def _existing(self, names: Iterable[str] | None) -> Iterator[Role]:
+    def _existing_roles(self, names: Iterable[str] | None) -> Iterator[Role]:
         return (role for name in names or () if (role := self._get_role(name)))
 
     # -- users --
 
-    def _user(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _handle_user(self, by: Principal, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
-            return self._shown_user(name, request)
+            return self._user_response(name, request)
         if request.method == "PUT":
             return self._put_user(by, name, request)
         # etcd reads its auth switch here, to see whether root may be removed.
         self._count_get(self._member.auth.written)
-        return self._change(request, by, RemoveUser(name))
+        return self._propose_change(request, by, RemoveUser(name))
 
-    def _shown_user(self, name: str, request: Request) -> RouteResult:
+    def _user_response(self, name: str, request: Request) -> RouteResult:
         user = self._get_user(name)
         if user is None:
             return self._message(404, f"auth: User {name} does not exist.")
@@ -174,10 +183,10 @@ class AuthApi:
             if role is None:
                 return self._message(404, f"auth: Role {role_name} does not exist.")
             roles.append(role)
-        return self._json(account_json.user_texts(name, roles))
+        return self._json(account_json.user_json_parts(name, roles))
 
     def _put_user(self, by: Principal, name: str, request: Request) -> RouteResult:
-        form = self._read(request, account_json.read_user)
+        form = self._parse_body(request, account_json.read_user)
         if isinstance(form, Response):
             return form
         if form.name != name:
@@ -192,26 +201,26 @@ class AuthApi:
 
         def put(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
-            return self._change(request, by, change)
+            return self._propose_change(request, by, change)
 
         hashed = self._authentication.hash(form.password, request.client.address)
-        answer: Deferred[AnyResponse] = hashed.addCallbacks(put, self._failed)
-        return answer
+        response: Deferred[AnyResponse] = hashed.addCallbacks(put, self._on_failure)
+        return response
 
     # -- roles --
 
-    def _role(self, by: Principal, name: str, request: Request) -> RouteResult:
+    def _handle_role(self, by: Principal, name: str, request: Request) -> RouteResult:
         if request.method == "GET":
             role = self._get_role(name)
             if role is None:
                 return self._message(404, f"auth: Role {name} does not exist.")
-            return self._json(account_json.role_texts(role))
+            return self._json(account_json.role_json_parts(role))
         if request.method == "PUT":
             return self._put_role(by, name, request)
-        return self._change(request, by, RemoveRole(name))
+        return self._propose_change(request, by, RemoveRole(name))
 
     def _put_role(self, by: Principal, name: str, request: Request) -> RouteResult:
-        role = self._read(request, account_json.read_role)
+        role = self._parse_body(request, account_json.read_role)
         if isinstance(role, Response):
             return role
         if role.name != name:
@@ -224,11 +233,11 @@ class AuthApi:
                     400, "Role JSON contains both permissions and grant/revoke"
                 )
             self._get_role(name)
-        return self._change(request, by, role)
+        return self._propose_change(request, by, role)
 
     # -- the switch --
 
-    def _turn(
+    def _set_enabled(
         self, request: Request, by: Principal, *, on: bool
     ) -> Deferred[AnyResponse]:
         auth = self._member.auth
@@ -237,30 +246,32 @@ class AuthApi:
             self._count_get(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
-        return self._change(request, by, Switch(on))
+        return self._propose_change(request, by, Switch(on))
 
     # -- the log --
 
-    def _change(
+    def _propose_change(
         self, request: Request, by: Principal, change: Change
     ) -> Deferred[AnyResponse]:
-        if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._adds(change):
+        if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._grows_accounts(
+            change
+        ):
             full = self._message(403, "auth: Users and roles have reached 1 MiB.")
             return succeed(full)
         body = encode_auth_request(AuthRequest(by, change))
         applied = self._member.node.propose("auth", body, request.apply_observer())
         return applied.addCallbacks(
-            self._applied, self._failed, callbackArgs=(by, change)
+            self._on_applied, self._on_failure, callbackArgs=(by, change)
         )
 
-    def _adds(self, change: Change) -> bool:
+    def _grows_accounts(self, change: Change) -> bool:
         """True if a change makes an account, or gives it something."""
         if isinstance(change, PutUser):
             known = self._member.auth.password_hash(change.name)
             return not known or bool(change.roles or change.grant)
         return isinstance(change, PutRole) and (change.creates or bool(change.grant))
 
-    def _applied(
+    def _on_applied(
         self, applied: Applied, by: Principal, change: Change
     ) -> AnyResponse | Deferred[AnyResponse]:
         value = applied.value
@@ -269,17 +280,21 @@ class AuthApi:
             if not change.on:
                 self._log.info("{user} disabled v2 authentication", user=who)
             else:
-                text = _ON if self._member.v3.accounts.enabled else _ALONE
-                self._log.info(text, user=who, roots=", ".join(self._roots()))
+                text = (
+                    _ENABLED_MESSAGE
+                    if self._member.v3.accounts.enabled
+                    else _ENABLED_V2_ONLY_MESSAGE
+                )
+                self._log.info(text, user=who, roots=", ".join(self._root_names()))
         match value:
             case Done(account=User() as user, created=created):
                 # A user that is put with roles may be created, too, but etcd answers 200 then.
                 with_roles = isinstance(change, PutUser) and change.roles
                 status = 201 if created and not with_roles else 200
-                shown = account_json.changed_user_texts(user)
+                parts = account_json.changed_user_json_parts(user)
             case Done(account=Role() as role, created=created):
                 status = 201 if created else 200
-                shown = account_json.role_texts(role)
+                parts = account_json.role_json_parts(role)
             case Done():
                 return Response(
                     200, common_responses.JSON + self._member.cluster_header, b""
@@ -294,25 +309,27 @@ class AuthApi:
                     "a v2 auth change returned neither a result nor an error",
                 )
                 return self._internal_error()
-        return self._json(shown, status)
+        return self._json(parts, status)
 
-    def _roots(self) -> list[str]:
+    def _root_names(self) -> list[str]:
         """Some users with the role root, for the log: an operator should know them all."""
         found = (
             (name, self._member.auth.user(name))
             for name in self._member.auth.user_names()
         )
         roots = (name for name, user in found if user and ROOT in (user.roles or ()))
-        return list(islice(roots, _ROOTS_SHOWN))
+        return list(islice(roots, _LOGGED_ROOTS_MAX))
 
-    def _failed(self, failure: Failure) -> AnyResponse:
+    def _on_failure(self, failure: Failure) -> AnyResponse:
         if isinstance(failure.value, Unavailable | RequestError):
             return self._internal_error()
         return failure  # type: ignore[return-value]  # a failure goes on as such
 
     # -- answers --
 
-    def _read(self, request: Request, read: Callable[[bytes, int], T]) -> T | Response:
+    def _parse_body(
+        self, request: Request, read: Callable[[bytes, int], T]
+    ) -> T | Response:
         """Read an account out of a body, or make the response if that is not possible."""
         if request.form_problem == TOO_LARGE:
             return self._message(413, "request body too large")

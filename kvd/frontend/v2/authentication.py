@@ -55,11 +55,11 @@ def read_credentials(value: bytes) -> Credentials | None:
 
 
 @attrs.define(eq=False)
-class _Check:
+class _PendingCheck:
     """A password check under way, and the requests that wait for it."""
 
     waiters: list[Deferred[Principal | None]] = attrs.field(factory=list)
-    answer: Deferred[Principal | None] | None = None
+    result: Deferred[Principal | None] | None = None
 
 
 class Authentication:
@@ -70,7 +70,7 @@ class Authentication:
     :param secret: random bytes of this process; fields are remembered under a hash keyed
         with it.
     :param hash_of: finds the password hash of a user; empty when there is no such user.
-    :param date: gives the auth index with which a proof is dated; 0: it counts for one request.
+    :param auth_index: gives the auth index with which a proof is dated; 0: it counts for one request.
     """
 
     def __init__(
@@ -79,20 +79,20 @@ class Authentication:
         checks: PasswordChecks,
         secret: bytes,
         hash_of: Callable[[str], str],
-        date: Callable[[], int] = lambda: 0,
+        auth_index: Callable[[], int] = lambda: 0,
     ) -> None:
         # The limit holds for right credentials, and again for wrong ones.
-        remembered_max = config.auth_cache_max
+        cache_max = config.auth_cache_max
         self._find_hash = hash_of
-        self._date = date
+        self._auth_index = auth_index
         self._checks = checks
         self._cost = config.bcrypt_cost  # of new passwords
         self._unknown_user_hash = unmatched_hash(self._cost)
         # These caches hold whole ``Authorization`` fields, not passwords, so that the time of an
         # answer does not tell which users exist.
-        self._right = ComparedPasswords(secret, remembered_max)
-        self._wrong = ComparedPasswords(secret, remembered_max)
-        self._under_way: dict[bytes, _Check] = {}
+        self._accepted = ComparedPasswords(secret, cache_max)
+        self._rejected = ComparedPasswords(secret, cache_max)
+        self._in_flight: dict[bytes, _PendingCheck] = {}
 
     def authenticate(
         self, value: bytes, address: str, count_get: Callable[[bool], None]
@@ -109,11 +109,11 @@ class Authentication:
             return None
         password_hash = self._hash_of(credentials.user)
         count_get(password_hash != self._unknown_user_hash)
-        if self._right.has(value, password_hash):
-            return Principal(credentials.user, self._date())
-        if self._wrong.has(value, password_hash):
+        if self._accepted.has(value, password_hash):
+            return Principal(credentials.user, self._auth_index())
+        if self._rejected.has(value, password_hash):
             return None
-        return self._wait(value, credentials, address)
+        return self._wait_for_check(value, credentials, address)
 
     def hash(self, password: str, address: str) -> Deferred[str]:
         """
@@ -127,25 +127,25 @@ class Authentication:
     def _hash_of(self, user: str) -> bytes:
         return self._find_hash(user).encode() or self._unknown_user_hash
 
-    def _wait(
+    def _wait_for_check(
         self, field: bytes, credentials: Credentials, address: str
     ) -> Deferred[Principal | None]:
-        check = self._under_way.get(field) or _Check()
+        check = self._in_flight.get(field) or _PendingCheck()
 
         def forget(waiter: Deferred[Principal | None]) -> None:
             if waiter in check.waiters:
                 check.waiters.remove(waiter)
-            if not check.waiters and check.answer is not None:
-                self._under_way.pop(field, None)
-                check.answer.cancel()
+            if not check.waiters and check.result is not None:
+                self._in_flight.pop(field, None)
+                check.result.cancel()
 
         waiter: Deferred[Principal | None] = Deferred(forget)
         check.waiters.append(waiter)
-        if check.answer is None:
-            self._under_way[field] = check
+        if check.result is None:
+            self._in_flight[field] = check
             checking = self._check(field, credentials, address)
-            check.answer = Deferred.fromCoroutine(checking)
-            check.answer.addBoth(self._end, field, check)
+            check.result = Deferred.fromCoroutine(checking)
+            check.result.addBoth(self._on_check_done, field, check)
         return waiter
 
     async def _check(
@@ -160,13 +160,13 @@ class Authentication:
             is_equal = await self._checks.run(compare, lane)
         right = is_equal and password_hash != self._unknown_user_hash
         self._checks.record_result(lane, right=right)
-        (self._right if right else self._wrong).add(field, password_hash)
-        return Principal(user, self._date()) if right else None
+        (self._accepted if right else self._rejected).add(field, password_hash)
+        return Principal(user, self._auth_index()) if right else None
 
-    def _end(
-        self, result: Principal | Failure | None, field: bytes, check: _Check
+    def _on_check_done(
+        self, result: Principal | Failure | None, field: bytes, check: _PendingCheck
     ) -> None:
-        self._under_way.pop(field, None)
+        self._in_flight.pop(field, None)
         waiters, check.waiters = check.waiters, []
         for waiter in waiters:
             if not waiter.called:

@@ -11,14 +11,14 @@ from twisted.python.failure import Failure
 from kvd.errors import Unavailable
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.authentication import Authentication
-from kvd.frontend.v2.root_users import SoleRoots
+from kvd.frontend.v2.root_users import RootUsers
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import AnyResponse, Client, Request, RouteResult
 from kvd.store.v2.auth import INSUFFICIENT
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.stats import StoreStats
 
-MaybeAsker: TypeAlias = Principal | Deferred[Principal | None] | None
+AuthenticationResult: TypeAlias = Principal | Deferred[Principal | None] | None
 _GUEST = Principal()
 DENIED = common_responses.message(401, INSUFFICIENT)
 ONLY_V3 = (
@@ -49,7 +49,7 @@ class Authorization:
     def __init__(
         self,
         member: ServedMember,
-        roots: SoleRoots,
+        roots: RootUsers,
         authentication: Authentication,
         stats: StoreStats,
     ) -> None:
@@ -60,11 +60,11 @@ class Authorization:
         self._authentication = authentication
         self._stats = stats
 
-    def counted_in(self, stats: StoreStats) -> Authorization:
+    def with_stats(self, stats: StoreStats) -> Authorization:
         """Make the same, whose looks at users count elsewhere."""
         return Authorization(self._member, self._roots, self._authentication, stats)
 
-    def switches(self) -> dict[str, bool]:
+    def enabled_by_api(self) -> dict[str, bool]:
         """The state of the switch of each API: true if it asks for users."""
         return {"v2": self._auth.enabled, "v3": self._v3.accounts.enabled}
 
@@ -73,7 +73,7 @@ class Authorization:
         """True if not every client may write."""
         return self._auth.enabled or self._v3.accounts.enabled
 
-    def authenticate(self, request: Request) -> MaybeAsker:
+    def authenticate(self, request: Request) -> AuthenticationResult:
         """
         Find the user of a request: by its password or else by its certificate, or a
         guest; None for wrong credentials, and for a guest's write while only v3 has users.
@@ -82,7 +82,7 @@ class Authorization:
         """
         value = request.block.authorization
         if not self._auth.enabled:
-            return self._roots.prove(value, request.client)
+            return self._roots.authenticate_root(value, request.client)
         if value:
             return self._by_password(value, request.client)
         for name in request.client.names:
@@ -92,7 +92,7 @@ class Authorization:
                 return Principal(name, self._auth.index)
         return _GUEST
 
-    def _by_password(self, value: bytes, client: Client) -> MaybeAsker:
+    def _by_password(self, value: bytes, client: Client) -> AuthenticationResult:
         """
         Authenticate by an ``Authorization`` field. A connection that repeats the very
         field that was accepted on it is not checked again until anything of the
@@ -143,10 +143,10 @@ class Authorization:
             return handle(_GUEST)
         principal = self.authenticate(request)
         if isinstance(principal, Deferred):
-            answer: Deferred[AnyResponse] = principal.addCallbacks(
-                self._as_root, _too_many, callbackArgs=(request, handle)
+            response: Deferred[AnyResponse] = principal.addCallbacks(
+                self._as_root, _on_check_overload, callbackArgs=(request, handle)
             )
-            return answer
+            return response
         return self._as_root(principal, request, handle)
 
     def _as_root(
@@ -166,7 +166,7 @@ class Authorization:
         self._stats.count_get(ok=found)
 
 
-def _too_many(failure: Failure) -> AnyResponse:
+def _on_check_overload(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
         return common_responses.message(500, f"etcdserver: {failure.value}")
     return failure  # type: ignore[return-value]  # a failure goes on as such

@@ -24,15 +24,15 @@ SIZE_MAX: Final = 100
 Members that one token may be for; a founder that looks for others accepts no more.
 """
 
-_FOLDER: Final = "/v2/keys/_etcd/registry"
+_REGISTRY_PATH: Final = "/v2/keys/_etcd/registry"
 # Default number of members for a token, as at etcd's public discovery service.
-_SIZE: Final = b"3"
+_DEFAULT_SIZE: Final = b"3"
 _DIGITS: Final = re.compile(rb"[0-9]{1,3}")
 _SHOWN_MAX: Final = 40
 
 
 @attrs.frozen(kw_only=True)
-class Tokens:
+class DiscoveryTokens:
     """
     Makes tokens, each for one new cluster.
 
@@ -47,23 +47,23 @@ class Tokens:
     _client_urls: Sequence[str]
     _randbelow: Callable[[int], int]
 
-    def answer(self, request: Request) -> Response | Deferred[Response]:
+    def handle(self, request: Request) -> Response | Deferred[Response]:
         """Make a token; answers with its URL as text."""
         try:
-            size = _size(request)
+            size = _read_cluster_size(request)
         except RequestError as error:
             return common_responses.plain_error(400, error.cause)
         token = f"{self._randbelow(1 << 128):032x}"
         write = Request(
             "PUT",
-            f"{_FOLDER}/{token}/_config/size",
+            f"{_REGISTRY_PATH}/{token}/_config/size",
             f"prevExist=false&value={size}",
             request.block,
             request.is_http10,
         )
         write.client = request.client
         written = as_chainable(self._keys(write))
-        url = f"{self._client_urls[0]}{_FOLDER}/{token}"
+        url = f"{self._client_urls[0]}{_REGISTRY_PATH}/{token}"
         if isinstance(written, Deferred):
             return written.addCallback(_token_response, url)
         return _token_response(written, url)
@@ -77,13 +77,13 @@ def _token_response(written: AnyResponse, url: str) -> Response:
     )
 
 
-def _size(request: Request) -> int:
+def _read_cluster_size(request: Request) -> int:
     """
     Read the size of the new cluster.
 
     :raises RequestError: why it is none.
     """
-    text = form_fields(request).get(b"size") or _SIZE
+    text = form_fields(request).get(b"size") or _DEFAULT_SIZE
     size = int(text) if _DIGITS.fullmatch(text) else 0
     if not 1 <= size <= SIZE_MAX:
         shown = ascii(text[:_SHOWN_MAX].decode("utf-8", "replace"))[1:-1]

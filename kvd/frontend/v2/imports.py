@@ -44,10 +44,10 @@ class Imports:
             bytes_max=member.config.path_bytes_max,
         )
 
-    def answer(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
+    def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a PUT request for a path below :data:`PREFIX`."""
-        reply = self._authorization.as_root(request, partial(self._start, request))
-        return cast("AnyResponse | Deferred[AnyResponse]", reply)
+        result = self._authorization.as_root(request, partial(self._start, request))
+        return cast("AnyResponse | Deferred[AnyResponse]", result)
 
     def _start(self, request: Request, by: Principal) -> Deferred[Response]:
         return Deferred.fromCoroutine(self._import(request, by))

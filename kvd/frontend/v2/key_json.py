@@ -28,22 +28,22 @@ def event_json(event: Event, *, now_ns: int) -> bytes:
     """
     now_ns = event.time_ns or now_ns
     prev = event.prev
-    node = _node(event.node, now_ns)
+    node = _node_json(event.node, now_ns)
     if prev is None:
         return encode(f'{{"action":"{event.action}","node":{node}}}\n')
     return encode(
         f'{{"action":"{event.action}","node":{node},'
-        f'"prevNode":{_node(prev, now_ns)}}}\n'
+        f'"prevNode":{_node_json(prev, now_ns)}}}\n'
     )
 
 
-def event_pieces(event: Event, *, now_ns: int) -> Iterator[bytes]:
+def event_json_chunks(event: Event, *, now_ns: int) -> Iterator[bytes]:
     """
     Make the bytes of :func:`event_json` in pieces, each in a bounded time.
 
     A piece may be empty: the time was needed to look for something to show.
     """
-    return join_into_chunks(_event_texts(event, event.time_ns or now_ns))
+    return join_into_chunks(_event_parts(event, event.time_ns or now_ns))
 
 
 def error_json(code: int, message: str, cause: str, index: int) -> bytes:
@@ -54,11 +54,11 @@ def error_json(code: int, message: str, cause: str, index: int) -> bytes:
     )
 
 
-def error_pieces(
+def error_json_chunks(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[bytes]:
     """Make the bytes of :func:`error_json` in pieces, for a long cause."""
-    return join_into_chunks(_error_texts(code, message, cause, index))
+    return join_into_chunks(_error_parts(code, message, cause, index))
 
 
 def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
@@ -67,16 +67,16 @@ def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
     return -(-left // _SECOND)
 
 
-def _event_texts(event: Event, now_ns: int) -> Iterator[str]:
+def _event_parts(event: Event, now_ns: int) -> Iterator[str]:
     yield f'{{"action":"{event.action}","node":'
-    yield from _node_texts(event.node, now_ns)
+    yield from _node_parts(event.node, now_ns)
     if event.prev is not None:
         yield ',"prevNode":'
-        yield from _node_texts(event.prev, now_ns)
+        yield from _node_parts(event.prev, now_ns)
     yield "}\n"
 
 
-def _error_texts(
+def _error_parts(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[str]:
     yield f'{{"errorCode":{code},"message":{quoted(message)},"cause":"'
@@ -84,7 +84,7 @@ def _error_texts(
     yield f'","index":{index}}}\n'
 
 
-def _node(node: NodeView, now_ns: int) -> str:
+def _node_json(node: NodeView, now_ns: int) -> str:
     data = node.data
     if data is not None and node.expiration_ns is None:  # as most are
         if isinstance(data, bytes):
@@ -96,16 +96,16 @@ def _node(node: NodeView, now_ns: int) -> str:
             f'"modifiedIndex":{node.modified_index},'
             f'"createdIndex":{node.created_index}}}'
         )
-    return "".join(_node_texts(node, now_ns))
+    return "".join(_node_parts(node, now_ns))
 
 
-def _node_texts(root: NodeView, now_ns: int) -> Iterator[str]:
+def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
     """JSON of any node; deep trees are walked with a list, not by recursion."""
     # For each directory on the way down: its children not yet seen, and its closing text.
     above: list[tuple[Iterator[NodeView | None], str]] = []
     children: Iterator[NodeView | None] = iter((root,))
     ending = ""
-    before = ""  # the separator before the next child
+    separator = ""  # the separator before the next child
     while True:
         for node in children:
             if node is None:
@@ -113,30 +113,30 @@ def _node_texts(root: NodeView, now_ns: int) -> Iterator[str]:
                 continue
             data = node.data
             if data is not None and len(data) > SLICE_BYTES:
-                yield f'{before}{{"key":{quoted(node.key)},"value":"'
+                yield f'{separator}{{"key":{quoted(node.key)},"value":"'
                 yield from escape_in_chunks(data)
-                fields = ['"', *_fields_behind_value(node, now_ns), *_indexes(node)]
+                fields = ['"', *_fields_after_value(node, now_ns), *_indexes(node)]
                 yield ",".join(fields) + "}"
             elif data is not None and node.expiration_ns is None:
-                yield before + _node(node, now_ns)
+                yield separator + _node_json(node, now_ns)
             else:
                 fields = _fields_before_nodes(node, now_ns)
                 if node.nodes is not None:
-                    yield f"{before}{{{','.join(fields)}"
+                    yield f"{separator}{{{','.join(fields)}"
                     above.append((children, ending))
                     children = iter(node.nodes)
                     ending = "".join([f",{field}" for field in _indexes(node)]) + "}"
-                    before = ',"nodes":['
+                    separator = ',"nodes":['
                     break
                 fields += _indexes(node)
-                yield f"{before}{{{','.join(fields)}}}"
-            before = ","
+                yield f"{separator}{{{','.join(fields)}}}"
+            separator = ","
         else:
             if not above:
                 return
-            yield f"]{ending}" if before == "," else ending
+            yield f"]{ending}" if separator == "," else ending
             children, ending = above.pop()
-            before = ","
+            separator = ","
 
 
 def _fields_before_nodes(node: NodeView, now_ns: int) -> list[str]:
@@ -146,10 +146,10 @@ def _fields_before_nodes(node: NodeView, now_ns: int) -> list[str]:
     value = node.value
     if value is not None:
         fields.append(f'"value":{quoted(value)}')
-    return fields + _fields_behind_value(node, now_ns)
+    return fields + _fields_after_value(node, now_ns)
 
 
-def _fields_behind_value(node: NodeView, now_ns: int) -> list[str]:
+def _fields_after_value(node: NodeView, now_ns: int) -> list[str]:
     fields = []
     if node.dir:
         fields.append('"dir":true')

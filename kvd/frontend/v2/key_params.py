@@ -76,7 +76,7 @@ class KeyParams(ValueClass):
         self.no_value_on_success: Final = no_value_on_success
 
 
-NOTHING: Final = KeyParams()
+NO_PARAMS: Final = KeyParams()
 
 
 def read_params(request: Request) -> KeyParams:
@@ -94,25 +94,25 @@ def read_params(request: Request) -> KeyParams:
         if problem:
             raise RequestError(ErrorCode.INVALID_FORM, problem)
     else:
-        return NOTHING
+        return NO_PARAMS
     if len(fields) == 1:
         value = fields.get(b"value")
         if value is not None:
             return KeyParams(value)
-    return _checked(fields, method) if fields else NOTHING
+    return _parse_fields(fields, method) if fields else NO_PARAMS
 
 
-def _checked(fields: dict[bytes, bytes], method: str) -> KeyParams:
+def _parse_fields(fields: dict[bytes, bytes], method: str) -> KeyParams:
     """Check the parameters in etcd's order: the first bad one is the error that is told."""
     get = fields.get
-    prev_index = _number(fields, b"prevIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
-    wait_index = _number(fields, b"waitIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
-    recursive = _boolean(get(b"recursive"), '"recursive"')
-    in_order = _boolean(get(b"sorted"), '"sorted"')
-    wait = _boolean(get(b"wait"), '"wait"')
-    directory = _boolean(get(b"dir"), '"dir"')
-    quorum = _boolean(get(b"quorum"), '"quorum"')
-    stream = _boolean(get(b"stream"), '"stream"')
+    prev_index = _parse_number(fields, b"prevIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
+    wait_index = _parse_number(fields, b"waitIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
+    recursive = _parse_boolean(get(b"recursive"), '"recursive"')
+    in_order = _parse_boolean(get(b"sorted"), '"sorted"')
+    wait = _parse_boolean(get(b"wait"), '"wait"')
+    directory = _parse_boolean(get(b"dir"), '"dir"')
+    quorum = _parse_boolean(get(b"quorum"), '"quorum"')
+    stream = _parse_boolean(get(b"stream"), '"stream"')
     if wait and method != "GET":
         raise RequestError(
             ErrorCode.INVALID_FIELD, '"wait" can only be used with GET requests'
@@ -120,11 +120,15 @@ def _checked(fields: dict[bytes, bytes], method: str) -> KeyParams:
     prev_value = get(b"prevValue")
     if prev_value == b"":
         raise RequestError(ErrorCode.PREV_VALUE_REQUIRED, '"prevValue" cannot be empty')
-    no_value = _boolean(get(b"noValueOnSuccess"), '"noValueOnSuccess"')
-    ttl = _number(fields, b"ttl", ErrorCode.TTL_NOT_A_NUMBER) if get(b"ttl") else None
+    no_value = _parse_boolean(get(b"noValueOnSuccess"), '"noValueOnSuccess"')
+    ttl = (
+        _parse_number(fields, b"ttl", ErrorCode.TTL_NOT_A_NUMBER)
+        if get(b"ttl")
+        else None
+    )
     prev_exist_text = get(b"prevExist")
-    prev_exist = _boolean(prev_exist_text, "prevExist")
-    refresh = _boolean(get(b"refresh"), "refresh")
+    prev_exist = _parse_boolean(prev_exist_text, "prevExist")
+    refresh = _parse_boolean(get(b"refresh"), "refresh")
     value = get(b"value", b"")
     if refresh:
         if value:
@@ -162,7 +166,9 @@ def parse_uint64(text: bytes) -> int | None:
     return number if number <= _UINT64_MAX else None
 
 
-def _number(fields: dict[bytes, bytes], name: bytes, code: ErrorCode) -> int | None:
+def _parse_number(
+    fields: dict[bytes, bytes], name: bytes, code: ErrorCode
+) -> int | None:
     text = fields.get(name)
     number = None if text is None else parse_uint64(text)
     if text is not None and number is None:
@@ -170,7 +176,7 @@ def _number(fields: dict[bytes, bytes], name: bytes, code: ErrorCode) -> int | N
     return number
 
 
-def _boolean(text: bytes | None, shown: str) -> bool:
+def _parse_boolean(text: bytes | None, shown: str) -> bool:
     if text is None or text in _FALSE:
         return False
     if text in _TRUE:
@@ -194,7 +200,7 @@ class PathLimits:
         self._depth_max = depth_max
         self._bytes_max = bytes_max
         # A path of up to this many characters is within both limits, whatever its characters are.
-        self.usual = min(depth_max, bytes_max // _CHARACTER_BYTES_MAX)
+        self.safe_length = min(depth_max, bytes_max // _CHARACTER_BYTES_MAX)
 
     def check(self, path: str) -> None:
         """

@@ -11,7 +11,12 @@ from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, Unavailable
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.v2.key_json import error_json, error_pieces, event_json, event_pieces
+from kvd.frontend.v2.key_json import (
+    error_json,
+    error_json_chunks,
+    event_json,
+    event_json_chunks,
+)
 from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.long_responses import (
     incremental_response,
@@ -23,7 +28,7 @@ from kvd.store.v2.events import Event
 FROZEN_BYTES: Final = 1 << 20
 """Memory counted for a long listing: an estimate of the nodes replaced while it is sent."""
 
-UNAUTHORISED = 110
+UNAUTHORIZED = 110
 
 # code: HTTP status, message
 ERRORS = {
@@ -34,7 +39,7 @@ ERRORS = {
     105: (412, "Key already exists"),
     107: (400, "Root is read only"),
     108: (403, "Directory not empty"),
-    UNAUTHORISED: (401, "The request requires user authentication"),
+    UNAUTHORIZED: (401, "The request requires user authentication"),
     201: (400, "PrevValue is Required in POST form"),
     202: (400, "The given TTL in POST form is not a number"),
     203: (400, "The given index in POST form is not a number"),
@@ -49,7 +54,7 @@ ERRORS = {
 }
 
 
-class KeyAnswers:
+class KeyResponses:
     """Makes the responses of the keys API."""
 
     def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
@@ -73,7 +78,7 @@ class KeyAnswers:
                 self._slices,
                 status,
                 headers,
-                event_pieces(event, now_ns=now_ns),
+                event_json_chunks(event, now_ns=now_ns),
                 held_bytes=FROZEN_BYTES,
                 bodiless=bodiless,
                 on_incremental=self._freeze,
@@ -88,7 +93,7 @@ class KeyAnswers:
             self._slices,
             status,
             headers,
-            event_pieces(event, now_ns=now_ns),
+            event_json_chunks(event, now_ns=now_ns),
             held_bytes=size,
             bodiless=bodiless,
         )
@@ -104,9 +109,9 @@ class KeyAnswers:
             return error_response(error, self._cluster_id)
         status, message = ERRORS[code]
         headers = error_headers(index, self._cluster_id)
-        pieces = error_pieces(code, message, cause, index)
+        chunks = error_json_chunks(code, message, cause, index)
         return incremental_response(
-            self._slices, status, headers, pieces, held_bytes=size
+            self._slices, status, headers, chunks, held_bytes=size
         )
 
 

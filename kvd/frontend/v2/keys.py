@@ -17,8 +17,8 @@ from kvd.frontend.v2.authorization import ONLY_V3, Authorization
 from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
 from kvd.frontend.v2.key_responses import (
     ERRORS,
-    UNAUTHORISED,
-    KeyAnswers,
+    UNAUTHORIZED,
+    KeyResponses,
     error_response,
     unavailable_response,
 )
@@ -40,22 +40,22 @@ from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
 
 _log: Final = Logger(__name__)
-Reply: TypeAlias = AnyResponse | Deferred[AnyResponse] | PendingResponse
+_KeysResult: TypeAlias = AnyResponse | Deferred[AnyResponse] | PendingResponse
 PREFIX: Final = "/v2/keys"
 _ALLOWED: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
 
 
 class _KeysRequest(ValueClass):
-    """A parsed keys request; ``began`` in the clock's seconds."""
+    """A parsed keys request; ``started_at`` in the clock's seconds."""
 
-    __slots__ = ("method", "path", "params", "began")
+    __slots__ = ("method", "path", "params", "started_at")
 
     def __init__(self, method: str, path: str, params: KeyParams, began: float) -> None:
         self.method: Final = method
         self.path: Final = path
         self.params: Final = params
-        self.began: Final = began
+        self.started_at: Final = began
 
 
 class Keys:
@@ -86,7 +86,7 @@ class Keys:
         self._wall_time_ns = member.wall_time_ns
         self._slices = slices
         self._cluster_id = f"{member.node.cluster_id:x}"
-        self._answers = KeyAnswers(member, slices)
+        self._responses = KeyResponses(member, slices)
         self._first_headers = (
             b"Content-Type: application/json\r\n"
             b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
@@ -95,7 +95,7 @@ class Keys:
         self._headers = b""
         self._etcd_index = self._raft_index = self._raft_term = -1
 
-    def answer(self, request: Request) -> Reply:
+    def answer(self, request: Request) -> _KeysResult:
         """Handle any request for keys."""
         method = request.method
         if method not in _ALLOWED:
@@ -107,10 +107,10 @@ class Keys:
         try:
             params = read_params(request)
             path = request.path[len(PREFIX) :].removesuffix("/") or "/"
-            if len(path) > self._paths.usual:
+            if len(path) > self._paths.safe_length:
                 self._paths.check(path)
         except RequestError as error:
-            return self._answers.error(error)
+            return self._responses.error(error)
         auth = self._auth
         # Every keys request looks at etcd's auth switch.
         self._store.stats.count_get(ok=auth.written)
@@ -123,7 +123,7 @@ class Keys:
         if auth.enabled:
             return self._authenticate(request, parsed)
         if method in {"GET", "HEAD"}:
-            return self._carry_out(request, parsed, None)
+            return self._execute(request, parsed, None)
         if self._authorization.protects_writes:
             return self._authenticate(request, parsed)
         self._received[method] += 1
@@ -131,7 +131,7 @@ class Keys:
 
     def _write(
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
-    ) -> Reply:
+    ) -> _KeysResult:
         """
         Write, without a Deferred: that takes long.
 
@@ -141,14 +141,14 @@ class Keys:
         try:
             body = self._encode(parsed, principal, slash=request.path.endswith("/"))
         except RequestError as error:
-            return self._refused(method, error)
+            return self._error_response(method, error)
         write = _PendingWrite(self, parsed)
         try:
             proposal = self._member.propose_for(
                 write, "v2", body, request.apply_observer()
             )
         except (RequestError, Unavailable) as error:
-            return self._unanswered(error, method)
+            return self._failure_response(error, method)
         write.answer = PendingResponse(partial(self._member.forget, proposal))
         return write.answer
 
@@ -162,7 +162,7 @@ class Keys:
         answer: Deferred[AnyResponse] = principal.addCallback(
             self._authorize, request, parsed
         )
-        return answer.addErrback(self._failed, parsed.method)
+        return answer.addErrback(self._on_failure, parsed.method)
 
     def _authorize(
         self, principal: Principal | None, request: Request, parsed: _KeysRequest
@@ -178,11 +178,11 @@ class Keys:
         is_on = self._auth.enabled
         if allowed:
             # The log knows users of v2 only.
-            return self._carry_out(request, parsed, principal if is_on else None)
-        refused = RequestError(UNAUTHORISED, INSUFFICIENT if is_on else ONLY_V3)
-        return error_response(refused, self._cluster_id)
+            return self._execute(request, parsed, principal if is_on else None)
+        error = RequestError(UNAUTHORIZED, INSUFFICIENT if is_on else ONLY_V3)
+        return error_response(error, self._cluster_id)
 
-    def _carry_out(
+    def _execute(
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> AnyResponse | Deferred[AnyResponse]:
         """
@@ -195,12 +195,12 @@ class Keys:
             if params.quorum:
                 if principal is not None and not params.wait:
                     self._received["QGET"] += 1  # refused requests are not counted
-                return self._read("QGET", path, params, parsed.began)
+                return self._read("QGET", path, params, parsed.started_at)
             if params.wait:
                 return self._watch(path, params)
         self._received[method] += 1
         if method in {"GET", "HEAD"}:
-            return self._read(method, path, params, parsed.began)
+            return self._read(method, path, params, parsed.started_at)
         return as_chainable(self._write(request, parsed, principal))
 
     def _read(
@@ -211,8 +211,8 @@ class Keys:
                 path, recursive=params.recursive, sorted=params.sorted
             )
         except RequestError as error:
-            return self._refused(method, error)
-        answer = self._answers.event(
+            return self._error_response(method, error)
+        answer = self._responses.event(
             200,
             self._raft_headers(event.etcd_index),
             event,
@@ -231,10 +231,10 @@ class Keys:
         def confirmed(_index: int) -> AnyResponse | Deferred[AnyResponse]:
             if self._auth.enabled:
                 return self._authenticate(request, parsed)
-            return self._carry_out(request, parsed, None)
+            return self._execute(request, parsed, None)
 
         answer: Deferred[AnyResponse] = self._member.read_index().addCallback(confirmed)
-        return answer.addErrback(self._failed, "QGET")
+        return answer.addErrback(self._on_failure, "QGET")
 
     def _watch(
         self, path: str, params: KeyParams
@@ -248,7 +248,7 @@ class Keys:
                 headers=self._raft_headers,
             )
         except RequestError as error:
-            return self._refused("GET", error)
+            return self._error_response("GET", error)
 
     def _encode(
         self, parsed: _KeysRequest, principal: Principal | None, *, slash: bool
@@ -282,7 +282,7 @@ class Keys:
         event = applied.value
         method = parsed.method
         if isinstance(event, Event):
-            self._taken_seconds[method].observe(self._seconds() - parsed.began)
+            self._taken_seconds[method].observe(self._seconds() - parsed.started_at)
             action = event.action
             created = action == "create" or (action == "set" and event.prev is None)
             status = 201 if created else 200
@@ -290,21 +290,21 @@ class Keys:
             if parsed.params.no_value_on_success and action in _NO_VALUE_ACTIONS:
                 body = b'{"action":"%b"}\n' % action.encode("ascii")
                 return Response(status, headers, body)
-            return self._answers.event(status, headers, event)
+            return self._responses.event(status, headers, event)
         invariant(
             isinstance(event, RequestError),
             "a v2 write returned neither an event nor an error",
         )
         assert isinstance(event, RequestError)  # noqa: S101 -- for the type checker
-        return self._refused(method, event)
+        return self._error_response(method, event)
 
-    def _failed(self, failure: Failure, method: str) -> AnyResponse:
+    def _on_failure(self, failure: Failure, method: str) -> AnyResponse:
         error = failure.value
         if isinstance(error, RequestError | Unavailable):
-            return self._unanswered(error, method)
+            return self._failure_response(error, method)
         return failure  # type: ignore[return-value]  # a failure goes on as such
 
-    def _unanswered(
+    def _failure_response(
         self, error: RequestError | Unavailable, method: str
     ) -> AnyResponse:
         """Word the reason why a member has no answer."""
@@ -319,15 +319,15 @@ class Keys:
     def failed(self, error: KvdError, method: str) -> AnyResponse:
         """Answer a write that the log did not answer."""
         if isinstance(error, RequestError | Unavailable):
-            return self._unanswered(error, method)
+            return self._failure_response(error, method)
         _log.error("internal error while handling a v2 write: {error}", error=error)
         return INTERNAL_ERROR
 
-    def _refused(
+    def _error_response(
         self, method: str, error: RequestError
     ) -> AnyResponse | Deferred[AnyResponse]:
         self._counts.count_failed(method, ERRORS[error.code][0])
-        return self._answers.error(error)
+        return self._responses.error(error)
 
     def _raft_headers(self, etcd_index: int) -> bytes:
         """Headers of an answer: those of the last one, unless something was written."""
@@ -371,9 +371,9 @@ class _PendingWrite:
         if isinstance(answer, Response) or not isinstance(answer, Deferred):
             self.answer.deliver(answer)
         else:
-            answer.addCallbacks(self.answer.deliver, self._not_rendered)
+            answer.addCallbacks(self.answer.deliver, self._on_render_failed)
 
-    def _not_rendered(self, failure: Failure) -> None:
+    def _on_render_failed(self, failure: Failure) -> None:
         _log.failure(
             "internal error while handling a {method} request",
             failure,

@@ -83,13 +83,13 @@ class MembersApi:
         self, request: server.Request, member_id: str = ""
     ) -> RouteResult:
         """Add a member (POST), change its peer URLs (PUT) or remove it (DELETE)."""
-        asked = parsed(request)
+        http_request = parsed(request)
 
         def change(by: Principal) -> Deferred[Response]:
-            who = f"{by.user or 'a client'} at {asked.client.address}"
-            return Deferred.fromCoroutine(self._change(asked, member_id, who))
+            who = f"{by.user or 'a client'} at {http_request.client.address}"
+            return Deferred.fromCoroutine(self._change(http_request, member_id, who))
 
-        return self._authorization.as_root(asked, change)
+        return self._authorization.as_root(http_request, change)
 
     @app.handle_errors(MethodNotAllowed)
     def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002 -- Klein's signature
@@ -141,25 +141,25 @@ class MembersApi:
                 what = f"request from {who} to remove member {member_id:x}"
                 changed = await membership.remove(member_id)
         except (ReconfigurationRejected, Unavailable) as error:
-            return self._internal_error(what, _why(error))
+            return self._internal_error(what, _describe_failure(error))
         if isinstance(changed, RefusedChange):
             if method == "DELETE" and changed.reason is RefusalReason.REMOVED:
                 return self._message(410, f"Member permanently removed: {member_id:x}")
-            return self._refused(changed, what)
+            return self._rejection_response(changed, what)
         if method == "POST":
             return self._json(201, f"{_member_json(changed)}\n")
         return Response(204, self._member.cluster_header, b"", framed=False)
 
-    def _refused(self, refused: RefusedChange, what: str) -> Response:
+    def _rejection_response(self, rejection: RefusedChange, what: str) -> Response:
         """
         Response to a change that every member refused alike, so that nothing was
         changed.
         """
-        if refused.reason in _CONFLICTS:
-            return self._message(409, _CONFLICTS[refused.reason])
-        if refused.reason is RefusalReason.NOT_FOUND:
-            return self._message(404, f"No such member: {refused.member_id:x}")
-        return self._internal_error(what, refused.reason.value)
+        if rejection.reason in _CONFLICTS:
+            return self._message(409, _CONFLICTS[rejection.reason])
+        if rejection.reason is RefusalReason.NOT_FOUND:
+            return self._message(404, f"No such member: {rejection.member_id:x}")
+        return self._internal_error(what, rejection.reason.value)
 
     def _internal_error(self, what: str, why: str) -> Response:
         self._log.warn("{what} failed: {why}", what=what, why=why)
@@ -176,7 +176,7 @@ class MembersApi:
         )
 
 
-def _why(error: BaseException) -> str:
+def _describe_failure(error: BaseException) -> str:
     may_be_done = isinstance(error, Unavailable) and error.may_take_effect
     return (
         f"{error}; "

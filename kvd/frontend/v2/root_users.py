@@ -26,7 +26,7 @@ def password_hash_in_v3(v3: V3, name: str) -> str:
     return "" if user is None else user.password_hash
 
 
-class SoleRoots:
+class RootUsers:
     """
     The users with the role root: those of v2 while its authentication is on, else those of v3.
 
@@ -50,7 +50,7 @@ class SoleRoots:
             return self._auth.password_hash(name)
         return password_hash_in_v3(self._v3, name)
 
-    def prove(
+    def authenticate_root(
         self, value: bytes, client: Client
     ) -> Principal | Deferred[Principal | None] | None:
         """

@@ -49,7 +49,7 @@ class StatsApi:
 
     @app.route("/self", methods=["GET"])
     @endpoint
-    def myself(self, _request: Request) -> Response:
+    def self_stats(self, _request: Request) -> Response:
         """Handle ``/v2/stats/self``: this member's role and traffic."""
         member = self._member
         status, traffic = member.node.status(), member.node.traffic
@@ -63,12 +63,12 @@ class StatsApi:
         return _json(
             f'{{"name":{quoted(member.config.name)},"id":"{member.node.member_id:x}",'
             f'"state":"{state}",'
-            f'"startTime":"{_local(self._started_ns)}",'
+            f'"startTime":"{_format_local_time(self._started_ns)}",'
             f'"leaderInfo":{{"leader":"{leader}",'
             f'"uptime":"{strings.duration(uptime_ns)}",'
-            f'"startTime":"{_local(member.wall_time_ns() - uptime_ns)}"}},'
-            f"{self._appends('recv', traffic.received_appends)},"
-            f"{self._appends('send', traffic.sent_appends)}}}"
+            f'"startTime":"{_format_local_time(member.wall_time_ns() - uptime_ns)}"}},'
+            f"{self._append_stats_json('recv', traffic.received_appends)},"
+            f"{self._append_stats_json('send', traffic.sent_appends)}}}"
         )
 
     @app.route("/leader", methods=["GET"])
@@ -99,18 +99,18 @@ class StatsApi:
 
     app.handle_errors(default_errors)
 
-    def _appends(self, way: str, rate: Rate) -> str:
+    def _append_stats_json(self, direction: str, rate: Rate) -> str:
         """Count and, unless 0, the rates of appends in one direction."""
-        packages, size = rate.rates(now=self._member.clock.seconds())
-        shown = [f'"{way}AppendRequestCnt":{rate.count}']
-        if packages:
-            shown.append(f'"{way}PkgRate":{packages!r}')
+        packets, size = rate.rates(now=self._member.clock.seconds())
+        shown = [f'"{direction}AppendRequestCnt":{rate.count}']
+        if packets:
+            shown.append(f'"{direction}PkgRate":{packets!r}')
         if size:
-            shown.append(f'"{way}BandwidthRate":{size!r}')
+            shown.append(f'"{direction}BandwidthRate":{size!r}')
         return ",".join(shown)
 
 
-def _local(time_ns: int) -> str:
+def _format_local_time(time_ns: int) -> str:
     """A time in this machine's time zone; etcd shows all its other times in UTC."""
     offset_seconds = time.localtime(time_ns // _SECOND_NS).tm_gmtoff
     return rfc3339_nano(time_ns, offset_seconds=offset_seconds)

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.v2.key_json import event_json, event_pieces
+from kvd.frontend.v2.key_json import event_json, event_json_chunks
 from kvd.frontend.v2.key_responses import error_response, event_bytes
 from kvd.net.http.exchange import BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SLICE_BYTES, SliceQueue
@@ -23,10 +23,10 @@ BACKLOG_BYTES_MAX: Final = 16 << 20
 """Maximum size of the events that wait for one client, without the first."""
 
 # Sending rendered bytes costs this share of rendering them.
-_SENT_SHARE = 16
+_SEND_COST_DIVISOR = 16
 
 
-class LongEvent:
+class ChunkedEvent:
     """
     A long event, rendered in pieces once for all its watchers.
 
@@ -35,17 +35,17 @@ class LongEvent:
     :ivar size: characters of it.
     """
 
-    def __init__(self, pieces: Iterator[bytes], size: int) -> None:
-        self._pieces = pieces
+    def __init__(self, chunks: Iterator[bytes], size: int) -> None:
+        self._chunks = chunks
         self.size = size
 
     def begin(self) -> Iterator[bytes]:
         """Iterate over the pieces from the first one on, for one more watcher."""
-        self._pieces, pieces = tee(self._pieces)
-        return pieces
+        self._chunks, chunks = tee(self._chunks)
+        return chunks
 
 
-Rendered: TypeAlias = bytes | LongEvent
+Rendered: TypeAlias = bytes | ChunkedEvent
 
 
 class Watches:
@@ -61,13 +61,13 @@ class Watches:
         self._wall_time_ns = member.wall_time_ns
         self._watchers_max = member.config.watchers_max
         self.backlog_max = member.config.stream_backlog_max
-        self.open_now = 0
+        self.watcher_count = 0
         self.slices = slices
         # The event that was rendered last: its other watchers take the same bytes.
         self._event: Event | None = None
         self._rendered: Rendered = b""
         # True if a later slice is scheduled to forget that event.
-        self._forgets = False
+        self._is_clear_scheduled = False
 
     def open(
         self,
@@ -85,10 +85,10 @@ class Watches:
             was accepted.
         :raises RequestError: 401.
         """
-        if self.open_now >= self._watchers_max:
+        if self.watcher_count >= self._watchers_max:
             cause = f"etcdserver: too many watchers, watchers-max={self._watchers_max}"
-            refused = RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause)
-            return error_response(refused, self._cluster_id)
+            error = RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause)
+            return error_response(error, self._cluster_id)
         watch = Watch(self, stream=stream)
         watch.watched = self._store.watch(
             path,
@@ -97,7 +97,7 @@ class Watches:
             since=since,
             callback=watch.publish,
         )
-        self.open_now += 1
+        self.watcher_count += 1
         return StreamedResponse(200, headers(watch.watched.index), watch.begin)
 
     def render(self, event: Event) -> Rendered:
@@ -108,19 +108,21 @@ class Watches:
             if self.slices.has_time(size):
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
-                self._rendered = LongEvent(event_pieces(event, now_ns=now_ns), size)
+                self._rendered = ChunkedEvent(
+                    event_json_chunks(event, now_ns=now_ns), size
+                )
                 # Otherwise this cache would keep all pieces of the long event in memory.
-                self._forget_soon()
+                self._schedule_cache_clear()
             self._event = event
         return self._rendered
 
-    def _forget_soon(self) -> None:
-        if not self._forgets:
-            self._forgets = True
-            self.slices.later(self._forget)
+    def _schedule_cache_clear(self) -> None:
+        if not self._is_clear_scheduled:
+            self._is_clear_scheduled = True
+            self.slices.later(self._clear_cache)
 
-    def _forget(self) -> None:
-        self._forgets = False
+    def _clear_cache(self) -> None:
+        self._is_clear_scheduled = False
         self._event = None
         self._rendered = b""
 
@@ -146,9 +148,9 @@ class Watch:
         self._backlog: deque[Rendered | None] | None = None
         self._backlog_bytes = 0
         # The unsent pieces of a long event.
-        self._pieces: Iterator[bytes] | None = None
-        self._pieces_bytes = 0  # size of that whole event
-        self._is_called = False  # a slice of ours waits for its turn
+        self._chunks: Iterator[bytes] | None = None
+        self._chunked_event_bytes = 0  # size of that whole event
+        self._is_scheduled = False  # a slice of ours waits for its turn
         self._is_ending = False  # once the long event is complete
 
     def begin(self, outlet: BodySink) -> Watch:
@@ -174,7 +176,7 @@ class Watch:
         try:
             self._publish(event)
         except Exception:  # noqa: BLE001 -- whatever it is
-            self._broken(outlet)
+            self._abort_on_error(outlet)
 
     def _publish(self, event: Event | None) -> None:
         outlet = self._outlet
@@ -183,7 +185,7 @@ class Watch:
             outlet is not None
             and not outlet.blocked
             and not self._backlog
-            and self._pieces is None
+            and self._chunks is None
             and self._has_time(rendered)
         ):
             self._send(outlet, rendered)
@@ -208,7 +210,7 @@ class Watch:
         # the index after the last event it got.
         backlog.clear()
         if outlet is not None:
-            self._end_soon(outlet)
+            self._end_after_event(outlet)
         else:
             backlog.append(None)
 
@@ -219,15 +221,15 @@ class Watch:
         while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
             left = left if left > 0 else SLICE_BYTES
             backlog = self._backlog
-            if self._pieces is None and not backlog:
+            if self._chunks is None and not backlog:
                 return
             if (
-                self._pieces is not None
+                self._chunks is not None
                 or not backlog
                 or not self._has_time(backlog[0])
             ):
-                if not self._is_called:
-                    self._is_called = True
+                if not self._is_scheduled:
+                    self._is_scheduled = True
                     self._watches.slices.later(self._write)
                 return
             left -= _size(backlog[0])
@@ -236,12 +238,12 @@ class Watch:
     @property
     def is_idle(self) -> bool:
         """See ``Stream.is_idle``."""
-        return not self._backlog and self._pieces is None
+        return not self._backlog and self._chunks is None
 
     @property
     def held_bytes(self) -> int:
         """See ``Stream.held_bytes``; other watchers may have the same events."""
-        return self._backlog_bytes + self._pieces_bytes
+        return self._backlog_bytes + self._chunked_event_bytes
 
     def stop(self) -> None:
         """See ``Stream.stop``."""
@@ -252,12 +254,12 @@ class Watch:
     def finish(self) -> None:
         """See ``Stream.finish``."""
         if self._outlet is not None:
-            self._end_soon(self._outlet)
+            self._end_after_event(self._outlet)
 
     def _has_time(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
-            and self._watches.slices.has_time(len(rendered) // _SENT_SHARE)
+            and self._watches.slices.has_time(len(rendered) // _SEND_COST_DIVISOR)
         )
 
     def _next(self, backlog: deque[Rendered | None]) -> Rendered | None:
@@ -267,53 +269,53 @@ class Watch:
 
     def _write(self) -> None:
         """Write one slice of a long event, or of events that had to wait."""
-        self._is_called = False
+        self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.blocked:
             return
         left = SLICE_BYTES
         try:
-            while left > 0 and (self._pieces is not None or self._backlog):
-                if self._pieces is not None:
-                    left -= self._write_piece(outlet, self._pieces)
+            while left > 0 and (self._chunks is not None or self._backlog):
+                if self._chunks is not None:
+                    left -= self._write_chunk(outlet, self._chunks)
                 elif self._backlog:
                     rendered = self._next(self._backlog)
                     left -= len(rendered) if isinstance(rendered, bytes) else 0
                     self._send(outlet, rendered)
             self.resume()
         except Exception:  # noqa: BLE001 -- as in publish()
-            self._broken(outlet)
+            self._abort_on_error(outlet)
 
-    def _write_piece(self, outlet: BodySink, pieces: Iterator[bytes]) -> int:
+    def _write_chunk(self, outlet: BodySink, chunks: Iterator[bytes]) -> int:
         """Write the next piece of a long event; returns its size."""
-        piece = next(pieces, None)
-        if piece is None:
-            self._pieces = None
-            self._pieces_bytes = 0
+        chunk = next(chunks, None)
+        if chunk is None:
+            self._chunks = None
+            self._chunked_event_bytes = 0
             if self._is_ending or not self._stream:
                 self._end(outlet)
             return 0
-        if piece:
-            outlet.send(piece)
-        return len(piece)
+        if chunk:
+            outlet.send(chunk)
+        return len(chunk)
 
     def _send(self, outlet: BodySink, rendered: Rendered | None) -> None:
         if rendered is None:
             self._end(outlet)
-        elif isinstance(rendered, LongEvent):
-            self._pieces = rendered.begin()
-            self._pieces_bytes = rendered.size
+        elif isinstance(rendered, ChunkedEvent):
+            self._chunks = rendered.begin()
+            self._chunked_event_bytes = rendered.size
         elif self._stream:
             outlet.send(rendered)
         else:
             self._end(outlet, rendered)
 
-    def _end_soon(self, outlet: BodySink) -> None:
+    def _end_after_event(self, outlet: BodySink) -> None:
         """
         End the stream at once, but not amid an event: the client would take half of it
         for all.
         """
-        if self._pieces is None:
+        if self._chunks is None:
             self._end(outlet)
         else:
             self._is_ending = True
@@ -328,11 +330,11 @@ class Watch:
 
     def _release(self) -> None:
         self._backlog = None
-        self._pieces = None
-        self._watches.open_now -= 1
+        self._chunks = None
+        self._watches.watcher_count -= 1
         self.watched.cancel()
 
-    def _broken(self, outlet: BodySink | None) -> None:
+    def _abort_on_error(self, outlet: BodySink | None) -> None:
         """Close the client's connection after a bug of ours."""
         _log.failure("internal error while sending an event to a watcher")
         self.stop()

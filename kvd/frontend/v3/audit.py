@@ -22,19 +22,19 @@ from kvd.frontend.admin.audit_log import (
     quoted,
 )
 from kvd.frontend.v3.calls import (
-    AnswerCall,
     Caller,
     Encoded,
-    OpenCall,
-    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
+    StreamHandler,
+    UnaryHandler,
+    UnaryResult,
     chainable,
-    gated,
+    intercept,
     lists_alarms,
 )
-from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.failures import translate_error
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import refusals
@@ -51,17 +51,17 @@ _IMPORT: Final = "/kvdpb.Migration/ImportKeys"
 # The memory of a change that waits to be written, besides its key.
 _CHANGE_BYTES: Final = 200
 # Traits of methods whose calls are written only if they are refused.
-_UNWRITTEN: Final = frozenset(("reads", "of-others"))
-_FORBIDDEN: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
+_UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
+_DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 # Refusals for a user that was not proved; their status is only that of a wrong argument.
-_UNPROVED: Final = (
+_AUTHENTICATION_ERRORS: Final = (
     refusals.USER_EMPTY,
     refusals.AUTH_FAILED,
     refusals.AUTH_OLD_REVISION,
     refusals.NO_PASSWORD_USER,
 )
 # Statuses after which a request may or may not have been carried out.
-_UNDECIDED: Final = frozenset(
+_INDETERMINATE_STATUSES: Final = frozenset(
     (
         Status.CANCELLED,
         Status.UNKNOWN,
@@ -72,7 +72,7 @@ _UNDECIDED: Final = frozenset(
 )
 # The fields of requests that are written, by what they are called in a line. No other field is,
 # whatever a later release of etcd puts into it.
-_SHOWN: Final = {
+_LOGGED_FIELDS: Final = {
     "key": "key",
     "range_end": "range_end",
     "name": "name",
@@ -101,105 +101,111 @@ class Audit:
 
     def wrap(self, rpcs: Rpcs) -> Rpcs:
         """Wrap methods, so that the log gets their calls."""
-        return gated(rpcs, answer=self._answer, open_=self._open)
+        return intercept(
+            rpcs, unary=self._intercept_unary, open_=self._intercept_stream
+        )
 
-    def note_leases(self, is_ours: Callable[[int], bool]) -> None:
+    def audit_lease_expiry(self, is_responsible: Callable[[int], bool]) -> None:
         """
         Write the leases that end by their time, with their keys.
 
-        :param is_ours: tells by the time of a request if this member has to write its line.
+        :param is_responsible: tells by the time of a request if this member has to write its line.
         """
 
-        def expired(lease_id: int, time_ns: int, revision: int) -> None:
-            if is_ours(time_ns):
+        def on_expired(lease_id: int, time_ns: int, revision: int) -> None:
+            if is_responsible(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
                 self.write_change(lease, revision, "", "")
                 self.log.remember(revision, f"the expiry of lease {lease_id:x}", "")
 
-        self._machine.lease_expired = expired
+        self._machine.lease_expired = on_expired
 
-    def _open(
-        self, method: Method, open_: OpenCall, caller: Caller, outlet: ResponseOutlet
+    def _intercept_stream(
+        self,
+        method: Method,
+        open_: StreamHandler,
+        caller: Caller,
+        outlet: ResponseOutlet,
     ) -> RequestStream:
         call = AuditedCall(self, method, caller)
         try:
             return open_(call, outlet)
         finally:
             # Otherwise the call's headers would stay in memory until a full garbage collection.
-            call.notes = None
+            call.audit_record = None
 
-    def _answer(
-        self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Reply:
+    def _intercept_unary(
+        self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
+    ) -> UnaryResult:
         call = AuditedCall(self, method, caller)
         if isinstance(request, pb.PutRequest):
-            call.asked = f',"key":{quoted(request.key)}'
-            call.changes = True
+            call.request_fields = f',"key":{quoted(request.key)}'
+            call.may_write = True
         else:
-            call.asked = _asked(request)
-            call.changes = (
-                not method.traits & _UNWRITTEN
+            call.request_fields = _format_request_fields(request)
+            call.may_write = (
+                not method.traits & _UNAUDITED_TRAITS
                 and not lists_alarms(request)  # as each health check does
-                and (method.path != _TXN or bool(call.asked))
+                and (method.path != _TXN or bool(call.request_fields))
             )
         try:
-            response = answer(call, request)
+            response = handler(call, request)
         except Exception as error:
             call.failed(error)
             raise
-        if call.is_followed:
+        if call.proposal_reports_failure:
             return response  # without a callback, which would be a quarter of the cost
-        later = chainable(response)
-        if not isinstance(later, Deferred):
-            return call.answered(later)
-        return later.addCallbacks(call.answered, call.failed_later)
+        result = chainable(response)
+        if not isinstance(result, Deferred):
+            return call.on_response(result)
+        return result.addCallbacks(call.on_response, call.on_failure)
 
-    def write_change(self, facts: str, revision: int, user: str, address: str) -> None:
+    def write_change(self, fields: str, revision: int, user: str, address: str) -> None:
         """
         Record an applied request and all keys that it changed, in one or more lines.
 
         :param revision: the revision that the request created; 0: none.
         """
         if not revision:
-            self.log.write(facts, user, address, "ok")
+            self.log.write(fields, user, address, "ok")
             return
         changes = self._machine.changes_at(revision)
-        lines = _change_lines(facts, changes, revision)
+        lines = _change_lines(fields, changes, revision)
         self.log.write(next(lines), user, address, "ok", revision)
         size = 2 * changes.key_bytes() + _CHANGE_BYTES * len(changes)
         self.log.write_remaining(lines, size, user, address)
 
 
-def _change_lines(facts: str, changes: ChangeMap, revision: int) -> Iterator[str]:
+def _change_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:
     """Yield the fields of each line for a revision; all but the last have ``more``."""
     put: list[str] = []
     deleted: list[str] = []
     size = 0
     for key, record in changes.items():
         if size >= NAMES_BYTES_MAX:
-            yield f'{facts}{_lists(put, deleted)},"more":true,"revision":{revision}'
+            yield f'{fields}{_format_key_lists(put, deleted)},"more":true,"revision":{revision}'
             put, deleted, size = [], [], 0
         name = quoted(key)
         (deleted if is_deletion(record) else put).append(name)
         size += len(name.encode()) + 1
-    yield f'{facts}{_lists(put, deleted)},"revision":{revision}'
+    yield f'{fields}{_format_key_lists(put, deleted)},"revision":{revision}'
 
 
-def _lists(put: list[str], deleted: list[str]) -> str:
-    fields = f',"put":[{",".join(put)}]' if put else ""
-    return f'{fields},"deleted":[{",".join(deleted)}]' if deleted else fields
+def _format_key_lists(put: list[str], deleted: list[str]) -> str:
+    lists = f',"put":[{",".join(put)}]' if put else ""
+    return f'{lists},"deleted":[{",".join(deleted)}]' if deleted else lists
 
 
 class AuditedCall(Caller):
     """
     The caller of one call that is carried out, and the notes on it that are made meanwhile.
 
-    It is a copy, since all calls of a connection may share their caller; and its own ``notes``
+    It is a copy, since all calls of a connection may share their caller; and its own ``audit_record``
     until its line is written, since a second object would make each put dearer.
 
-    :ivar is_followed: whether the proposal of a put reports a failure itself.
-    :ivar asked: fields with what it asks for.
-    :ivar changes: whether it may change something; other calls are written if they are refused.
+    :ivar proposal_reports_failure: whether the proposal of a put reports a failure itself.
+    :ivar request_fields: fields with what it asks for.
+    :ivar may_write: whether it may change something; other calls are written if they are refused.
     :ivar user: name of the user who was found for it; empty: none.
     """
 
@@ -208,38 +214,42 @@ class AuditedCall(Caller):
         self.client = caller.client
         self.metadata = caller.metadata
         self.principal = principal = caller.principal
-        self.notes = self
+        self.audit_record = self
         self._log = audit.log
         self._audit = audit
         self._path = method.path
-        self.asked = ""
-        self.is_followed = False
-        self.changes = False
+        self.request_fields = ""
+        self.proposal_reports_failure = False
+        self.may_write = False
         self.user = "" if principal is None else principal.user
 
-    def describe(self, request: Message) -> None:
+    def set_request(self, request: Message) -> None:
         """Record this request, with the fields that the member has filled in."""
-        self.asked = _asked(request)
+        self.request_fields = _format_request_fields(request)
 
-    def applied(self, result: object) -> None:
+    def on_applied(self, result: object) -> None:
         """
         Record the call's proposal if it took effect; see ``ApplyObserver``.
 
         If the client left or timed out, a line with the result ``unknown`` precedes it.
         """
-        if not (self.changes and isinstance(result, (Done, MemberRecord))):
+        if not (self.may_write and isinstance(result, (Done, MemberRecord))):
             return
-        self.notes = None
+        self.audit_record = None
         address = self.client.address
         if isinstance(result, Done) and isinstance(result.value, Put):
             revision = result.revision
-            facts = f'"api":"v3","what":"KV/Put"{self.asked},"revision":{revision}'
-            self._log.write(facts, self.user, address, "ok", revision)
+            fields = (
+                f'"api":"v3","what":"KV/Put"{self.request_fields},"revision":{revision}'
+            )
+            self._log.write(fields, self.user, address, "ok", revision)
             return
         revision = self._created_revision(result) if isinstance(result, Done) else 0
         # The line of a transaction names the keys that it changed, not all that it has.
-        facts = self._what() + ("" if self._path == _TXN else self.asked)
-        self._audit.write_change(facts, revision, self.user, address)
+        fields = self._method_fields() + (
+            "" if self._path == _TXN else self.request_fields
+        )
+        self._audit.write_change(fields, revision, self.user, address)
 
     def _created_revision(self, done: Done) -> int:
         """Return the revision that the call created; 0 if it changed no key."""
@@ -252,72 +262,78 @@ class AuditedCall(Caller):
             return cast(int, value)
         return done.revision if self._path == _IMPORT else 0
 
-    def answered(self, response: Encoded) -> Encoded:
+    def on_response(self, response: Encoded) -> Encoded:
         """Record a successful call that had no proposal of its own, such as a login."""
-        if self.notes is not None and self.changes:
-            self._write(self.asked, "ok")
-        self.notes = None
+        if self.audit_record is not None and self.may_write:
+            self._write(self.request_fields, "ok")
+        self.audit_record = None
         return response
 
-    def failed_later(self, failure: Failure) -> Failure:
+    def on_failure(self, failure: Failure) -> Failure:
         self.failed(failure.value)
         return failure
 
     def failed(self, error: BaseException | None) -> None:
-        if self.notes is None:
+        if self.audit_record is None:
             return
-        self.notes = None
-        self._end(refusal_of(error) or refusals.INTERNAL_ERROR)
+        self.audit_record = None
+        self._record_error(translate_error(error) or refusals.INTERNAL_ERROR)
 
-    def refused(self, request: pb.Message, refusal: Refusal) -> None:
+    def record_denied(self, request: pb.Message, refusal: Refusal) -> None:
         """Write a request of a stream that its user may not make."""
-        self.asked = _asked(request)
-        self._end(refusal)
+        self.request_fields = _format_request_fields(request)
+        self._record_error(refusal)
 
-    def _end(self, refusal: Refusal) -> None:
-        if refusal.status in _FORBIDDEN or refusal in _UNPROVED:
+    def _record_error(self, refusal: Refusal) -> None:
+        if refusal.status in _DENIED_STATUSES or refusal in _AUTHENTICATION_ERRORS:
             result: Result = "refused"
-        elif not self.changes:
+        elif not self.may_write:
             return
         else:
-            result = "unknown" if refusal.status in _UNDECIDED else "failed"
-        self._write(f'{self.asked},"status":"{Status(refusal.status).name}"', result)
+            result = (
+                "unknown" if refusal.status in _INDETERMINATE_STATUSES else "failed"
+            )
+        self._write(
+            f'{self.request_fields},"status":"{Status(refusal.status).name}"', result
+        )
 
-    def _write(self, facts: str, result: Result) -> None:
-        self._log.write(self._what() + facts, self.user, self.client.address, result)
+    def _write(self, fields: str, result: Result) -> None:
+        self._log.write(
+            self._method_fields() + fields, self.user, self.client.address, result
+        )
 
-    def _what(self) -> str:
+    def _method_fields(self) -> str:
         return f'"api":"v3","what":"{self._path[1:].removeprefix("etcdserverpb.")}"'
 
 
-def _asked(request: pb.Message) -> str:
+def _format_request_fields(request: pb.Message) -> str:
     """Make fields of what a request other than a put asks for, each behind a comma."""
     if isinstance(request, pb.TxnRequest):
-        keys = list(islice(_keys_of(request), _OPERATIONS_MAX))
+        keys = list(islice(_iter_written_keys(request), _OPERATIONS_MAX))
         more = ',"more":true' if len(keys) == _OPERATIONS_MAX else ""
         return names("keys", [key for key in keys if key is not None]) + more
     if isinstance(request, pb.ImportKeysRequest):
         return names("keys", [kv.key for kv in request.kvs[:_OPERATIONS_MAX]])
-    shown = ""
+    formatted = ""
     if isinstance(request, pb.Permission):
-        shown = f',"access":"{_ACCESS.get(request.permType, "unknown")}"'
+        formatted = f',"access":"{_ACCESS.get(request.permType, "unknown")}"'
     for field, value in request.ListFields():
-        name = _SHOWN.get(field.name)
+        name = _LOGGED_FIELDS.get(field.name)
         if name is None:
             continue
         if isinstance(value, pb.Message):
-            shown += _asked(value)
+            formatted += _format_request_fields(value)
         elif isinstance(value, int):
             text = f'"{value & _ID_MAX:x}"' if name == "id" else value
-            shown += f',"{name}":{text}'
+            formatted += f',"{name}":{text}'
         elif isinstance(value, str | bytes):
-            shown += f',"{name}":{quoted(value)}'
+            formatted += f',"{name}":{quoted(value)}'
         else:
-            shown += names(name, value)
-    return shown
+            formatted += names(name, value)
+    return formatted
 
 
-def _keys_of(txn: pb.TxnRequest) -> Iterator[bytes | None]:
+def _iter_written_keys(txn: pb.TxnRequest) -> Iterator[bytes | None]:
     """Iterate over all operations: the key that each may change, or None for the others."""
     for operation in chain(txn.success, txn.failure):
         kind = operation.WhichOneof("request")
@@ -328,4 +344,4 @@ def _keys_of(txn: pb.TxnRequest) -> Iterator[bytes | None]:
         else:
             yield None
             if kind == "request_txn":
-                yield from _keys_of(operation.request_txn)
+                yield from _iter_written_keys(operation.request_txn)

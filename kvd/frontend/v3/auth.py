@@ -27,12 +27,13 @@ from kvd.store.mvcc.refusals import Refused
 from kvd.store.v2.auth import Auth as AuthOfV2
 
 _log: Final = Logger(__name__)
-_ROOTS_SHOWN: Final = 20
-_ATTEMPTS: Final = 5  # to issue a token, while users change
+_LOGGED_ROOTS_MAX: Final = 20
+_TOKEN_ATTEMPTS_MAX: Final = 5  # to issue a token, while users change
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
 # The fields of an entry in the log, by the requests that they hold.
-_FIELDS: Final = {
-    each.message_type.name: each.name for each in pb.Request.DESCRIPTOR.fields
+_ENTRY_FIELDS: Final = {
+    descriptor.message_type.name: descriptor.name
+    for descriptor in pb.Request.DESCRIPTOR.fields
 }
 
 
@@ -58,14 +59,14 @@ class Auth:
         self, caller: Caller, request: pb.AuthenticateRequest
     ) -> Encoded:
         """Issue a token; once more if anything of the user changed during the check."""
-        for attempt in range(1, _ATTEMPTS + 1):
+        for attempt in range(1, _TOKEN_ATTEMPTS_MAX + 1):
             principal = await self._check_password(caller, request)
             try:
                 token = await self._tokens.issue(principal)
             except Refused as refused:
                 if (
                     refused.refusal != refusals.AUTH_OLD_REVISION
-                    or attempt == _ATTEMPTS
+                    or attempt == _TOKEN_ATTEMPTS_MAX
                 ):
                     raise
             else:
@@ -92,33 +93,35 @@ class Auth:
         lane = lane_of(caller.client.address, name)
         password = request.password.encode()
         if not self._known.has(password, password_hash):
-            is_right = await self._checks.run(
+            is_correct = await self._checks.run(
                 partial(matches, password, password_hash), lane
             )
-            self._checks.record_result(lane, right=is_right)
-            if not is_right:
+            self._checks.record_result(lane, right=is_correct)
+            if not is_correct:
                 raise Refused(refusals.AUTH_FAILED)
             self._known.add(password, password_hash)
         return Principal(name, revision)
 
     # -- changes --------------------------------------------------------------------------
 
-    async def _change(self, caller: Caller, request: pb.Message) -> Encoded:
+    async def _propose_change(self, caller: Caller, request: pb.Message) -> Encoded:
         if isinstance(request, _WITH_PASSWORDS):
             await self._hash_password(caller, request)
-        field: dict[str, Any] = {_FIELDS[request.DESCRIPTOR.name]: request}
+        field: dict[str, Any] = {_ENTRY_FIELDS[request.DESCRIPTOR.name]: request}
         entry = pb.Request(**field)
         was_enabled = self._context.store.accounts.enabled
         done = await propose(self._context.member, caller, entry)
-        self._log_switch(caller, was_enabled)
+        self._log_auth_toggle(caller, was_enabled)
         return self._context.headers.field(done.revision)  # there are no other fields
 
-    auth_enable = auth_disable = _change
-    user_add = user_delete = user_change_password = _change
-    user_grant_role = user_revoke_role = _change
-    role_add = role_delete = role_grant_permission = role_revoke_permission = _change
+    auth_enable = auth_disable = _propose_change
+    user_add = user_delete = user_change_password = _propose_change
+    user_grant_role = user_revoke_role = _propose_change
+    role_add = role_delete = role_grant_permission = role_revoke_permission = (
+        _propose_change
+    )
 
-    def _log_switch(self, caller: Caller, was_enabled: bool) -> None:
+    def _log_auth_toggle(self, caller: Caller, was_enabled: bool) -> None:
         """Log that authentication was turned on or off, if it was."""
         accounts = self._context.store.accounts
         user = caller.principal.user if caller.principal else "a client"
@@ -127,10 +130,12 @@ class Auth:
         if accounts.enabled and not was_enabled:
             _log.info("{user} enabled v3 authentication", user=user)
             roots = (
-                name for name, each in accounts.users.items() if ROOT in each.roles
+                name
+                for name, account in accounts.users.items()
+                if ROOT in account.roles
             )
-            shown = ", ".join(islice(roots, _ROOTS_SHOWN))
-            _log.info("users with full access to the v3 API: {roots}", roots=shown)
+            root_names = ", ".join(islice(roots, _LOGGED_ROOTS_MAX))
+            _log.info("users with full access to the v3 API: {roots}", roots=root_names)
             if self._v2 is not None and not self._v2.enabled:
                 _log.info(
                     "only v3 root users can write through the v2 API until you enable "
@@ -152,10 +157,10 @@ class Auth:
         """Put a hash in the place of the password: that is in no log and on no disk."""
         password, request.password = request.password.encode(), ""
         request.hashedPassword = ""
-        has_none = (
+        no_password = (
             isinstance(request, pb.AuthUserAddRequest) and request.options.no_password
         )
-        if not has_none:
+        if not no_password:
             request.hashedPassword = await self._checks.run(
                 partial(hash_password, password, self._context.config.bcrypt_cost),
                 Lane(caller.client.address, ""),
@@ -163,7 +168,7 @@ class Auth:
 
     # -- reads ----------------------------------------------------------------------------
 
-    async def _read(self, caller: Caller, request: pb.Message) -> Accounts:
+    async def _read_accounts(self, caller: Caller, request: pb.Message) -> Accounts:
         """
         Get the newest state of all accounts.
 
@@ -182,7 +187,7 @@ class Auth:
         return self._context.respond(response)
 
     async def user_get(self, caller: Caller, request: pb.AuthUserGetRequest) -> Encoded:
-        user = (await self._read(caller, request)).users.get(request.name)
+        user = (await self._read_accounts(caller, request)).users.get(request.name)
         if user is None:
             raise Refused(refusals.USER_NOT_FOUND)
         response = pb.AuthUserGetResponse(roles=list(user.roles))
@@ -191,24 +196,26 @@ class Auth:
     async def user_list(
         self, caller: Caller, request: pb.AuthUserListRequest
     ) -> Encoded:
-        names = sorted((await self._read(caller, request)).users)
+        names = sorted((await self._read_accounts(caller, request)).users)
         response = pb.AuthUserListResponse(users=names)
         return self._context.respond(response)
 
     async def role_get(self, caller: Caller, request: pb.AuthRoleGetRequest) -> Encoded:
-        grants = (await self._read(caller, request)).roles.get(request.role)
+        grants = (await self._read_accounts(caller, request)).roles.get(request.role)
         if grants is None:
             raise Refused(refusals.ROLE_NOT_FOUND)
         if request.role == ROOT:
-            shown = [pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")]
+            permissions = [
+                pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
+            ]
         else:
-            shown = permissions_of(grants)
-        response = pb.AuthRoleGetResponse(perm=shown)
+            permissions = permissions_of(grants)
+        response = pb.AuthRoleGetResponse(perm=permissions)
         return self._context.respond(response)
 
     async def role_list(
         self, caller: Caller, request: pb.AuthRoleListRequest
     ) -> Encoded:
-        names = sorted((await self._read(caller, request)).roles)
+        names = sorted((await self._read_accounts(caller, request)).roles)
         response = pb.AuthRoleListResponse(roles=names)
         return self._context.respond(response)

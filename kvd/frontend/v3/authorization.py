@@ -11,20 +11,20 @@ from typing import Final, Protocol, TypeAlias
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import (
-    AnswerCall,
     Caller,
     Encoded,
-    OpenCall,
-    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
+    StreamHandler,
+    UnaryHandler,
+    UnaryResult,
     chainable,
-    gated,
+    intercept,
     lists_alarms,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import refuse
+from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.accounts import Principal
@@ -34,8 +34,10 @@ from kvd.store.mvcc.refusals import Refusal, Refused
 Authorize: TypeAlias = Callable[[Caller, Message], None]
 """Checks what a client may do, by the state of this moment; see :meth:`Authorization.check`."""
 
-_FREE: Final = frozenset(("no-user", "own-check"))
-_ALWAYS: Final = (1 << 63) - 1  # the auth revision of a proof that never gets old
+_EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
+_NEVER_STALE_REVISION: Final = (
+    1 << 63
+) - 1  # the auth revision of a proof that never gets old
 
 
 class Tokens(Protocol):
@@ -67,38 +69,45 @@ class Authorization:
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """Check the user of each call, unless the method needs none or checks it itself."""
-        return gated(rpcs, answer=self._answer_call, open_=self._open_call, free=_FREE)
+        return intercept(
+            rpcs,
+            unary=self._intercept_unary,
+            open_=self._intercept_stream,
+            exempt_traits=_EXEMPT_TRAITS,
+        )
 
-    def answer(self, caller: Caller, request: Message, answer: AnswerCall) -> Reply:
+    def call_if_permitted(
+        self, caller: Caller, request: Message, handler: UnaryHandler
+    ) -> UnaryResult:
         """
         Answer a call if its caller may do what it asks for.
 
         :raises Refused: in the Deferred: it may not, also by the newest state.
         """
         if not self._store.accounts.enabled:
-            return answer(caller, request)
-        known = self.with_principal(caller)
-        if self.refusal_of(known, request) is None:
-            return answer(known, request)
-        later = self._answer_later(caller, request, answer)
-        return Deferred.fromCoroutine(later).addErrback(refuse)
+            return handler(caller, request)
+        identified = self.with_principal(caller)
+        if self.denial_for(identified, request) is None:
+            return handler(identified, request)
+        later = self._recheck_and_call(caller, request, handler)
+        return Deferred.fromCoroutine(later).addErrback(raise_as_rpc_error)
 
-    async def _answer_later(
-        self, caller: Caller, request: Message, answer: AnswerCall
+    async def _recheck_and_call(
+        self, caller: Caller, request: Message, handler: UnaryHandler
     ) -> Encoded:
         await self._member.read_index()
-        known = self.with_principal(caller)
-        self.check(known, request)
-        response = chainable(answer(known, request))
+        identified = self.with_principal(caller)
+        self.check(identified, request)
+        response = chainable(handler(identified, request))
         return await response if isinstance(response, Deferred) else response
 
     def check(self, caller: Caller, request: Message) -> None:
         """:raises Refused: the caller may not do this, by the state of this moment."""
-        refusal = self.refusal_of(caller, request)
+        refusal = self.denial_for(caller, request)
         if refusal is not None:
             raise Refused(refusal)
 
-    def refusal_of(self, caller: Caller, request: Message) -> Refusal | None:
+    def denial_for(self, caller: Caller, request: Message) -> Refusal | None:
         """Find what forbids a request, if anything does."""
         if not self._store.accounts.enabled:
             return None
@@ -107,7 +116,7 @@ class Authorization:
             return principal
         if lists_alarms(request):
             return None
-        return self._store.refusal_of(principal, request)
+        return self._store.denial_for(principal, request)
 
     def is_anonymous(self, caller: Caller) -> bool:
         """True if authentication is enabled and the caller has no valid credentials."""
@@ -115,7 +124,7 @@ class Authorization:
             self._find_principal(caller), Refusal
         )
 
-    def end_of(self, caller: Caller, request: Message) -> Refusal | None:
+    def recheck_denial(self, caller: Caller, request: Message) -> Refusal | None:
         """
         Find what ends something that was begun with a request, because rights have changed.
 
@@ -131,7 +140,7 @@ class Authorization:
         if accounts.is_replaced(principal):
             return refusals.AUTH_OLD_REVISION
         now = Principal(principal.user, accounts.revision)
-        return self._store.refusal_of(now, request)
+        return self._store.denial_for(now, request)
 
     def _find_principal(self, caller: Caller) -> Principal | Refusal:
         """Find the user of a call: by its token, or else by its certificate."""
@@ -146,39 +155,49 @@ class Authorization:
                 text = rest
             return self._tokens.find(text) or refusals.INVALID_AUTH_TOKEN
         name = next(iter(caller.client.names), None)
-        return refusals.USER_EMPTY if name is None else Principal(name, _ALWAYS)
+        return (
+            refusals.USER_EMPTY
+            if name is None
+            else Principal(name, _NEVER_STALE_REVISION)
+        )
 
     def with_principal(self, caller: Caller) -> Caller:
         """Copy a caller for one call, in which it stays the user that it is now."""
-        known = Caller(caller.client, caller.metadata)
+        identified = Caller(caller.client, caller.metadata)
         if self._store.accounts.enabled:
             principal = self._find_principal(caller)
-            known.principal = principal if isinstance(principal, Principal) else None
-        known.notes = caller.notes
-        if known.notes is not None and known.principal is not None:
-            known.notes.user = known.principal.user
-        return known
+            identified.principal = (
+                principal if isinstance(principal, Principal) else None
+            )
+        identified.audit_record = caller.audit_record
+        if identified.audit_record is not None and identified.principal is not None:
+            identified.audit_record.user = identified.principal.user
+        return identified
 
     # -- methods ----------------------------------------------------------------------------
 
-    def _answer_call(
-        self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Reply:
+    def _intercept_unary(
+        self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
+    ) -> UnaryResult:
         if "of-others" in method.traits:
-            return answer(self.with_principal(caller), request)
-        return self.answer(caller, request, answer)
+            return handler(self.with_principal(caller), request)
+        return self.call_if_permitted(caller, request, handler)
 
-    def _open_call(
-        self, method: Method, open_: OpenCall, caller: Caller, outlet: ResponseOutlet
+    def _intercept_stream(
+        self,
+        method: Method,
+        open_: StreamHandler,
+        caller: Caller,
+        outlet: ResponseOutlet,
     ) -> RequestStream:
-        known = self.with_principal(caller)
-        stream = open_(known, outlet)
+        identified = self.with_principal(caller)
+        stream = open_(identified, outlet)
         if "of-others" in method.traits:
             return stream
-        return _UserStream(self, self._member, known, outlet, stream)
+        return _AuthorizedStream(self, self._member, identified, outlet, stream)
 
 
-class _UserStream:
+class _AuthorizedStream:
     """
     A stream with the user who has opened it; see ``RequestStream``.
 
@@ -201,22 +220,22 @@ class _UserStream:
         self._has_ended = False
 
     def received(self, request: Message) -> Deferred[None] | None:
-        if self._authorization.refusal_of(self._caller, request) is None:
+        if self._authorization.denial_for(self._caller, request) is None:
             return self._stream.received(request)
         # Check again after catching up; if that fails, what the member knows by then counts.
         caught_up = self._member.read_index()
-        return caught_up.addBoth(lambda _: self._received_later(request))
+        return caught_up.addBoth(lambda _: self._recheck_and_receive(request))
 
-    def _received_later(self, request: Message) -> Deferred[None] | None:
+    def _recheck_and_receive(self, request: Message) -> Deferred[None] | None:
         if self._has_ended:
             return None
         if self._caller.principal is None:
-            known = self._authorization.with_principal(self._caller)
-            self._caller.principal = known.principal
-        refusal = self._authorization.refusal_of(self._caller, request)
-        notes = self._caller.notes
+            identified = self._authorization.with_principal(self._caller)
+            self._caller.principal = identified.principal
+        refusal = self._authorization.denial_for(self._caller, request)
+        notes = self._caller.audit_record
         if refusal is not None and notes is not None:
-            notes.refused(request, refusal)
+            notes.record_denied(request, refusal)
         # A watcher is refused by itself, and the others of its stream live on.
         if refusal is None or isinstance(request, WatchRequest):
             return self._stream.received(request)

@@ -11,17 +11,17 @@ from twisted.logger import Logger
 
 from kvd.base.timers import Timers
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.failures import translate_failure
 from kvd.replica.node.interfaces import Applied
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.messages import CompactionRequest, Request
 
 HOUR: Final = 3600.0
-REVISIONS_SECONDS: Final = 300.0
+REVISION_CHECK_SECONDS: Final = 300.0
 """Time between two looks whether there are more revisions than are to be kept."""
 
 # The revision is noted this many times in a period, or in an hour if the period is longer.
-_PARTS: Final = 10
+_SAMPLES_PER_PERIOD: Final = 10
 
 
 @attrs.define(eq=False, slots=False)
@@ -39,42 +39,48 @@ class AutoCompaction:
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
         # Revisions, and when they were new.
-        self._noted: deque[tuple[float, int]] = deque()
+        self._revision_samples: deque[tuple[float, int]] = deque()
         self._compacted = 0
         self._compacted_at = 0.0
         self._timers = Timers(
-            self._context.clock, partial(refusal_for, doing="compacting")
+            self._context.clock, partial(translate_failure, activity="compacting")
         )
 
     def start(self) -> None:
         """Begin, if there is anything to do."""
         if self._period_seconds:
-            seconds = min(self._period_seconds, HOUR) / _PARTS
+            seconds = min(self._period_seconds, HOUR) / _SAMPLES_PER_PERIOD
         elif self._revisions:
-            seconds = REVISIONS_SECONDS
+            seconds = REVISION_CHECK_SECONDS
         else:
             return
         self._compacted_at = self._context.clock.seconds()
-        self._timers.every(seconds, self._look, now=True)
+        self._timers.every(seconds, self._compact_if_due, now=True)
 
     def stop(self) -> None:
         """Compact no more."""
         self._timers.stop()
 
-    def _look(self) -> None:
+    def _compact_if_due(self) -> None:
         revision = self._context.store.revision
         if self._revisions:
             self._compact(revision - self._revisions)
             return
         now = self._context.clock.seconds()
-        self._noted.append((now, revision))
+        self._revision_samples.append((now, revision))
         due = now >= self._compacted_at + min(self._period_seconds, HOUR)
         old = 0
-        while self._noted and self._noted[0][0] <= now - self._period_seconds:
-            old = self._noted[0][1]
-            if len(self._noted) == 1 or self._noted[1][0] > now - self._period_seconds:
+        while (
+            self._revision_samples
+            and self._revision_samples[0][0] <= now - self._period_seconds
+        ):
+            old = self._revision_samples[0][1]
+            if (
+                len(self._revision_samples) == 1
+                or self._revision_samples[1][0] > now - self._period_seconds
+            ):
                 break
-            self._noted.popleft()
+            self._revision_samples.popleft()
         if due and old:
             self._compacted_at = now
             self._compact(old)
@@ -84,9 +90,11 @@ class AutoCompaction:
             return
         request = Request(compaction=CompactionRequest(revision=revision))
         done = self._context.member.propose("v3", member_request(request))
-        done.addCallback(self._done, revision).addErrback(refusal_for, "compacting")
+        done.addCallback(self._on_compacted, revision).addErrback(
+            translate_failure, "compacting"
+        )
 
-    def _done(self, _: Applied, revision: int) -> None:
+    def _on_compacted(self, _: Applied, revision: int) -> None:
         """Remember what is compacted, by us or by others."""
         self._compacted = revision
         self._log.info(

@@ -9,15 +9,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from kvd.frontend.v3.calls import (
-    AnswerCall,
     Caller,
     Encoded,
-    OpenCall,
-    Reply,
     RequestStream,
     ResponseOutlet,
     Rpcs,
-    gated,
+    StreamHandler,
+    UnaryHandler,
+    UnaryResult,
+    intercept,
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.store.mvcc.messages import Message, Method, RangeRequest
@@ -28,10 +28,10 @@ from kvd.store.mvcc.refusals import (
     Refused,
 )
 
-PATIENCE_ELECTIONS: Final = 3
+NO_LEADER_ELECTION_TIMEOUTS: Final = 3
 """Election timeouts without a leader after which running streams end."""
 
-ENDED_MAX: Final = 500
+CLOSE_BATCH_MAX: Final = 500
 """Streams that end in one turn."""
 
 
@@ -54,15 +54,17 @@ class Availability:
         self._member = context.member
         self._stays_learner = stays_learner
         self._clock = context.clock
-        self._seconds = PATIENCE_ELECTIONS * context.config.election_timeout / 1000
+        self._seconds = (
+            NO_LEADER_ELECTION_TIMEOUTS * context.config.election_timeout / 1000
+        )
         self._has_leader = False
         self._call: IDelayedCall | None = None
-        self._streams: dict[_Stream, None] = {}
+        self._streams: dict[_RequireLeaderStream, None] = {}
 
     def start(self) -> None:
         """Follow the member's leader."""
-        self._member.on_leader_changed(self._leader_changed)
-        self._leader_changed(self._member.status().leader)
+        self._member.on_leader_changed(self._on_leader_changed)
+        self._on_leader_changed(self._member.status().leader)
 
     def stop(self) -> None:
         """Wait for no leader any more."""
@@ -72,7 +74,9 @@ class Availability:
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """Refuse the calls of these methods that this member cannot serve."""
-        return gated(rpcs, answer=self._answer, open_=self._open)
+        return intercept(
+            rpcs, unary=self._intercept_unary, open_=self._intercept_stream
+        )
 
     def _check(self, method: Method, caller: Caller, request: object = None) -> None:
         """:raises Refused: this member cannot serve the call."""
@@ -82,22 +86,26 @@ class Availability:
             and not (isinstance(request, RangeRequest) and request.serializable)
         ):
             raise Refused(NOT_SUPPORTED_FOR_LEARNER)
-        if not self._has_leader and _wants_leader(caller):
+        if not self._has_leader and _requires_leader(caller):
             raise Refused(NO_LEADER)
 
-    def _answer(
-        self, method: Method, answer: AnswerCall, caller: Caller, request: Message
-    ) -> Reply:
+    def _intercept_unary(
+        self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
+    ) -> UnaryResult:
         self._check(method, caller, request)
-        return answer(caller, request)
+        return handler(caller, request)
 
-    def _open(
-        self, method: Method, open_: OpenCall, caller: Caller, outlet: ResponseOutlet
+    def _intercept_stream(
+        self,
+        method: Method,
+        open_: StreamHandler,
+        caller: Caller,
+        outlet: ResponseOutlet,
     ) -> RequestStream:
         self._check(method, caller)
-        if not _wants_leader(caller):
+        if not _requires_leader(caller):
             return open_(caller, outlet)
-        stream = _Stream(outlet, self._streams)
+        stream = _RequireLeaderStream(outlet, self._streams)
         try:
             stream.requests = open_(caller, stream)
         except Exception:
@@ -105,23 +113,23 @@ class Availability:
             raise
         return stream
 
-    def _leader_changed(self, leader: int) -> None:
+    def _on_leader_changed(self, leader: int) -> None:
         self._has_leader = leader != 0
         if self._has_leader:
             self.stop()
         elif self._call is None:
-            self._call = self._clock.callLater(self._seconds, self._end_streams)
+            self._call = self._clock.callLater(self._seconds, self._close_streams)
 
-    def _end_streams(self) -> None:
+    def _close_streams(self) -> None:
         """End some of the streams, and the others in the next turns."""
         self._call = None
-        for stream in list(self._streams)[:ENDED_MAX]:
-            stream.refuse()
+        for stream in list(self._streams)[:CLOSE_BATCH_MAX]:
+            stream.abort()
         if self._streams:
-            self._call = self._clock.callLater(0, self._end_streams)
+            self._call = self._clock.callLater(0, self._close_streams)
 
 
-class _Stream:
+class _RequireLeaderStream:
     """
     A stream that ends without a leader; stands between its service and its client.
 
@@ -130,12 +138,14 @@ class _Stream:
 
     requests: RequestStream
 
-    def __init__(self, outlet: ResponseOutlet, running: dict[_Stream, None]) -> None:
+    def __init__(
+        self, outlet: ResponseOutlet, running: dict[_RequireLeaderStream, None]
+    ) -> None:
         self._outlet = outlet
         self._running = running
         running[self] = None
 
-    def refuse(self) -> None:
+    def abort(self) -> None:
         """End the call, whatever its service does."""
         self.requests.stop()
         self.end(NO_LEADER)
@@ -169,5 +179,5 @@ class _Stream:
         self.requests.stop()
 
 
-def _wants_leader(caller: Caller) -> bool:
+def _requires_leader(caller: Caller) -> bool:
     return caller.metadata.get("hasleader") == b"true"

@@ -19,7 +19,7 @@ from kvd.store.mvcc.refusals import Refusal, Refused, Status
 if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
 
-HARMLESS: Final = frozenset(("reads", "signs-in"))
+READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
 """Traits of the methods that change nothing, so that the page of any site may call them."""
 
 
@@ -34,7 +34,7 @@ def lists_alarms(request: Message) -> bool:
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
 """Size that a message may have beyond the largest request for the log."""
 
-PIECE_BYTES: Final = 32 << 10
+CHUNK_BYTES: Final = 32 << 10
 """Bytes from which on a piece of a long message is complete."""
 
 _TIMEOUT_DIGITS_MAX: Final = 8
@@ -48,7 +48,7 @@ _UNIT_SECONDS: Final = {
 }
 
 
-def read_timeout(value: bytes) -> float | None:
+def parse_grpc_timeout(value: bytes) -> float | None:
     """Seconds that a client waits, by its field ``grpc-timeout``; None if it is none."""
     # Written out: a regular expression is dear after a pause (docs/design/compiled.rst).
     if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
@@ -81,7 +81,7 @@ class Caller:
     :ivar metadata: lower-case names, without those of HTTP/2 and gRPC themselves; values
         of names that end in ``-bin`` are decoded.
     :ivar principal: the user, once it was found; None: none, or nobody has looked.
-    :ivar notes: the notes on this call for the audit log; None: there is no such log.
+    :ivar audit_record: the notes on this call for the audit log; None: there is no such log.
     """
 
     def __init__(
@@ -90,23 +90,23 @@ class Caller:
         self.client = client
         self.metadata: Mapping[str, bytes] = metadata or {}
         self.principal: Principal | None = None
-        self.notes: AuditedCall | None = None
+        self.audit_record: AuditedCall | None = None
 
     def apply_observer(self) -> ApplyObserver | None:
         """Return the observer that records this call's proposal in the audit log."""
-        return None if self.notes is None else self.notes.applied
+        return None if self.audit_record is None else self.audit_record.on_applied
 
-    def entry_field(self) -> bytes:
+    def requester_field(self) -> bytes:
         """Encode who asks, to follow a request into the log."""
-        return b"" if self.principal is None else self.principal.entry_field()
+        return b"" if self.principal is None else self.principal.requester_field()
 
 
-class LongMessage(NamedTuple):
+class ChunkedMessage(NamedTuple):
     """
     An encoded message that is too long to be made or sent in one turn.
 
     :ivar size: bytes of all pieces together.
-    :ivar pieces: made lazily, each in a bounded time and of at most 64 KiB or one record;
+    :ivar chunks: made lazily, each in a bounded time and of at most 64 KiB or one record;
         each begins and ends between two fields of the message, so that it is a message
         itself.
     :ivar is_nested: a field is long itself: only all pieces together are a message.
@@ -114,48 +114,48 @@ class LongMessage(NamedTuple):
     """
 
     size: int
-    pieces: Iterator[bytes]
+    chunks: Iterator[bytes]
     is_nested: bool = False
     written_revision: int = 0
 
 
-Encoded: TypeAlias = bytes | LongMessage
+Encoded: TypeAlias = bytes | ChunkedMessage
 """A response, encoded as protobuf does."""
 
 
-def joined(response: Encoded) -> bytes:
+def join_chunks(response: Encoded) -> bytes:
     """The bytes of a response that is short, or has to be read as a whole."""
     if isinstance(response, bytes):
         return response
-    return b"".join(response.pieces)
+    return b"".join(response.chunks)
 
 
-def size_of(response: Encoded) -> int:
+def encoded_size(response: Encoded) -> int:
     """Bytes of a response."""
     return len(response) if isinstance(response, bytes) else response.size
 
 
-def pieces_of(parts: Iterator[bytes]) -> Iterator[bytes]:
+def coalesce_chunks(parts: Iterator[bytes]) -> Iterator[bytes]:
     """
-    Put small parts of a message together, for the pieces of a :class:`LongMessage`.
+    Put small parts of a message together, for the pieces of a :class:`ChunkedMessage`.
 
     Long ones are pieces by themselves, so that all who are sent the same one share it.
     """
-    some: list[bytes] = []
+    batch: list[bytes] = []
     size = 0
     for part in parts:
-        if some and len(part) >= PIECE_BYTES:
-            yield b"".join(some)
-            some = []
+        if batch and len(part) >= CHUNK_BYTES:
+            yield b"".join(batch)
+            batch = []
             size = 0
-        some.append(part)
+        batch.append(part)
         size += len(part)
-        if size >= PIECE_BYTES:
-            yield b"".join(some)
-            some = []
+        if size >= CHUNK_BYTES:
+            yield b"".join(batch)
+            batch = []
             size = 0
-    if some:
-        yield b"".join(some)
+    if batch:
+        yield b"".join(batch)
 
 
 class ResponseOutlet(Protocol):
@@ -192,7 +192,9 @@ class RequestStream(Protocol):
         """Stop and send nothing more: the call was cancelled, or its client is gone."""
 
 
-Listener: TypeAlias = tuple[Callable[[Encoded], None], Callable[[Failure], None]]
+ResponseCallbacks: TypeAlias = tuple[
+    Callable[[Encoded], None], Callable[[Failure], None]
+]
 """The function that takes a response, and the one that takes a failure; neither raises."""
 
 
@@ -207,7 +209,7 @@ class PendingResponse:
     """
 
     def __init__(self) -> None:
-        self.listener: Listener | None = None
+        self.listener: ResponseCallbacks | None = None
 
     def cancel(self) -> None:
         """Listen no more; of a response that is being made the listener still hears a failure."""
@@ -220,23 +222,23 @@ class PendingResponse:
         return response
 
 
-Reply: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
+UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
 """The result of a method with one response: that response, now or later."""
 
 
-def chainable(reply: Reply) -> Encoded | Deferred[Encoded]:
+def chainable(result: UnaryResult) -> Encoded | Deferred[Encoded]:
     """Make of a reply what may be the result of a Deferred's callback."""
-    return reply.deferred() if isinstance(reply, PendingResponse) else reply
+    return result.deferred() if isinstance(result, PendingResponse) else result
 
 
 # The request is a message of the method's class; each function says which.
-AnswerCall: TypeAlias = Callable[[Caller, Any], Reply]
+UnaryHandler: TypeAlias = Callable[[Caller, Any], UnaryResult]
 """
 Answers a call with one request and one response. Raises or fails with
 :class:`kvd.store.mvcc.refusals.Refused`; cancelling the reply means that nobody listens any more.
 """
 
-OpenCall: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
+StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
 """Opens a streaming call; raises :class:`kvd.store.mvcc.refusals.Refused`."""
 
 
@@ -244,7 +246,7 @@ class Rpc:
     """
     A method with the function that carries it out: one of both.
 
-    :ivar answer: the function of a method with one request and one response.
+    :ivar unary: the function of a method with one request and one response.
     :ivar open: the function of a method with a stream of requests, of responses, or both.
     """
 
@@ -252,18 +254,18 @@ class Rpc:
         self,
         path: str,
         *,
-        answer: AnswerCall | None = None,
-        open_: OpenCall | None = None,
+        unary: UnaryHandler | None = None,
+        open_: StreamHandler | None = None,
     ) -> None:
         self.method: Method = METHODS[path]
-        self.answer = answer
+        self.unary = unary
         self.open = open_
 
-    def ask(self, caller: Caller, request: Message) -> Deferred[Encoded]:
+    def invoke(self, caller: Caller, request: Message) -> Deferred[Encoded]:
         """Call a method with one response; the Deferred fails with whatever it raises."""
-        answer = cast(AnswerCall, self.answer)
+        handler = cast(UnaryHandler, self.unary)
         return succeed(request).addCallback(
-            lambda _: chainable(answer(caller, request))
+            lambda _: chainable(handler(caller, request))
         )
 
 
@@ -274,7 +276,7 @@ Rpcs: TypeAlias = Mapping[str, Rpc]
 def service_rpcs(
     name: str,
     service: object,
-    answering: Callable[[Any], AnswerCall] = lambda function: function,
+    adapt: Callable[[Any], UnaryHandler] = lambda function: function,
 ) -> Rpcs:
     """
     Make the methods of a service: ``LeaseGrant`` is carried out by its ``lease_grant``.
@@ -291,25 +293,25 @@ def service_rpcs(
             if method.client_streams or method.server_streams:
                 rpcs[path] = Rpc(path, open_=function)
             else:
-                rpcs[path] = Rpc(path, answer=answering(function))
+                rpcs[path] = Rpc(path, unary=adapt(function))
     return rpcs
 
 
-AnswerGate: TypeAlias = Callable[[Method, AnswerCall, Caller, Any], Reply]
+UnaryInterceptor: TypeAlias = Callable[[Method, UnaryHandler, Caller, Any], UnaryResult]
 """Stands before a method with one response, which it gets and may call, or refuse to."""
 
-OpenGate: TypeAlias = Callable[
-    [Method, OpenCall, Caller, ResponseOutlet], RequestStream
+StreamInterceptor: TypeAlias = Callable[
+    [Method, StreamHandler, Caller, ResponseOutlet], RequestStream
 ]
 """Stands before a method with a stream."""
 
 
-def gated(
+def intercept(
     rpcs: Rpcs,
     *,
-    answer: AnswerGate,
-    open_: OpenGate | None = None,
-    free: frozenset[str] = frozenset(),
+    unary: UnaryInterceptor,
+    open_: StreamInterceptor | None = None,
+    exempt_traits: frozenset[str] = frozenset(),
 ) -> Rpcs:
     """
     Put a gate before methods, through which all of their calls go.
@@ -317,13 +319,13 @@ def gated(
     :param open_: the gate of streams; None: they pass without one.
     :param free: traits of methods that skip the gate (``proto/kvdpb/traits.proto``).
     """
-    passed = dict(rpcs)
+    wrapped = dict(rpcs)
     for path, rpc in rpcs.items():
         method = rpc.method
-        if method.traits & free:
+        if method.traits & exempt_traits:
             continue
-        if rpc.answer is not None:
-            passed[path] = Rpc(path, answer=partial(answer, method, rpc.answer))
+        if rpc.unary is not None:
+            wrapped[path] = Rpc(path, unary=partial(unary, method, rpc.unary))
         elif rpc.open is not None and open_ is not None:
-            passed[path] = Rpc(path, open_=partial(open_, method, rpc.open))
-    return passed
+            wrapped[path] = Rpc(path, open_=partial(open_, method, rpc.open))
+    return wrapped

@@ -20,7 +20,7 @@ from kvd.store.mvcc import refusals
 from kvd.store.mvcc.refusals import Refused
 
 _log: Final = Logger(__name__)
-_REFUSALS: Final = {
+_REJECTION_ERRORS: Final = {
     RefusalReason.ID_EXISTS: refusals.MEMBER_EXIST,
     RefusalReason.PEER_URL_EXISTS: refusals.PEER_URL_EXIST,
     RefusalReason.NOT_FOUND: refusals.MEMBER_NOT_FOUND,
@@ -48,8 +48,10 @@ class Cluster:
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
             raise Refused(refusals.NOT_CAPABLE)
-        added = _checked(
-            await self._changes(caller).add(peer_urls, stays_learner=stays_learner)
+        added = _raise_if_rejected(
+            await self._membership_for(caller).add(
+                peer_urls, stays_learner=stays_learner
+            )
         )
         if stays_learner:
             _log.info(
@@ -58,19 +60,21 @@ class Cluster:
                 "{member_id:x}",
                 member_id=added.member_id,
             )
-        return self._respond(pb.MemberAddResponse, member=_shown(added))
+        return self._respond(pb.MemberAddResponse, member=_member_message(added))
 
     async def member_remove(
         self, caller: Caller, request: pb.MemberRemoveRequest
     ) -> Encoded:
-        _checked(await self._changes(caller).remove(request.ID))
+        _raise_if_rejected(await self._membership_for(caller).remove(request.ID))
         return self._respond(pb.MemberRemoveResponse)
 
     async def member_update(
         self, caller: Caller, request: pb.MemberUpdateRequest
     ) -> Encoded:
         peer_urls = _peer_urls(request.peerURLs)
-        _checked(await self._changes(caller).move(request.ID, peer_urls))
+        _raise_if_rejected(
+            await self._membership_for(caller).move(request.ID, peer_urls)
+        )
         return self._respond(pb.MemberUpdateResponse)
 
     async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
@@ -87,15 +91,15 @@ class Cluster:
             raise Refused(refusals.MEMBER_NOT_FOUND)
         if not record.learner:
             raise Refused(refusals.MEMBER_NOT_LEARNER)
-        _checked(await self._changes(caller).promote(request.ID))
+        _raise_if_rejected(await self._membership_for(caller).promote(request.ID))
         return self._respond(pb.MemberPromoteResponse)
 
-    def _changes(self, caller: Caller) -> Membership:
+    def _membership_for(self, caller: Caller) -> Membership:
         return self._membership.observed_by(caller.apply_observer())
 
     def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
         """Encode a response, with all members beside its other fields."""
-        members = [_shown(record) for record in self._cluster.members()]
+        members = [_member_message(record) for record in self._cluster.members()]
         return self._context.headers.encode(0, kind(members=members, **others))
 
 
@@ -107,14 +111,14 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
         raise Refused(refusals.MEMBER_BAD_URLS) from None
 
 
-def _checked(changed: Changed) -> MemberRecord:
+def _raise_if_rejected(changed: Changed) -> MemberRecord:
     """:raises Refused: nothing was changed."""
     if isinstance(changed, MemberRecord):
         return changed
-    raise Refused(_REFUSALS[changed.reason])
+    raise Refused(_REJECTION_ERRORS[changed.reason])
 
 
-def _shown(record: MemberRecord) -> pb.Member:
+def _member_message(record: MemberRecord) -> pb.Member:
     return pb.Member(
         ID=record.member_id,
         name=record.name,

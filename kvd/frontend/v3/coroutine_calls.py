@@ -8,8 +8,8 @@ from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.calls import AnswerCall, Caller, Encoded, service_rpcs
-from kvd.frontend.v3.failures import refuse
+from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, service_rpcs
+from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.messages import Message, Request
 from kvd.store.mvcc.refusals import Refusal, Refused
@@ -19,16 +19,18 @@ from kvd.store.mvcc.results import Done
 CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]
 
 
-def answering(function: CoroutineCall) -> AnswerCall:
+def coroutine_handler(function: CoroutineCall) -> UnaryHandler:
     """Make a call's function of a coroutine function; other errors become refusals."""
 
-    def answer(caller: Caller, request: Message) -> Deferred[Encoded]:
-        return Deferred.fromCoroutine(function(caller, request)).addErrback(refuse)
+    def handle(caller: Caller, request: Message) -> Deferred[Encoded]:
+        return Deferred.fromCoroutine(function(caller, request)).addErrback(
+            raise_as_rpc_error
+        )
 
-    return answer
+    return handle
 
 
-coroutine_rpcs: Final = partial(service_rpcs, answering=answering)
+coroutine_rpcs: Final = partial(service_rpcs, adapt=coroutine_handler)
 """Makes the methods of a service that answers with coroutines."""
 
 
@@ -40,7 +42,7 @@ async def propose(member: Node, caller: Caller, request: Request) -> Done:
     """
     # Fields that this release does not know could mean something to another member.
     request.DiscardUnknownFields()
-    body = request.SerializeToString() + caller.entry_field()
+    body = request.SerializeToString() + caller.requester_field()
     applied = await member.propose("v3", body, caller.apply_observer())
     if isinstance(applied.value, Done):
         return applied.value

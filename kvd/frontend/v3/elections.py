@@ -11,15 +11,20 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import (
     Caller,
+    ChunkedMessage,
     Encoded,
-    LongMessage,
     RequestStream,
     ResponseOutlet,
 )
-from kvd.frontend.v3.failures import refusal_for
-from kvd.frontend.v3.key_responses import in_a_row, nested
+from kvd.frontend.v3.failures import translate_failure
+from kvd.frontend.v3.key_responses import concatenate_fields, nested_field
 from kvd.frontend.v3.service_client import ServiceClient
-from kvd.frontend.v3.wait_queue import WaitingLine, end_of, first_of, is_created_at
+from kvd.frontend.v3.wait_queue import (
+    WaitQueue,
+    compare_create_revision,
+    first_key_request,
+    queue_range_end,
+)
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.refusals import Refused
@@ -34,22 +39,22 @@ class Elections:
         self._client: Final = client
 
     def observe(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
-        return _Observation(self._client, caller, outlet)
+        return _ObserveStream(self._client, caller, outlet)
 
     async def campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
         """Answer once the client leads."""
-        line = WaitingLine(self._client, caller, request.name)
-        place = await line.join(lease=request.lease, value=request.value)
+        queue = WaitQueue(self._client, caller, request.name)
+        entry = await queue.join(lease=request.lease, value=request.value)
         leader = pb.LeaderKey(
-            name=request.name, key=place.key, rev=place.revision, lease=place.lease
+            name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
         )
-        if place.value != request.value:
+        if entry.value != request.value:
             await self._put(caller, leader, request.value)
-        header = await line.wait(place)
+        header = await queue.wait(entry)
         return pb.CampaignResponse(header=header, leader=leader).SerializeToString()
 
     async def proclaim(self, caller: Caller, request: pb.ProclaimRequest) -> Encoded:
-        leader = _leader_of(request)
+        leader = _require_leader_key(request)
         header = await self._put(caller, leader, request.value)
         return pb.ProclaimResponse(header=header).SerializeToString()
 
@@ -65,7 +70,7 @@ class Elections:
         response = await self._client.transact(
             caller,
             pb.TxnRequest(
-                compare=[is_created_at(leader.key, leader.rev)],
+                compare=[compare_create_revision(leader.key, leader.rev)],
                 success=[pb.RequestOp(request_put=put)],
             ),
         )
@@ -74,20 +79,20 @@ class Elections:
         return response.header
 
     async def leader(self, caller: Caller, request: pb.LeaderRequest) -> Encoded:
-        found = await self._client.find(caller, first_of(request.name))
+        found = await self._client.find(caller, first_key_request(request.name))
         if not found.kvs:
             raise Refused(refusals.ELECTION_NO_LEADER)
         response = pb.LeaderResponse(header=found.header, kv=found.kvs[0])
         return response.SerializeToString()
 
     async def resign(self, caller: Caller, request: pb.ResignRequest) -> Encoded:
-        leader = _leader_of(request)
-        line = WaitingLine(self._client, caller, leader.name)
-        header = await line.leave(key=leader.key, revision=leader.rev)
+        leader = _require_leader_key(request)
+        queue = WaitQueue(self._client, caller, leader.name)
+        header = await queue.leave(key=leader.key, revision=leader.rev)
         return pb.ResignResponse(header=header).SerializeToString()
 
 
-def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
     """:raises Refused: the request has none."""
     if not request.HasField("leader"):
         raise Refused(refusals.ELECTION_NO_KEY)
@@ -95,12 +100,12 @@ def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
 
 
 @lru_cache(_SHARED_RECORDS)
-def _shared(record: bytes) -> bytes:
+def _intern_record(record: bytes) -> bytes:
     """Find the first of equal records, which all observers of an election are sent."""
     return record
 
 
-class _Observation:
+class _ObserveStream:
     """Tells a client who leads, and each change of the leader or of its value."""
 
     def __init__(
@@ -110,21 +115,21 @@ class _Observation:
         self._caller: Final = caller
         self._outlet: Final = outlet
         self._running: Deferred[None] | None = None
-        self._room: Deferred[None] | None = None
+        self._unblocked: Deferred[None] | None = None
 
     # -- RequestStream ------------------------------------------------------------------
 
     def received(self, request: pb.LeaderRequest) -> Deferred[None] | None:
         self._running = Deferred.fromCoroutine(self._run(request.name))
-        self._running.addErrback(self._failed)
+        self._running.addErrback(self._on_failure)
         return None
 
     def half_closed(self) -> None: ...
 
     def resume(self) -> None:
-        room, self._room = self._room, None
-        if room is not None:
-            room.callback(None)
+        unblocked, self._unblocked = self._unblocked, None
+        if unblocked is not None:
+            unblocked.callback(None)
 
     def stop(self) -> None:
         running, self._running = self._running, None
@@ -136,24 +141,26 @@ class _Observation:
     async def _run(self, name: bytes) -> None:
         while True:
             header, key = await self._find_leader(name)
-            await self._has_room()
+            await self._wait_until_unblocked()
             after = header.revision + 1
             if key:
-                await self._follow(header, key, after)
+                await self._follow_leader(header, key, after)
             else:
                 await self._await_candidate(name, after)
 
     async def _find_leader(self, name: bytes) -> tuple[pb.ResponseHeader, bytes]:
         """Tell who leads; returns the key, which is empty if nobody does."""
-        found = await self._client.find(self._caller, first_of(name))
+        found = await self._client.find(self._caller, first_key_request(name))
         header = pb.ResponseHeader()
         header.CopyFrom(found.header)  # which keeps the whole response in memory
         if not found.kvs:
             return header, b""
-        self._tell(header, found.kvs[0])
+        self._send_leader(header, found.kvs[0])
         return header, found.kvs[0].key
 
-    async def _follow(self, header: pb.ResponseHeader, key: bytes, after: int) -> None:
+    async def _follow_leader(
+        self, header: pb.ResponseHeader, key: bytes, after: int
+    ) -> None:
         """Tell each new value of a leader, until its key is gone."""
         watch = pb.WatchCreateRequest(key=key, start_revision=after)
         with closing(self._client.watch(self._caller, watch)) as events:
@@ -161,34 +168,34 @@ class _Observation:
                 if event.type == event.DELETE:
                     return
                 header.revision = event.kv.mod_revision
-                self._tell(header, event.kv)
+                self._send_leader(header, event.kv)
                 del event  # the client may take its time
-                await self._has_room()
+                await self._wait_until_unblocked()
 
     async def _await_candidate(self, name: bytes, after: int) -> None:
         watch = pb.WatchCreateRequest(
             key=name + b"/",
-            range_end=end_of(name),
+            range_end=queue_range_end(name),
             start_revision=after,
             filters=[pb.WatchCreateRequest.NODELETE],
         )
         with closing(self._client.watch(self._caller, watch)) as events:
             await events.next()
 
-    def _tell(self, header: pb.ResponseHeader, record: pb.KeyValue) -> None:
-        head = pb.LeaderResponse(header=header).SerializeToString()
-        shared = _shared(record.SerializeToString())
-        leader = nested(b"\x12", LongMessage(len(shared), iter((shared,))))
-        self._outlet.send(in_a_row([head, leader]))
+    def _send_leader(self, header: pb.ResponseHeader, record: pb.KeyValue) -> None:
+        prefix = pb.LeaderResponse(header=header).SerializeToString()
+        shared = _intern_record(record.SerializeToString())
+        leader = nested_field(b"\x12", ChunkedMessage(len(shared), iter((shared,))))
+        self._outlet.send(concatenate_fields([prefix, leader]))
 
-    async def _has_room(self) -> None:
+    async def _wait_until_unblocked(self) -> None:
         """Wait until the client takes more."""
         if self._outlet.blocked:
-            self._room = Deferred()
-            await self._room
+            self._unblocked = Deferred()
+            await self._unblocked
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if self._running is None and isinstance(failure.value, CancelledError):
             return
         self._running = None
-        self._outlet.end(refusal_for(failure, "observing an election"))
+        self._outlet.end(translate_failure(failure, "observing an election"))

@@ -43,7 +43,7 @@ _RECONFIGURATION: Final = {
 }
 
 
-def refusal_of(error: BaseException | None) -> Refusal | None:
+def translate_error(error: BaseException | None) -> Refusal | None:
     """
     Word an error of a request for clients of v3; None: it is a fault of ours.
 
@@ -66,25 +66,25 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
     return None
 
 
-def refusal_for(failure: Failure, doing: str) -> Refusal:
+def translate_failure(failure: Failure, activity: str) -> Refusal:
     """
     Word whatever a call has failed with; a fault of ours is logged.
 
     :param doing: words for the log on what has failed, behind ``while``.
     """
-    refusal = refusal_of(failure.value)
+    refusal = translate_error(failure.value)
     if refusal is None:
-        _log.failure("internal error while {doing}", failure, doing=doing)
+        _log.failure("internal error while {doing}", failure, doing=activity)
     return refusal or refusals.INTERNAL_ERROR
 
 
-def refuse(failure: Failure) -> Failure:
+def raise_as_rpc_error(failure: Failure) -> Failure:
     """
     Make a failure the :class:`Refused` that transports expect; for ``addErrback``.
 
     A fault of ours stays what it is.
     """
-    refusal = refusal_of(failure.value)
+    refusal = translate_error(failure.value)
     if refusal is None:
         return failure
     raise Refused(refusal) from failure.value

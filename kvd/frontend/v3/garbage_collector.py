@@ -13,48 +13,48 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.store.mvcc.store import FORGOTTEN_MAX
 
 _log: Final = Logger(__name__)
-LOOK_SECONDS: Final = 1.0
-UNTAKEN_LOOKS: Final = 30
+POLL_SECONDS: Final = 1.0
+STALLED_WATCHER_POLLS: Final = 30
 """Number of looks for garbage after which a compaction stops waiting for stalled watchers."""
 
 
 @attrs.define(eq=False, slots=False)
-class GarbageCollection:
+class GarbageCollector:
     """
     Frees what was compacted, in slices.
 
     The store frees some of it with each write. But a store that has reached its quota takes
     no writes, and gets room by this alone.
 
-    :param untaken_looks: see :data:`UNTAKEN_LOOKS`.
+    :param untaken_looks: see :data:`STALLED_WATCHER_POLLS`.
     """
 
     _context: ServiceContext
-    _untaken_looks: int = UNTAKEN_LOOKS
+    _stalled_watcher_polls: int = STALLED_WATCHER_POLLS
 
     def __attrs_post_init__(self) -> None:
-        self._is_going = False
-        self._looks = 0
+        self._is_collecting = False
+        self._polls = 0
         failed = partial(_log.failure, "internal error while freeing compacted history")
         self._timers = Timers(self._context.clock, failed)
 
     def start(self) -> None:
         """Look for garbage from now on."""
-        self._timers.every(LOOK_SECONDS, self._look)
+        self._timers.every(POLL_SECONDS, self._poll)
 
     def stop(self) -> None:
         """Leave what there is."""
         self._timers.stop()
 
-    def _look(self) -> None:
-        self._looks += 1
-        if not self._looks % self._untaken_looks:
+    def _poll(self) -> None:
+        self._polls += 1
+        if not self._polls % self._stalled_watcher_polls:
             self._context.store.release_untaken()
-        if not self._is_going:
-            self._go_on()
+        if not self._is_collecting:
+            self._collect_batch()
 
-    def _go_on(self) -> None:
-        self._is_going = self._context.store.has_garbage and self._timers.running
-        if self._is_going:
+    def _collect_batch(self) -> None:
+        self._is_collecting = self._context.store.has_garbage and self._timers.running
+        if self._is_collecting:
             self._context.store.forget(FORGOTTEN_MAX)
-            self._context.slices.later(self._go_on)
+            self._context.slices.later(self._collect_batch)

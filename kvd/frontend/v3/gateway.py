@@ -22,19 +22,19 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import (
-    HARMLESS,
+    READ_ONLY_TRAITS,
     BadBodyError,
     Caller,
     Encoded,
-    OpenCall,
     Rpc,
     Rpcs,
-    read_timeout,
+    StreamHandler,
+    parse_grpc_timeout,
 )
-from kvd.frontend.v3.gateway_errors import error_response, refusal_for
+from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_failure
 from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream
-from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, long_body
-from kvd.frontend.v3.message_json import response_json, response_pieces
+from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
+from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
@@ -65,7 +65,7 @@ _METADATA: Final = b"grpc-metadata-"
 _AUTHORIZATION: Final = b"authorization"
 
 # Each service is followed by its paths; ``path=Method`` where the method has another name.
-_TABLE: Final = """
+_ROUTE_TABLE: Final = """
 etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
 etcdserverpb.Watch watch
 etcdserverpb.Lease lease/grant=LeaseGrant lease/revoke=LeaseRevoke
@@ -91,10 +91,10 @@ kvdpb.Migration kvd/import=ImportKeys
 """
 
 
-def _read_table() -> dict[str, Method]:
+def _parse_route_table() -> dict[str, Method]:
     methods = {}
     service = ""
-    for word in _TABLE.split():
+    for word in _ROUTE_TABLE.split():
         if "/" not in word and word != "watch":
             service = word
             continue
@@ -104,7 +104,7 @@ def _read_table() -> dict[str, Method]:
     return methods
 
 
-_METHODS: Final = _read_table()
+_METHODS: Final = _parse_route_table()
 
 
 @attrs.define(eq=False)
@@ -116,22 +116,22 @@ class Gateway:
 
     def body_bytes_max(self, method: str, path: str) -> int:
         """Bytes of a body that the route of a path takes; 0: none."""
-        called = _METHODS.get(_rest(path))
-        if method != "POST" or called is None:
+        rpc_method = _METHODS.get(_strip_prefix(path))
+        if method != "POST" or rpc_method is None:
             return 0
         # The requests of a stream are short, and read one by one.
-        if called.client_streams:
+        if rpc_method.client_streams:
             return LONG_BYTES
         return 2 * self._port.settings.max_request_bytes  # it is base64
 
     def may_write(self, path: str) -> bool:
         """True if the method of a path may change something."""
-        called = _METHODS.get(_rest(path))
-        return called is not None and not called.traits & HARMLESS
+        rpc_method = _METHODS.get(_strip_prefix(path))
+        return rpc_method is not None and not rpc_method.traits & READ_ONLY_TRAITS
 
-    def answer(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
+    def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a request."""
-        method = _METHODS.get(_rest(request.path))
+        method = _METHODS.get(_strip_prefix(request.path))
         if method is None:
             return common_responses.plain_error(404, "Not Found")
         if request.method != "POST":
@@ -139,10 +139,10 @@ class Gateway:
         try:
             rpc = self._rpc(method)
             # A certificate proves no name here, as in etcd.
-            caller = Caller(Client(request.client.address), _metadata(request))
+            caller = Caller(Client(request.client.address), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body(request)
-            call = self._answer if rpc.open is None else self._open
+            call = self._call_unary if rpc.open is None else self._open_stream
             return call(rpc, caller, request, seconds)
         except Refused as error:
             return error_response(error.refusal)
@@ -157,7 +157,7 @@ class Gateway:
 
     # -- one request, one response ------------------------------------------------------
 
-    def _answer(
+    def _call_unary(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> AnyResponse | Deferred[AnyResponse]:
         """:raises Refused: at once."""
@@ -166,19 +166,19 @@ class Gateway:
         slices, kind = self._port.slices, method.request
         if slices.has_time(len(body)):
             message = JsonBody(body).next(kind) or kind()
-            answering = rpc.ask(caller, message)
+            result = rpc.invoke(caller, message)
         else:
-            reading = run_in_slices(slices, _read_later(slices, kind, body))
-            answering = reading.addCallback(partial(rpc.ask, caller))
+            reading = run_in_slices(slices, _parse_in_steps(slices, kind, body))
+            result = reading.addCallback(partial(rpc.invoke, caller))
         request.is_open_ended = "patient" in method.traits
         if seconds is not None:
-            answering.addTimeout(seconds, self._port.clock, _timed_out)
-        written: Deferred[AnyResponse] = answering.addCallback(
-            partial(self._write, method)
+            result.addTimeout(seconds, self._port.clock, _on_timeout)
+        written: Deferred[AnyResponse] = result.addCallback(
+            partial(self._render_response, method)
         )
-        return written.addErrback(partial(_failed, method.path))
+        return written.addErrback(partial(_failure_response, method.path))
 
-    def _write(
+    def _render_response(
         self, method: Method, response: Encoded
     ) -> AnyResponse | Deferred[AnyResponse]:
         kind = method.response
@@ -190,14 +190,14 @@ class Gateway:
             size = response.size
             if response.is_nested and size > NESTED_BYTES_MAX:
                 raise Refused(after_write(response.written_revision, _TOO_LONG))
-        pieces = response_pieces(kind, response)
+        chunks = response_json_chunks(kind, response)
         return whole_or_incremental_response(
-            self._port.slices, 200, _HEADERS, pieces, held_bytes=size
+            self._port.slices, 200, _HEADERS, chunks, held_bytes=size
         )
 
     # -- streams ------------------------------------------------------------------------
 
-    def _open(
+    def _open_stream(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> Deferred[AnyResponse]:
         """:raises Refused: the first request cannot be read."""
@@ -205,23 +205,23 @@ class Gateway:
         request.body = b""  # the connection keeps the request until the stream ends
         stream = GatewayStream(method, _HEADERS, self._port.slices)
         if method.client_streams:
-            first = _read_first(body, method)
+            first = _read_first_request(body, method)
         else:
             first = body.next(method.request) or method.request()
             body = JsonBody(b"")
         request.is_open_ended = True
         if seconds is not None:
             stream.deadline = self._port.clock.callLater(seconds, stream.expire)
-        stream.open(cast(OpenCall, rpc.open), caller, first, body)
-        return stream.answer
+        stream.open(cast(StreamHandler, rpc.open), caller, first, body)
+        return stream.handle
 
 
-def _rest(path: str) -> str:
+def _strip_prefix(path: str) -> str:
     """The path behind its prefix."""
     return path[path.find("/", 1) + 1 :]
 
 
-def _metadata(request: Request) -> dict[str, bytes]:
+def _read_metadata(request: Request) -> dict[str, bytes]:
     """
     Collect the metadata of a call from the header.
 
@@ -233,11 +233,13 @@ def _metadata(request: Request) -> dict[str, bytes]:
             metadata["authorization"] = value
         elif field.startswith(_METADATA):
             name = field[len(_METADATA) :].decode("latin-1")
-            metadata[name] = _binary(name, value) if name.endswith("-bin") else value
+            metadata[name] = (
+                _decode_binary_header(name, value) if name.endswith("-bin") else value
+            )
     return metadata
 
 
-def _binary(name: str, value: bytes) -> bytes:
+def _decode_binary_header(name: str, value: bytes) -> bytes:
     try:
         return a2b_base64(value + b"=" * (-len(value) % 4), strict_mode=True)
     except BadBase64Error:
@@ -248,7 +250,7 @@ def _binary(name: str, value: bytes) -> bytes:
 def _timeout_seconds(request: Request) -> float | None:
     """:raises Refused: the client's deadline is not written as gRPC wants it."""
     given = request.block.get(b"grpc-timeout")
-    seconds = read_timeout(given)
+    seconds = parse_grpc_timeout(given)
     if given and seconds is None:
         text = f"invalid grpc-timeout: {given.decode('utf-8', 'replace')}"
         raise Refused(Refusal(Status.INVALID_ARGUMENT, text))
@@ -265,7 +267,7 @@ def _check_body(request: Request) -> None:
         raise Refused(Refusal(Status.INVALID_ARGUMENT, problem))
 
 
-def _read_first(body: JsonBody, method: Method) -> Message | None:
+def _read_first_request(body: JsonBody, method: Method) -> Message | None:
     """
     Read the first request of a stream; None: there is none.
 
@@ -277,20 +279,24 @@ def _read_first(body: JsonBody, method: Method) -> Message | None:
         raise Refused(Refusal(Status.UNKNOWN, str(error))) from None
 
 
-def _read_later(
+def _parse_in_steps(
     slices: SliceQueue, kind: type[Message], data: bytes
 ) -> Generator[None, None, Message]:
     """Read a request that is long, or has come together with many others."""
-    body = JsonBody(data) if len(data) <= LONG_BYTES else (yield from long_body(data))
+    body = (
+        JsonBody(data)
+        if len(data) <= LONG_BYTES
+        else (yield from extract_long_strings(data))
+    )
     # The body, except for its long values, is parsed in one step.
     slices.spend(len(data))
     return (yield from body.next_in_steps(kind)) or kind()
 
 
-def _timed_out(result: object, _seconds: float) -> object:
+def _on_timeout(result: object, _seconds: float) -> object:
     """Word a cancelled call by its reason, its client's deadline, whatever it says itself."""
     return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result
 
 
-def _failed(path: str, failure: Failure) -> Response:
-    return error_response(refusal_for(failure, path))
+def _failure_response(path: str, failure: Failure) -> Response:
+    return error_response(translate_gateway_failure(failure, path))

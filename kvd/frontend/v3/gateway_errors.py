@@ -8,7 +8,7 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.failures import translate_error
 from kvd.net.http.common_responses import JSON
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
@@ -23,7 +23,7 @@ DEADLINE_EXCEEDED: Final = Refusal(
 _INTERNAL: Final = Refusal(
     Status.INTERNAL, "internal error; see the server log for details"
 )
-_HTTP: Final = {
+_HTTP_STATUSES: Final = {
     Status.OK: 200,
     Status.CANCELLED: 408,
     Status.UNKNOWN: 500,
@@ -48,12 +48,12 @@ def error_response(refusal: Refusal) -> Response:
     """Make the response of a call that was refused; clients read all three fields."""
     text = quoted(refusal.text)
     document = f'{{"error":{text},"message":{text},"code":{refusal.status:d}}}'
-    return Response(_HTTP[Status(refusal.status)], JSON, encode(document))
+    return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, encode(document))
 
 
 def stream_error(refusal: Refusal) -> bytes:
     """Make the last line of a stream that was refused; it has no line end."""
-    status = _HTTP[Status(refusal.status)]
+    status = _HTTP_STATUSES[Status(refusal.status)]
     return encode(
         f'{{"error":{{"grpc_code":{refusal.status:d},"http_code":{status},'
         f'"message":{quoted(refusal.text)},"http_status":"{REASONS[status]}"}}}}'
@@ -62,15 +62,15 @@ def stream_error(refusal: Refusal) -> bytes:
 
 def stream_error_response(refusal: Refusal) -> Response:
     """Make the response of a stream that was refused before it had sent anything."""
-    return Response(_HTTP[Status(refusal.status)], JSON, stream_error(refusal))
+    return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, stream_error(refusal))
 
 
-def refusal_for(failure: Failure, path: str) -> Refusal:
+def translate_gateway_failure(failure: Failure, path: str) -> Refusal:
     """Word whatever a call failed with; a fault of ours is logged."""
     error = failure.value
     if isinstance(error, DeferredTimeoutError):
         return DEADLINE_EXCEEDED
-    refusal = refusal_of(error)
+    refusal = translate_error(error)
     if refusal is None:
         _log.failure(
             "internal error while handling a request for {path}", failure, path=path

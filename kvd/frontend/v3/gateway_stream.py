@@ -17,18 +17,18 @@ from kvd.frontend.v3.calls import (
     BadBodyError,
     Caller,
     Encoded,
-    OpenCall,
     RequestStream,
-    size_of,
+    StreamHandler,
+    encoded_size,
 )
 from kvd.frontend.v3.gateway_errors import (
     DEADLINE_EXCEEDED,
-    refusal_for,
     stream_error,
     stream_error_response,
+    translate_gateway_failure,
 )
 from kvd.frontend.v3.json_body import JsonBody
-from kvd.frontend.v3.message_json import response_json, response_pieces
+from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import Message, Method
@@ -37,7 +37,7 @@ from kvd.store.mvcc.refusals import CANCELED, Refusal
 SHORT_BYTES: Final = 4 << 10
 """Maximum size of an encoded response that is written at once."""
 
-CHUNK_BYTES: Final = 8 << 20
+HTTP_CHUNK_BYTES: Final = 8 << 20
 """
 Size from which on a line is sent in several chunks, as its client takes them; an event with the longest
 value and the one before is shorter.
@@ -56,11 +56,11 @@ class GatewayStream:
         service --send--> waiting --> written, a slice at a time when long --> outlet
                                  `--> the end: with nothing more, or an error's line
 
-    :ivar answer: fires with the response, once something is there to be sent.
+    :ivar http_response: fires with the response, once something is there to be sent.
     """
 
     def __init__(self, method: Method, headers: bytes, slices: SliceQueue) -> None:
-        self.answer: Deferred[AnyResponse] = Deferred(self._cancelled)
+        self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
         self.deadline: IDelayedCall | None = None
         self._method: Final = method
         self._headers: Final = headers
@@ -70,15 +70,19 @@ class GatewayStream:
         self._waiting: deque[Encoded] = deque()
         # The unsent rest of a long response's line of JSON.
         self._line: Iterator[bytes] | None = None
-        self._making: Deferred[bytes] | None = None  # its next chunk
+        self._rendering: Deferred[bytes] | None = None  # its next chunk
         self._was_blocked = False  # the service waits for a call of ``resume``
         # The last bytes of the body; None until the call has ended.
         self._last: bytes | None = None
-        self._is_over = False
+        self._is_closed = False
         self.held_bytes = 0
 
     def open(
-        self, open_call: OpenCall, caller: Caller, first: Message | None, body: JsonBody
+        self,
+        open_call: StreamHandler,
+        caller: Caller,
+        first: Message | None,
+        body: JsonBody,
     ) -> None:
         """
         Open the call, and hand over its requests.
@@ -88,7 +92,7 @@ class GatewayStream:
         try:
             self._requests = open_call(caller, self)
         except Exception:  # noqa: BLE001 -- whatever it is, the call fails with it
-            self._failed(Failure())
+            self._on_failure(Failure())
         else:
             self._receive(first, body)
 
@@ -112,29 +116,29 @@ class GatewayStream:
                     return
                 waiting = requests.received(message)
             except Exception:  # noqa: BLE001 -- as in open()
-                self._failed(Failure())
+                self._on_failure(Failure())
                 return
             if waiting is not None:
-                waiting.addCallback(lambda _: self._go_on(body))
-                waiting.addErrback(self._failed)
+                waiting.addCallback(lambda _: self._receive_next(body))
+                waiting.addErrback(self._on_failure)
                 return
-            message = self._next(body)
+            message = self._parse_next(body)
         self._slices.later(lambda: self._receive(message, body))
 
-    def _go_on(self, body: JsonBody) -> None:
+    def _receive_next(self, body: JsonBody) -> None:
         if self._requests is not None:
-            self._receive(self._next(body), body)
+            self._receive(self._parse_next(body), body)
 
-    def _next(self, body: JsonBody) -> Message | None:
+    def _parse_next(self, body: JsonBody) -> Message | None:
         """The next request; as in etcd, what cannot be read is the end of them."""
         try:
             return body.next(self._method.request)
         except BadBodyError:
             return None
 
-    def _failed(self, failure: Failure) -> None:
-        if not self._is_over:
-            refusal = refusal_for(failure, self._method.path)
+    def _on_failure(self, failure: Failure) -> None:
+        if not self._is_closed:
+            refusal = translate_gateway_failure(failure, self._method.path)
             self._stop_service()
             self.end(refusal)
 
@@ -147,24 +151,24 @@ class GatewayStream:
 
     def send(self, response: Encoded) -> None:
         """See ``ResponseOutlet.send``."""
-        if self._last is not None or self._is_over:
+        if self._last is not None or self._is_closed:
             return
         self._waiting.append(response)
-        self.held_bytes += size_of(response)
+        self.held_bytes += encoded_size(response)
         self._write()
         self._was_blocked |= self.blocked
 
     def end(self, refusal: Refusal | None = None) -> None:
         """See ``ResponseOutlet.end``."""
-        if self._last is not None or self._is_over:
+        if self._last is not None or self._is_closed:
             return
         self._requests = None
         self._last = b"" if refusal is None else stream_error(refusal)
-        if self.answer.called:
+        if self.http_response.called:
             self._write()
             return
         self._release()
-        self.answer.callback(
+        self.http_response.callback(
             Response(200, self._headers, b"")
             if refusal is None
             else stream_error_response(refusal)
@@ -175,7 +179,7 @@ class GatewayStream:
     @property
     def is_idle(self) -> bool:
         """See ``Stream.is_idle``."""
-        return not self._waiting and self._line is None and self._making is None
+        return not self._waiting and self._line is None and self._rendering is None
 
     def begin(self, outlet: BodySink) -> GatewayStream:
         """Begin to send: the head of the response has left."""
@@ -202,11 +206,13 @@ class GatewayStream:
 
     def _write(self) -> None:
         """Write what waits, for as long as the client takes it and this turn has time."""
-        if not self.answer.called and self._waiting:
-            self.answer.callback(StreamedResponse(200, self._headers, self.begin))
+        if not self.http_response.called and self._waiting:
+            self.http_response.callback(
+                StreamedResponse(200, self._headers, self.begin)
+            )
             return
         outlet = self._outlet
-        while outlet is not None and self._making is None and not self._is_over:
+        while outlet is not None and self._rendering is None and not self._is_closed:
             if self._line is None and not self._waiting:
                 if self._last is not None:
                     last = self._last
@@ -221,7 +227,7 @@ class GatewayStream:
                 return
             if self._line is None:
                 response = self._waiting.popleft()
-                size = size_of(response)
+                size = encoded_size(response)
                 if (
                     isinstance(response, bytes)
                     and size <= SHORT_BYTES
@@ -231,43 +237,47 @@ class GatewayStream:
                     line = response_json(self._method.response, response)
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
-                self._line = self._pieces(response)
-            self._making = run_in_slices(self._slices, self._make(self._line))
-            self._making.addCallback(self._made).addErrback(self._not_made)
+                self._line = self._line_parts(response)
+            self._rendering = run_in_slices(
+                self._slices, self._render_chunk(self._line)
+            )
+            self._rendering.addCallback(self._on_chunk_rendered).addErrback(
+                self._on_render_failed
+            )
 
-    def _pieces(self, response: Encoded) -> Iterator[bytes]:
+    def _line_parts(self, response: Encoded) -> Iterator[bytes]:
         """Write the line of a long response, which is held until its end."""
         yield b'{"result":'
-        yield from response_pieces(self._method.response, response)
-        self.held_bytes -= size_of(response)
+        yield from response_json_chunks(self._method.response, response)
+        self.held_bytes -= encoded_size(response)
         self._line = None
         yield b"}\n"
 
-    def _make(self, line: Iterator[bytes]) -> Generator[None, None, bytes]:
+    def _render_chunk(self, line: Iterator[bytes]) -> Generator[None, None, bytes]:
         """Make the next chunk of a line, a piece in each step."""
-        made: list[bytes] = []
+        parts: list[bytes] = []
         size = 0
-        for piece in line:
-            made.append(piece)
-            size += len(piece)
-            self.held_bytes += len(piece)
-            if size >= CHUNK_BYTES:
+        for part in line:
+            parts.append(part)
+            size += len(part)
+            self.held_bytes += len(part)
+            if size >= HTTP_CHUNK_BYTES:
                 break
             yield
         self.held_bytes -= size
-        return b"".join(made)
+        return b"".join(parts)
 
-    def _made(self, chunk: bytes) -> None:
-        self._making = None
+    def _on_chunk_rendered(self, chunk: bytes) -> None:
+        self._rendering = None
         if self._outlet is not None:
             self._outlet.send(chunk)
         self._write()
 
-    def _not_made(self, failure: Failure) -> None:
+    def _on_render_failed(self, failure: Failure) -> None:
         """Close the connection after a bug of ours: its client must see that a line lacks."""
         outlet = self._outlet
         if outlet is not None:  # else it was given up
-            refusal_for(failure, self._method.path)
+            translate_gateway_failure(failure, self._method.path)
             self.stop()
             outlet.abort()
 
@@ -279,20 +289,20 @@ class GatewayStream:
             requests.stop()
 
     def _release(self) -> None:
-        self._is_over = True
+        self._is_closed = True
         self._requests = None
         self._outlet = None
         self._waiting.clear()
         self._line = None
         self.held_bytes = 0
-        making, self._making = self._making, None
-        if making is not None:
-            making.cancel()
+        rendering, self._rendering = self._rendering, None
+        if rendering is not None:
+            rendering.cancel()
         deadline, self.deadline = self.deadline, None
         if deadline is not None:
             deadline.cancel()
 
-    def _cancelled(self, answer: Deferred[AnyResponse]) -> None:
+    def _on_cancelled(self, answer: Deferred[AnyResponse]) -> None:
         """End the call: its client is gone, or the server ends, and nothing was sent."""
         self.stop()
         answer.callback(stream_error_response(CANCELED))

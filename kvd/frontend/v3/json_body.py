@@ -33,7 +33,7 @@ DEPTH_MAX: Final = 60
 """Messages inside of each other; protobuf itself reads a hundred."""
 
 # Length above which a value is cut out of a long body, to be decoded in steps.
-_CUT_OUT_BYTES: Final = 1 << 10
+_EXTRACT_BYTES: Final = 1 << 10
 _REST_BYTES_MAX: Final = 2 << 20  # of a long body without its long values
 _STRINGS_MAX: Final = 100_000  # in a long body
 _VALUES_MAX: Final = 100_000  # likewise, counted by commas and brackets
@@ -46,24 +46,24 @@ _BACKSLASHES_MAX: Final = 1000  # in a row, before a quote in a long body
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 
 
-class _Number(str):
+class _RawNumber(str):
     """A number with a fraction or an exponent, as it was written."""
 
     __slots__ = ()
 
 
-class _LongText(NamedTuple):
+class _ExtractedString(NamedTuple):
     """The inside of a string that was cut out of a long body."""
 
     data: bytes
 
 
-def _no_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(name)
 
 
-_DECODER: Final = JSONDecoder(parse_float=_Number, parse_constant=_no_constant)
-_Later: TypeAlias = list[tuple[Message, str, bytes]]
+_DECODER: Final = JSONDecoder(parse_float=_RawNumber, parse_constant=_reject_constant)
+_ExtractedFields: TypeAlias = list[tuple[Message, str, bytes]]
 
 
 class JsonBody:
@@ -74,17 +74,19 @@ class JsonBody:
     """
 
     def __init__(
-        self, data: bytes, long_texts: Mapping[str, _LongText] | None = None
+        self, data: bytes, long_texts: Mapping[str, _ExtractedString] | None = None
     ) -> None:
         self._text = data.decode("utf-8", "replace")
         self._at = 0
         self._decoder = _DECODER
         if long_texts:
 
-            def number(text: str) -> _LongText | _Number:
-                return long_texts.get(text) or _Number(text)
+            def number(text: str) -> _ExtractedString | _RawNumber:
+                return long_texts.get(text) or _RawNumber(text)
 
-            self._decoder = JSONDecoder(parse_float=number, parse_constant=_no_constant)
+            self._decoder = JSONDecoder(
+                parse_float=number, parse_constant=_reject_constant
+            )
 
     def next(self, kind: type[Message]) -> Message | None:
         """
@@ -92,8 +94,8 @@ class JsonBody:
 
         :raises BadBodyError: it is none.
         """
-        message, later = self._next(kind)
-        for owner, name, data in later:
+        message, extracted = self._next(kind)
+        for owner, name, data in extracted:
             setattr(owner, name, _from_base64(data))
         return message
 
@@ -101,11 +103,11 @@ class JsonBody:
         self, kind: type[Message]
     ) -> Generator[None, None, Message | None]:
         """Do what :meth:`next` does, in steps that take a short time each."""
-        message, later = self._next(kind)
+        message, extracted = self._next(kind)
         left = SLICE_BYTES
-        for owner, name, data in later:
+        for owner, name, data in extracted:
             if len(data) > SLICE_BYTES:
-                setattr(owner, name, (yield from _long_value(data)))
+                setattr(owner, name, (yield from _decode_base64_in_steps(data)))
                 continue
             setattr(owner, name, _from_base64(data))
             left -= len(data)
@@ -114,7 +116,7 @@ class JsonBody:
                 yield
         return message
 
-    def _next(self, kind: type[Message]) -> tuple[Message | None, _Later]:
+    def _next(self, kind: type[Message]) -> tuple[Message | None, _ExtractedFields]:
         """Read a message without the values that were cut out, and list these."""
         text = self._text
         blanks = _BLANKS.match(text, self._at)
@@ -128,22 +130,22 @@ class JsonBody:
         except ValueError as error:
             raise BadBodyError(f"invalid JSON: {error}") from None
         message = kind()
-        reading = _Reading()
+        builder = _MessageBuilder()
         try:
             if document is not None:
-                reading.fill(message, document, 0)
+                builder.fill(message, document, 0)
         except ValueError as error:  # of protobuf: a number is too large for its field
             raise BadBodyError(f"invalid JSON: {error}") from None
-        return message, reading.later
+        return message, builder.extracted
 
 
-def long_body(data: bytes) -> Generator[None, None, JsonBody]:
+def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
     """
     Cut the long values out of a long body, in steps that take a short time each.
 
     :raises BadBodyError: what is left is too much for one turn.
     """
-    long_texts: dict[str, _LongText] = {}
+    long_texts: dict[str, _ExtractedString] = {}
     parts: list[bytes] = []
     at = kept = left = rest = 0
     for _ in range(_STRINGS_MAX):
@@ -152,10 +154,10 @@ def long_body(data: bytes) -> Generator[None, None, JsonBody]:
         if end < 0:
             break
         at = end + 1
-        if end - start > _CUT_OUT_BYTES and data[at : at + 1] != b":":  # not a name
-            place = f"-0e{len(long_texts)}"
-            long_texts[place] = _LongText(data[start + 1 : end])
-            parts += data[kept:start], place.encode("ascii")
+        if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":  # not a name
+            placeholder = f"-0e{len(long_texts)}"
+            long_texts[placeholder] = _ExtractedString(data[start + 1 : end])
+            parts += data[kept:start], placeholder.encode("ascii")
             rest += start - kept
             kept = at
         left -= 100 + end - start
@@ -196,7 +198,7 @@ def _from_base64(data: str | bytes) -> bytes:
     except ValueError:  # also of a text that is not ASCII
         pass
     given = data.encode("utf-8", "replace") if isinstance(data, str) else data
-    plain = _plain_base64(given)
+    plain = _normalize_base64(given)
     try:
         return a2b_base64(plain + b"=" * (-len(plain) % 4), strict_mode=True)
     except BadBase64Error:
@@ -205,12 +207,12 @@ def _from_base64(data: str | bytes) -> bytes:
         raise BadBodyError(f"illegal base64 data at input byte {at}") from None
 
 
-def _plain_base64(data: bytes) -> bytes:
+def _normalize_base64(data: bytes) -> bytes:
     """Go ignores line ends; newer releases of etcd also take the kind for URLs."""
     return data.translate(_FROM_URL_SAFE, b"\r\n")
 
 
-def _long_value(data: bytes) -> Generator[None, None, bytes]:
+def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
     """Decode a long text in base64, a slice at a time."""
     values = []
     at, rest = 0, b""
@@ -220,23 +222,23 @@ def _long_value(data: bytes) -> Generator[None, None, bytes]:
             # No escape is cut into two.
             escape = data.find(b"\\", cut - _ESCAPE_BYTES, cut)
             cut = cut if escape < 0 else escape
-        piece = data[at:cut]
-        if b"\\" in piece:
-            piece = _unescaped(piece)
-        piece = rest + _plain_base64(piece)
-        whole = len(piece) // 4 * 4
-        if b"=" in piece[:whole] and cut < len(data):
+        chunk = data[at:cut]
+        if b"\\" in chunk:
+            chunk = _unescape(chunk)
+        chunk = rest + _normalize_base64(chunk)
+        whole = len(chunk) // 4 * 4
+        if b"=" in chunk[:whole] and cut < len(data):
             raise BadBodyError("illegal base64 data")
-        values.append(_from_base64(piece[:whole]))
-        at, rest = cut, piece[whole:]
+        values.append(_from_base64(chunk[:whole]))
+        at, rest = cut, chunk[whole:]
         yield
     values.append(_from_base64(rest))
     return b"".join(values)
 
 
-def _unescaped(piece: bytes) -> bytes:
+def _unescape(chunk: bytes) -> bytes:
     try:
-        text = _DECODER.decode(f'"{piece.decode("utf-8", "replace")}"')
+        text = _DECODER.decode(f'"{chunk.decode("utf-8", "replace")}"')
     except ValueError:
         raise BadBodyError("invalid character in string escape code") from None
     return str(text).encode("utf-8", "replace")
@@ -256,15 +258,15 @@ class _Field(NamedTuple):
     read: Callable[[object], object] | None
 
 
-class _Reading:
+class _MessageBuilder:
     """
     Fills one message from a JSON value.
 
-    :ivar later: the fields whose values were cut out, and these.
+    :ivar extracted: the fields whose values were cut out, and these.
     """
 
     def __init__(self) -> None:
-        self.later: _Later = []
+        self.extracted: _ExtractedFields = []
         self._messages = 0
 
     def fill(self, message: Message, document: object, depth: int) -> None:
@@ -273,8 +275,8 @@ class _Reading:
         if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
             raise BadBodyError("the JSON document has too many values")
         if not isinstance(document, dict):
-            raise _expected("an object")
-        fields = _fields(message.DESCRIPTOR)
+            raise _type_error("an object")
+        fields = _field_table(message.DESCRIPTOR)
         for given, value in document.items():
             field = fields.get(given)
             if field is None or value is None:
@@ -284,15 +286,15 @@ class _Reading:
                 continue
             if field.is_repeated:
                 if not isinstance(value, list):
-                    raise _expected("a list")
+                    raise _type_error("a list")
                 self._extend(getattr(message, name), field, value, depth)
             elif field.read is None:
                 inner = getattr(message, name)
                 inner.SetInParent()
                 self.fill(inner, value, depth + 1)
-            elif field.read is _read_bytes and isinstance(value, _LongText):
+            elif field.read is _read_bytes and isinstance(value, _ExtractedString):
                 setattr(message, name, b"")
-                self.later.append((message, name, value.data))
+                self.extracted.append((message, name, value.data))
             else:
                 setattr(message, name, field.read(value))
 
@@ -306,46 +308,46 @@ class _Reading:
         if field.read is not None:
             if len(given) > MESSAGES_MAX:
                 raise BadBodyError("the JSON document has too many values")
-            values.extend([field.read(each) for each in given])
+            values.extend([field.read(item) for item in given])
             return
-        for each in given:
-            self.fill(values.add(), each, depth + 1)
+        for item in given:
+            self.fill(values.add(), item, depth + 1)
 
 
-def _expected(kind: str) -> BadBodyError:
+def _type_error(kind: str) -> BadBodyError:
     return BadBodyError(f"invalid JSON: expected {kind}")
 
 
-def _text(value: object) -> str:
-    if isinstance(value, _Number) or not isinstance(value, str):
-        raise _expected("a string")
+def _require_string(value: object) -> str:
+    if isinstance(value, _RawNumber) or not isinstance(value, str):
+        raise _type_error("a string")
     return value
 
 
 def _read_bytes(value: object) -> bytes:
-    return _from_base64(_text(value))
+    return _from_base64(_require_string(value))
 
 
 def _read_text(value: object) -> str:
-    return _NO_CHARACTER.sub("\ufffd", _text(value))
+    return _NO_CHARACTER.sub("\ufffd", _require_string(value))
 
 
 def _read_bool(value: object) -> bool:
     if not isinstance(value, bool):
-        raise _expected("true or false")
+        raise _type_error("true or false")
     return value
 
 
 def _read_integer(value: object) -> int:
     """Read an integer, which may stand in a string; protobuf knows its limits."""
-    if isinstance(value, str) and not isinstance(value, _Number):
+    if isinstance(value, str) and not isinstance(value, _RawNumber):
         value = int(value) if _INTEGER.fullmatch(value) else value
     if isinstance(value, bool) or not isinstance(value, int):
-        raise _expected("a whole number")
+        raise _type_error("a whole number")
     return value
 
 
-def _enumeration(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- protobuf has no types
+def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- protobuf has no types
     """Make a reader of an enumeration's names and numbers."""
     numbers = {name: value.number for name, value in enum.values_by_name.items()}
     package = enum.file.package
@@ -353,7 +355,7 @@ def _enumeration(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- proto
     kind = enum.full_name.removeprefix(f"{package}.").replace(".", "_")
 
     def read(value: object) -> int:
-        if isinstance(value, str) and not isinstance(value, _Number):
+        if isinstance(value, str) and not isinstance(value, _RawNumber):
             if value not in numbers:
                 shown = f'"{value[:100]}" for enum {package}.{kind}'
                 raise BadBodyError(f"unknown value {shown}")
@@ -375,16 +377,18 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 
 
 @cache
-def _fields(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401 -- protobuf has no types
+def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401 -- protobuf has no types
     """Make the table of a message's fields, by both names of each."""
     fields = {}
-    for each in descriptor.fields:
-        is_enum = each.type == FieldDescriptor.TYPE_ENUM
+    for field_descriptor in descriptor.fields:
+        is_enum = field_descriptor.type == FieldDescriptor.TYPE_ENUM
         field = _Field(
-            each.name,
-            each.json_name,
-            each.default_value == [],
-            _enumeration(each.enum_type) if is_enum else _READERS[each.type],
+            field_descriptor.name,
+            field_descriptor.json_name,
+            field_descriptor.default_value == [],
+            _enum_reader(field_descriptor.enum_type)
+            if is_enum
+            else _READERS[field_descriptor.type],
         )
-        fields[each.name] = fields[each.json_name] = field
+        fields[field_descriptor.name] = fields[field_descriptor.json_name] = field
     return fields

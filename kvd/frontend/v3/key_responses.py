@@ -7,12 +7,12 @@ from itertools import chain
 from typing import Any, Final
 
 from kvd.frontend.v3.calls import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
+    ChunkedMessage,
     Encoded,
-    LongMessage,
-    joined,
-    pieces_of,
-    size_of,
+    coalesce_chunks,
+    encoded_size,
+    join_chunks,
 )
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.ranges import Found
@@ -36,14 +36,14 @@ def is_short(records: list[bytes]) -> bool:
     return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= SHORT_BYTES
 
 
-def _fields(tag: bytes, records: Sequence[bytes]) -> bytes:
+def _encode_repeated(tag: bytes, records: Sequence[bytes]) -> bytes:
     parts: list[bytes] = []
     for record in records:
         parts += (tag, varint(len(record)), record)
     return b"".join(parts)
 
 
-def _range_end(found: Found) -> bytes:
+def _encode_more_and_count(found: Found) -> bytes:
     """Encode ``more`` and ``count``, which stand behind the records."""
     more = b"\x18\x01" if found.more else b""
     return more + (b"\x20" + varint(found.count) if found.count else b"")
@@ -54,7 +54,9 @@ def short_range_response(header: bytes, request: RangeRequest, found: Found) -> 
     records = found.records
     if request.keys_only:
         records = [without_value(record) for record in records]
-    return b"".join((header, _fields(b"\x12", records), _range_end(found)))
+    return b"".join(
+        (header, _encode_repeated(b"\x12", records), _encode_more_and_count(found))
+    )
 
 
 def range_response(
@@ -62,7 +64,7 @@ def range_response(
 ) -> Generator[None, None, Encoded]:
     """Encode any RangeResponse."""
     content = without_value if request.keys_only else None
-    tail = _range_end(found)
+    tail = _encode_more_and_count(found)
     return (yield from list_response(header, b"\x12", found.records, tail, content))
 
 
@@ -87,7 +89,7 @@ def plain_puts_response(header: bytes, revision: int, count: int) -> bytes:
 
 
 def list_response(
-    head: bytes,
+    prefix: bytes,
     tag: bytes,
     items: Sequence[Any],
     tail: bytes = b"",
@@ -96,41 +98,41 @@ def list_response(
     """
     Encode a response with one repeated field; a long one is put together as it is sent.
 
-    :param head: the fields before those of the list; ``tail``: those behind.
+    :param prefix: the fields before those of the list; ``tail``: those behind.
     :param content: encodes what the field of an item holds; None: the item itself.
     """
     if len(items) <= SHORT_RECORDS:
-        some = _contents(items, content)
-        if sum(map(len, some)) <= SHORT_BYTES:
-            return b"".join((head, _fields(tag, some), tail))
-    size = len(head) + len(tail)
+        batch = _encode_items(items, content)
+        if sum(map(len, batch)) <= SHORT_BYTES:
+            return b"".join((prefix, _encode_repeated(tag, batch), tail))
+    size = len(prefix) + len(tail)
     for at in range(0, len(items), _STEP_RECORDS):
-        some = _contents(items[at : at + _STEP_RECORDS], content)
-        size += sum([len(each) + 1 + len(varint(len(each))) for each in some])
+        batch = _encode_items(items[at : at + _STEP_RECORDS], content)
+        size += sum([len(item) + 1 + len(varint(len(item))) for item in batch])
         yield
-    return LongMessage(size, _pieces(head, tag, items, tail, content))
+    return ChunkedMessage(size, _list_chunks(prefix, tag, items, tail, content))
 
 
-def _contents(
+def _encode_items(
     items: Sequence[Any], content: Callable[[Any], bytes] | None
 ) -> Sequence[bytes]:
-    return items if content is None else [content(each) for each in items]
+    return items if content is None else [content(item) for item in items]
 
 
-def _pieces(
-    head: bytes,
+def _list_chunks(
+    prefix: bytes,
     tag: bytes,
     items: Sequence[Any],
     tail: bytes,
     content: Callable[[Any], bytes] | None,
 ) -> Iterator[bytes]:
-    parts = [head]
+    parts = [prefix]
     size = 0
-    for each in items:
-        held: bytes = each if content is None else content(each)
-        parts += (tag, varint(len(held)), held)
-        size += len(held)
-        if size >= PIECE_BYTES or len(parts) > 3 * _STEP_RECORDS:
+    for item in items:
+        encoded: bytes = item if content is None else content(item)
+        parts += (tag, varint(len(encoded)), encoded)
+        size += len(encoded)
+        if size >= CHUNK_BYTES or len(parts) > 3 * _STEP_RECORDS:
             yield b"".join(parts)
             parts = []
             size = 0
@@ -138,24 +140,26 @@ def _pieces(
     yield b"".join(parts)
 
 
-def nested(tag: bytes, response: Encoded) -> Encoded:
+def nested_field(tag: bytes, response: Encoded) -> Encoded:
     """Encode a field that holds a response, without a copy of a long one."""
     if isinstance(response, bytes):
         return field(tag, response)
-    head = tag + varint(response.size)
-    pieces = chain((head,), response.pieces)
-    return LongMessage(len(head) + response.size, pieces, is_nested=True)
+    prefix = tag + varint(response.size)
+    chunks = chain((prefix,), response.chunks)
+    return ChunkedMessage(len(prefix) + response.size, chunks, is_nested=True)
 
 
-def in_a_row(fields: list[Encoded]) -> Encoded:
+def concatenate_fields(fields: list[Encoded]) -> Encoded:
     """Make one message of fields, some of which may be long."""
-    size = sum(map(size_of, fields))
+    size = sum(map(encoded_size, fields))
     if size <= SHORT_BYTES:
-        return b"".join(map(joined, fields))
-    return LongMessage(
-        size, pieces_of(chain.from_iterable(map(_parts_of, fields))), is_nested=True
+        return b"".join(map(join_chunks, fields))
+    return ChunkedMessage(
+        size,
+        coalesce_chunks(chain.from_iterable(map(_chunks_of, fields))),
+        is_nested=True,
     )
 
 
-def _parts_of(field: Encoded) -> Iterable[bytes]:
-    return (field,) if isinstance(field, bytes) else field.pieces
+def _chunks_of(field: Encoded) -> Iterable[bytes]:
+    return (field,) if isinstance(field, bytes) else field.chunks

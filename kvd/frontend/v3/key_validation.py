@@ -73,7 +73,7 @@ def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
     for branch in (request.success[:], request.failure[:]):
         # Most branches have one operation, which cannot be in conflict with itself.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
-            _changes_of(branch)
+            _collect_changed_keys(branch)
 
 
 def _check_txn(
@@ -124,43 +124,45 @@ class _ChangedKeys:
     The keys that some operations put, and those that they delete; all lists ascend.
 
     :ivar puts: no key twice.
-    :ivar borders: beginnings and ends of the deleted intervals, in turn; the last one may
+    :ivar boundaries: beginnings and ends of the deleted intervals, in turn; the last one may
         have no end. They neither overlap nor touch.
     """
 
     def __init__(self, puts: list[bytes]) -> None:
         self.puts: Final = puts
-        self.borders: Final[list[bytes]] = []
+        self.boundaries: Final[list[bytes]] = []
 
     def size(self) -> int:
         """Return the number of keys and intervals, about."""
-        return len(self.puts) + len(self.borders)
+        return len(self.puts) + len(self.boundaries)
 
-    def delete(self, least: bytes, end: bytes | None) -> None:
+    def delete(self, start: bytes, end: bytes | None) -> None:
         """Add an interval that is deleted."""
-        if end is not None and end <= least:
+        if end is not None and end <= start:
             return
-        borders = self.borders
-        first = bisect_left(borders, least)
-        last = len(borders) if end is None else bisect_right(borders, end)
-        joined = [] if first % 2 else [least]
+        boundaries = self.boundaries
+        first = bisect_left(boundaries, start)
+        last = len(boundaries) if end is None else bisect_right(boundaries, end)
+        joined = [] if first % 2 else [start]
         if end is not None and not last % 2:
             joined.append(end)
-        borders[first:last] = joined
+        boundaries[first:last] = joined
 
     def deletions(self) -> Iterable[tuple[bytes, bytes | None]]:
         """Return the deleted intervals."""
-        return zip_longest(self.borders[::2], self.borders[1::2])
+        return zip_longest(self.boundaries[::2], self.boundaries[1::2])
 
     def conflicts_with(self, others: _ChangedKeys) -> bool:
         """True if one side puts a key that the other one changes; looks at all ``others``."""
-        puts, borders = self.puts, self.borders
+        puts, boundaries = self.puts, self.boundaries
         for key in others.puts:
             at = bisect_left(puts, key)
-            if (at < len(puts) and puts[at] == key) or bisect_right(borders, key) % 2:
+            if (at < len(puts) and puts[at] == key) or bisect_right(
+                boundaries, key
+            ) % 2:
                 return True
-        for least, end in others.deletions():
-            at = bisect_left(puts, least)
+        for start, end in others.deletions():
+            at = bisect_left(puts, start)
             if at < len(puts) and (end is None or puts[at] < end):
                 return True
         return False
@@ -172,11 +174,11 @@ class _ChangedKeys:
             at = bisect_left(puts, key)
             if at == len(puts) or puts[at] != key:
                 puts.insert(at, key)
-        for least, end in others.deletions():
-            self.delete(least, end)
+        for start, end in others.deletions():
+            self.delete(start, end)
 
 
-def _changes_of(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
+def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
     """
     Find the keys that a list of operations changes.
 
@@ -197,24 +199,26 @@ def _changes_of(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             deleted.delete(*interval(deletion.key, deletion.range_end))
         elif kind == "request_txn":
             txn = operation.request_txn
-            found, others = _by_size(_changes_of(txn.success), _changes_of(txn.failure))
-            found.add(others)  # only one of both branches runs
-            inner.append(found)
+            changed, others = _larger_first(
+                _collect_changed_keys(txn.success), _collect_changed_keys(txn.failure)
+            )
+            changed.add(others)  # only one of both branches runs
+            inner.append(changed)
     if len(set(keys)) < len(keys):
         raise Refused(refusals.DUPLICATE_KEY)
     keys.sort()
-    found = _ChangedKeys(keys)
-    if deleted.borders:
+    changed = _ChangedKeys(keys)
+    if deleted.boundaries:
         inner.append(deleted)
-    for each in inner:
-        found, others = _by_size(found, each)
-        if found.conflicts_with(others):
+    for nested_changes in inner:
+        changed, others = _larger_first(changed, nested_changes)
+        if changed.conflicts_with(others):
             raise Refused(refusals.DUPLICATE_KEY)
-        found.add(others)
-    return found
+        changed.add(others)
+    return changed
 
 
-def _by_size(
+def _larger_first(
     one: _ChangedKeys, other: _ChangedKeys
 ) -> tuple[_ChangedKeys, _ChangedKeys]:
     """Return the larger one first."""

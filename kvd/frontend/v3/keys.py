@@ -12,25 +12,25 @@ from twisted.python.failure import Failure
 from kvd.errors import KvdError, RequestError, Unavailable
 from kvd.frontend.v3.authorization import Authorization
 from kvd.frontend.v3.calls import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     Caller,
+    ChunkedMessage,
     Encoded,
-    Listener,
-    LongMessage,
     PendingResponse,
-    Reply,
+    ResponseCallbacks,
     ResponseOutlet,
-    size_of,
+    UnaryResult,
+    encoded_size,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import refusal_of, refuse
+from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.frontend.v3.key_responses import (
+    concatenate_fields,
     delete_response,
     field,
-    in_a_row,
     is_short,
     list_response,
-    nested,
+    nested_field,
     plain_puts_response,
     put_response,
     range_response,
@@ -69,14 +69,14 @@ if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
 
 T = TypeVar("T")
-Response: TypeAlias = Encoded | Deferred[Encoded]
-_Finding: TypeAlias = Generator[None, None, Found]
-_FoundNow: TypeAlias = tuple[bytes, Found]  # with the header of that moment
+_ResponseResult: TypeAlias = Encoded | Deferred[Encoded]
+_RangeSteps: TypeAlias = Generator[None, None, Found]
+_RangeWithHeader: TypeAlias = tuple[bytes, Found]  # with the header of that moment
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd's
 _STEP_OPERATIONS: Final = 64  # of a transaction, encoded in one step at most
-LOOKS_MAX: Final = 1000
+CONCURRENT_TXN_KEYS_MAX: Final = 1000
 """Keys that a transaction may look at while others do; that takes less than a millisecond."""
 
 # etcd validates a request before it authenticates the client. Validating a larger
@@ -112,7 +112,7 @@ class Keys:
         self._headers = context.headers
         self._responses = context.responses
         self._clock = context.clock
-        self._alone = Permits(context.clock, 1)
+        self._exclusive = Permits(context.clock, 1)
         self._pinned = PinnedReads(context)
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
@@ -121,108 +121,121 @@ class Keys:
 
     # -- methods ------------------------------------------------------------------------
 
-    def range(self, caller: Caller, request: pb.RangeRequest) -> Reply:
+    def range(self, caller: Caller, request: pb.RangeRequest) -> UnaryResult:
         """Answer a range: from the newest state of the cluster, or from this member's."""
         check_range(request)
-        return self._authorization.answer(caller, request, self._any_range)
+        return self._authorization.call_if_permitted(
+            caller, request, self._dispatch_range
+        )
 
-    def put(self, caller: Caller, request: pb.PutRequest) -> Reply:
+    def put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
         """Put a key."""
         check_put(request)
-        return self._authorization.answer(caller, request, self._put)
+        return self._authorization.call_if_permitted(caller, request, self._put)
 
-    def _put(self, caller: Caller, request: pb.PutRequest) -> Reply:
-        notes = caller.notes
+    def _put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
+        audit_record = caller.audit_record
         if request.ignore_value:
-            return self._propose_alone(
+            return self._propose_exclusively(
                 caller,
                 partial(put_cost, request, self._store),
                 partial(
-                    self._propose, _PUT, caller, request, self._put_done, notes=notes
+                    self._propose,
+                    _PUT,
+                    caller,
+                    request,
+                    self._put_response,
+                    audit_record=audit_record,
                 ),
             )
         cost = put_cost(request, self._store)
-        proposal = _Proposal(self._quota, cost, self._put_done, None, notes)
-        self._submit(proposal, _PUT, caller, _known_fields(request))
+        proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
+        self._submit(proposal, _PUT, caller, _encode_known_fields(request))
         # Not before: a refusal that is raised never reaches the proposal.
-        if notes is not None:
-            notes.is_followed = True
+        if audit_record is not None:
+            audit_record.proposal_reports_failure = True
         return proposal
 
-    def delete_range(self, caller: Caller, request: pb.DeleteRangeRequest) -> Reply:
+    def delete_range(
+        self, caller: Caller, request: pb.DeleteRangeRequest
+    ) -> UnaryResult:
         """Delete keys."""
         check_delete(request)
-        return self._authorization.answer(caller, request, self._delete)
+        return self._authorization.call_if_permitted(caller, request, self._delete)
 
     def _delete(
         self, caller: Caller, request: pb.DeleteRangeRequest
     ) -> Deferred[Encoded]:
-        done = partial(self._deleted, caller)
+        done = partial(self._delete_response, caller)
         return self._propose(_DELETE, caller, request, done)
 
-    def txn(self, caller: Caller, request: pb.TxnRequest) -> Reply:
+    def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
         """Carry out a transaction; one that only reads needs no entry in the log."""
         encoded = request.SerializeToString()
         is_large = len(encoded) > _ANONYMOUS_TXN_BYTES_MAX
         if is_large and self._authorization.is_anonymous(caller):
-            return self._authorization.answer(caller, request, self.txn)
+            return self._authorization.call_if_permitted(caller, request, self.txn)
         # Plain puts have no unknown field; check_txn could refuse only their number, or a key
         # that comes twice.
         plain = plain_puts(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
-            put_all = partial(self._put_all, encoded, plain_puts_cost(puts))
-            return self._authorization.answer(caller, request, put_all)
+            put_all = partial(self._propose_plain_puts, encoded, plain_puts_cost(puts))
+            return self._authorization.call_if_permitted(caller, request, put_all)
         check_txn(request, operations_max=self._operations_max)
-        return self._authorization.answer(caller, request, self._txn)
+        return self._authorization.call_if_permitted(caller, request, self._txn)
 
-    def _put_all(
+    def _propose_plain_puts(
         self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
-    ) -> Reply:
-        done = partial(self._txn_done, caller)
+    ) -> UnaryResult:
+        done = partial(self._txn_response, caller)
         proposal = _Proposal(self._quota, cost, done, None, None)
         self._submit(proposal, _TXN, caller, encoded)
         return proposal
 
-    def _txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
-        ranges = _ranges_of(request)
+    def _txn(self, caller: Caller, request: pb.TxnRequest) -> _ResponseResult:
+        ranges = _read_only_ranges(request)
         if ranges is None:
             return self._propose_txn(caller, request)
-        if all(each.serializable for each in ranges):
+        if all(range_request.serializable for range_request in ranges):
             return self._read_txn(caller, request)
-        return self._read(partial(self._read_txn, caller, request))
+        return self._read_linearizably(partial(self._read_txn, caller, request))
 
     def range_stream(self, caller: Caller, outlet: ResponseOutlet) -> RangeStream:
         """Open a range whose response comes in chunks."""
         return RangeStream(
             outlet,
-            find=partial(self._find_for_stream, caller),
+            find=partial(self._evaluate_for_stream, caller),
             slices=self._responses.slices,
             chunk_bytes=self._request_bytes_max,
         )
 
-    def _find_for_stream(
+    def _evaluate_for_stream(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_FoundNow, Permit]]:
+    ) -> Deferred[tuple[_RangeWithHeader, Permit]]:
         if request.serializable:
-            return self._find_all(caller, request)
-        return self._read(partial(self._find_all, caller, request))
+            return self._evaluate_with_permit(caller, request)
+        return self._read_linearizably(
+            partial(self._evaluate_with_permit, caller, request)
+        )
 
-    def _find_all(
+    def _evaluate_with_permit(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_FoundNow, Permit]]:
+    ) -> Deferred[tuple[_RangeWithHeader, Permit]]:
         items = self._store.size_of(request)
-        begin = partial(self._find, caller, request)
-        return self._responses.find(caller, items, begin, partial(self._track, request))
+        begin = partial(self._evaluate_range, caller, request)
+        return self._responses.find(
+            caller, items, begin, partial(self._track_pin, request)
+        )
 
-    def _track(self, request: pb.RangeRequest, result: Deferred[T]) -> Deferred[T]:
+    def _track_pin(self, request: pb.RangeRequest, result: Deferred[T]) -> Deferred[T]:
         """Limit how long a range may pin its revision, once its evaluation starts."""
         revision = request.revision if request.revision > 0 else self._store.revision
         return self._pinned.track(result, revision, refusals.COMPACTED)
 
-    def _find(
+    def _evaluate_range(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Generator[None, None, _FoundNow]:
+    ) -> Generator[None, None, _RangeWithHeader]:
         """:raises Refused: the range cannot be read, by the state of this moment."""
         self._authorization.check(caller, request)
         header = self._headers.field(self._store.revision)
@@ -235,14 +248,14 @@ class Keys:
         tag: bytes,
         caller: Caller,
         request: pb.Message,
-        done: Callable[[Done], Response],
+        done: Callable[[Done], _ResponseResult],
         cost: int = 0,
         permit: Permit | None = None,
-        notes: AuditedCall | None = None,
+        audit_record: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
         """Submit a request as :meth:`_submit`; fires with what ``done`` makes of its result."""
-        proposal = _Proposal(self._quota, cost, done, permit, notes)
-        self._submit(proposal, tag, caller, _known_fields(request))
+        proposal = _Proposal(self._quota, cost, done, permit, audit_record)
+        self._submit(proposal, tag, caller, _encode_known_fields(request))
         return proposal.deferred()
 
     def _submit(
@@ -253,21 +266,21 @@ class Keys:
 
         :raises Refused: it is refused at once.
         """
-        body = field(tag, request) + caller.entry_field()
+        body = field(tag, request) + caller.requester_field()
         self._quota.check(proposal.cost)
         if len(body) > self._request_bytes_max:
             raise Refused(refusals.REQUEST_TOO_LARGE)
         try:
             self._member.propose_for(proposal, "v3", body, caller.apply_observer())
         except (RequestError, Unavailable) as error:
-            raise _refused(error) from None
+            raise _as_rpc_error(error) from None
         self._quota.reserve(proposal.cost)
 
-    def _put_done(self, result: Done) -> Encoded:
+    def _put_response(self, result: Done) -> Encoded:
         put = cast(Put, result.value)
         return put_response(self._headers.field(result.revision), put)
 
-    def _deleted(self, caller: Caller, result: Done) -> Response:
+    def _delete_response(self, caller: Caller, result: Done) -> _ResponseResult:
         deleted = cast(Deleted, result.value)
         header = self._headers.field(result.revision)
         steps = delete_response(header, deleted)
@@ -275,16 +288,16 @@ class Keys:
 
     def _propose_txn(self, caller: Caller, request: pb.TxnRequest) -> Deferred[Encoded]:
         """Carry out a transaction through the log."""
-        done = partial(self._txn_done, caller)
+        done = partial(self._txn_response, caller)
         cost = partial(txn_cost, request, self._store)
         propose = partial(self._propose, _TXN, caller, request, done)
-        if self._store.weigh(request) > LOOKS_MAX or any(
+        if self._store.weigh(request) > CONCURRENT_TXN_KEYS_MAX or any(
             put.ignore_value for put in puts_in(request)
         ):
-            return self._propose_alone(caller, cost, propose)
+            return self._propose_exclusively(caller, cost, propose)
         return propose(cost())
 
-    def _propose_alone(
+    def _propose_exclusively(
         self,
         caller: Caller,
         cost: Callable[[], int],
@@ -304,45 +317,47 @@ class Keys:
                 permit.end()
                 raise
 
-        asking = self._alone.ask(caller.client.address, 1)
-        asking.addTimeout(
-            self._member.request_timeout_seconds, self._clock, _not_in_time
+        acquiring = self._exclusive.ask(caller.client.address, 1)
+        acquiring.addTimeout(
+            self._member.request_timeout_seconds, self._clock, _raise_timeout
         )
-        return asking.addCallback(begin)
+        return acquiring.addCallback(begin)
 
-    def _txn_done(self, caller: Caller, result: Done) -> Response:
+    def _txn_response(self, caller: Caller, result: Done) -> _ResponseResult:
         txn = cast(TxnResult, result.value)
-        if txn.succeeded and all(_is_plain_put(each) for each in txn.results):
+        if txn.succeeded and all(_is_plain_put(item) for item in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
         # All ranges hold their revisions from now on, however long the first range takes.
-        store, selected = self._store, _selections(txn)
-        findings = [store.find(each.request, each.view) for each in selected]
-        size = sum([store.size_of(each.request) for each in selected])
-        steps = self._txn_response(result.revision, txn, iter(findings))
-        made = self._responses.make(caller, size, lambda: steps)
-        if not (selected and isinstance(made, Deferred)):
-            return made
+        store, selected = self._store, _range_results(txn)
+        range_steps = [store.find(item.request, item.view) for item in selected]
+        size = sum([store.size_of(item.request) for item in selected])
+        steps = self._encode_txn(result.revision, txn, iter(range_steps))
+        encoded_response = self._responses.make(caller, size, lambda: steps)
+        if not (selected and isinstance(encoded_response, Deferred)):
+            return encoded_response
         oldest = min([selection.view.revision for selection in selected])
         written = result.revision if txn.has_changes else 0
         error = refusals.after_write(
             written, _TOO_SLOW if written else refusals.COMPACTED
         )
-        return self._pinned.track(made, oldest, error)
+        return self._pinned.track(encoded_response, oldest, error)
 
     # -- local reads --------------------------------------------------------------------
 
-    def _read(self, answer: Callable[[], T | Deferred[T]]) -> Deferred[T]:
+    def _read_linearizably(self, read: Callable[[], T | Deferred[T]]) -> Deferred[T]:
         """Answer once this member has applied all that was committed before now."""
         confirmed = self._member.read_index()
-        return confirmed.addCallbacks(lambda _: answer(), refuse)
+        return confirmed.addCallbacks(lambda _: read(), raise_as_rpc_error)
 
-    def _any_range(self, caller: Caller, request: pb.RangeRequest) -> Response:
+    def _dispatch_range(
+        self, caller: Caller, request: pb.RangeRequest
+    ) -> _ResponseResult:
         if request.serializable:
             return self._range(caller, request)
-        return self._read(partial(self._range, caller, request))
+        return self._read_linearizably(partial(self._range, caller, request))
 
-    def _range(self, caller: Caller, request: pb.RangeRequest) -> Response:
+    def _range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
         self._authorization.check(caller, request)
         store = self._store
         found = store.find_now(request)
@@ -350,16 +365,16 @@ class Keys:
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
-        track = partial(self._track, request)
+        track = partial(self._track_pin, request)
         return self._responses.make(caller, store.size_of(request), begin, track)
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Generator[None, None, Encoded]:
-        header, found = yield from self._find(caller, request)
+        header, found = yield from self._evaluate_range(caller, request)
         return (yield from range_response(header, request, found))
 
-    def _read_txn(self, caller: Caller, request: pb.TxnRequest) -> Response:
+    def _read_txn(self, caller: Caller, request: pb.TxnRequest) -> _ResponseResult:
         """Carry out a transaction that only reads; a long one in the log, in its turn."""
         self._authorization.check(caller, request)
         result = self._store.read_txn(request)
@@ -367,81 +382,89 @@ class Keys:
             return self._propose_txn(caller, request)
         if isinstance(result, Refusal):
             raise Refused(result)
-        return self._txn_done(caller, result)
+        return self._txn_response(caller, result)
 
-    def _txn_response(
-        self, revision: int, txn: TxnResult, findings: Iterator[_Finding]
+    def _encode_txn(
+        self, revision: int, txn: TxnResult, range_steps: Iterator[_RangeSteps]
     ) -> Generator[None, None, Encoded]:
-        own = [
-            field(b"\x0a", b"\x18" + varint(each))
-            for each in (revision - txn.has_changes, revision)
+        operation_headers = [
+            field(b"\x0a", b"\x18" + varint(header_revision))
+            for header_revision in (revision - txn.has_changes, revision)
         ]
         header = self._headers.field(revision)
         written = revision if txn.has_changes else 0
         try:
-            made = yield from self._branch(header, own, txn, findings, TXN_BYTES_MAX)
+            encoded_response = yield from self._encode_branch(
+                header, operation_headers, txn, range_steps, TXN_BYTES_MAX
+            )
         except Refused as error:
             raise Refused(refusals.after_write(written, error.refusal)) from None
-        if isinstance(made, LongMessage):
-            return made._replace(written_revision=written)
-        return made
+        if isinstance(encoded_response, ChunkedMessage):
+            return encoded_response._replace(written_revision=written)
+        return encoded_response
 
-    def _branch(
+    def _encode_branch(
         self,
         header: bytes,
-        own: list[bytes],
+        operation_headers: list[bytes],
         result: TxnResult,
-        findings: Iterator[_Finding],
+        range_steps: Iterator[_RangeSteps],
         bytes_max: int,
     ) -> Generator[None, None, Encoded]:
         """
         Encode a TxnResponse.
 
-        :param own: headers of operations: before the first change, and from it on.
-        :param findings: results of the ranges that are not encoded yet.
+        :param operation_headers: headers of operations: before the first change, and from it on.
+        :param range_steps: results of the ranges that are not encoded yet.
         :raises Refused: it gets longer than it may.
         """
-        head = header + b"\x10\x01" if result.succeeded else header
-        fields: list[Encoded] = [head]
-        size = len(head)
-        for place, operation in enumerate(result.results):
-            changed = place >= result.unchanged
+        prefix = header + b"\x10\x01" if result.succeeded else header
+        fields: list[Encoded] = [prefix]
+        size = len(prefix)
+        for position, operation in enumerate(result.results):
+            changed = position >= result.unchanged
             response: Encoded
             if isinstance(operation, TxnResult):
-                inner = yield from self._branch(
-                    _EMPTY_HEADER, own, operation, findings, bytes_max - size
+                inner = yield from self._encode_branch(
+                    _EMPTY_HEADER,
+                    operation_headers,
+                    operation,
+                    range_steps,
+                    bytes_max - size,
                 )
-                response = nested(b"\x22", inner)
+                response = nested_field(b"\x22", inner)
             else:
-                response = yield from self._operation(own[changed], operation, findings)
-            fields.append(nested(b"\x1a", response))
-            size += size_of(fields[-1])
+                response = yield from self._encode_operation(
+                    operation_headers[changed], operation, range_steps
+                )
+            fields.append(nested_field(b"\x1a", response))
+            size += encoded_size(fields[-1])
             if size > bytes_max:
                 raise Refused(_TOO_LONG)
             if (
                 isinstance(operation, TxnResult)
-                or place % _STEP_OPERATIONS == _STEP_OPERATIONS - 1
-                or size_of(fields[-1]) > PIECE_BYTES
+                or position % _STEP_OPERATIONS == _STEP_OPERATIONS - 1
+                or encoded_size(fields[-1]) > CHUNK_BYTES
             ):
                 yield
-        return in_a_row(fields)
+        return concatenate_fields(fields)
 
-    def _operation(
+    def _encode_operation(
         self,
         header: bytes,
         result: Put | Deleted | Selected,
-        findings: Iterator[_Finding],
+        range_steps: Iterator[_RangeSteps],
     ) -> Generator[None, None, Encoded]:
         """Encode a ResponseOp."""
         if isinstance(result, Put):
             before = [] if result.previous is None else [result.previous]
             response = yield from list_response(header, b"\x12", before)
-            return nested(b"\x12", response)
+            return nested_field(b"\x12", response)
         if isinstance(result, Deleted):
-            return nested(b"\x1a", (yield from delete_response(header, result)))
-        found = yield from next(findings)
+            return nested_field(b"\x1a", (yield from delete_response(header, result)))
+        found = yield from next(range_steps)
         response = yield from range_response(header, result.request, found)
-        return nested(b"\x0a", response)
+        return nested_field(b"\x0a", response)
 
     # -- compaction ---------------------------------------------------------------------
 
@@ -449,20 +472,24 @@ class Keys:
         self, caller: Caller, request: pb.CompactionRequest
     ) -> Deferred[Encoded]:
         """Forget what is older than a revision; ``physical``: answer when it is gone."""
-        done = self._compacted_physically if request.physical else self._compacted
+        done = (
+            self._physical_compaction_response
+            if request.physical
+            else self._compaction_response
+        )
         return self._propose(_COMPACTION, caller, request, done)
 
-    def _compacted(self, result: Done) -> Encoded:
+    def _compaction_response(self, result: Done) -> Encoded:
         return self._headers.field(result.revision)
 
-    def _compacted_physically(self, result: Done) -> Response:
-        return run_in_slices(self._responses.slices, self._forget(result))
+    def _physical_compaction_response(self, result: Done) -> _ResponseResult:
+        return run_in_slices(self._responses.slices, self._free_compacted(result))
 
-    def _forget(self, result: Done) -> Generator[None, None, Encoded]:
+    def _free_compacted(self, result: Done) -> Generator[None, None, Encoded]:
         while self._store.has_garbage:
             self._store.forget(FORGOTTEN_MAX)
             yield
-        return self._compacted(result)
+        return self._compaction_response(result)
 
 
 class _Proposal(PendingResponse):
@@ -471,7 +498,7 @@ class _Proposal(PendingResponse):
 
     :param cost: bytes that are taken of the quota while the request is on its way, whether its
         client waits or not; as long it keeps the ``permit``.
-    :param notes: the audit record of a put, which is notified of a failure. None if
+    :param audit_record: the audit record of a put, which is notified of a failure. None if
         there is no record, or if it learns of failures from the response.
     """
 
@@ -479,21 +506,21 @@ class _Proposal(PendingResponse):
         self,
         quota: Quota,
         cost: int,
-        done: Callable[[Done], Response],
+        done: Callable[[Done], _ResponseResult],
         permit: Permit | None,
-        notes: AuditedCall | None,
+        audit_record: AuditedCall | None,
     ) -> None:
         super().__init__()
         self._quota: Final = quota
         self.cost: Final = cost
         self._done: Final = done
         self._permit: Final = permit
-        self._notes: Final = notes
+        self._notes: Final = audit_record
         self._rendering: Deferred[Encoded] | None = None  # of a long response
 
     def applied(self, applied: Applied) -> None:
         """See ``ProposalListener``."""
-        listener = self._end()
+        listener = self._release()
         if listener is None:
             return
         result = applied.value
@@ -514,11 +541,11 @@ class _Proposal(PendingResponse):
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""
-        listener = self._end()
+        listener = self._release()
         if listener is not None:
-            self._fail(listener, _refused(error))
+            self._fail(listener, _as_rpc_error(error))
 
-    def _end(self) -> Listener | None:
+    def _release(self) -> ResponseCallbacks | None:
         """Give back what the request had on its way; returns the listener, if there is one."""
         self._quota.release(self.cost)
         if self._permit is not None:
@@ -526,7 +553,7 @@ class _Proposal(PendingResponse):
         listener, self.listener = self.listener, None
         return listener
 
-    def _fail(self, listener: Listener, error: Exception) -> None:
+    def _fail(self, listener: ResponseCallbacks, error: Exception) -> None:
         if self._notes is not None:
             self._notes.failed(error)
         listener[1](Failure(error))  # type: ignore[no-untyped-call]  # Twisted's
@@ -540,18 +567,18 @@ class _Proposal(PendingResponse):
             self._rendering.cancel()
 
 
-def _known_fields(request: pb.Message) -> bytes:
+def _encode_known_fields(request: pb.Message) -> bytes:
     """Encode a request without unknown fields: these could mean something to another member."""
     request.DiscardUnknownFields()
     return request.SerializeToString()
 
 
-def _refused(error: KvdError) -> KvdError:
-    refusal = refusal_of(error)
+def _as_rpc_error(error: KvdError) -> KvdError:
+    refusal = translate_error(error)
     return error if refusal is None else Refused(refusal)
 
 
-def _not_in_time(_: object, _seconds: float) -> NoReturn:
+def _raise_timeout(_: object, _seconds: float) -> NoReturn:
     """Refuse a request that was never proposed."""
     raise Refused(refusals.TIMEOUT)
 
@@ -560,18 +587,18 @@ def _is_plain_put(result: OperationResult) -> bool:
     return isinstance(result, Put) and result.previous is None
 
 
-def _selections(txn: TxnResult) -> list[Selected]:
+def _range_results(txn: TxnResult) -> list[Selected]:
     """List the results of all ranges of a transaction, in their order."""
     found: list[Selected] = []
     for result in txn.results:
         if isinstance(result, Selected):
             found.append(result)
         elif isinstance(result, TxnResult):
-            found += _selections(result)
+            found += _range_results(result)
     return found
 
 
-def _ranges_of(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
+def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
     """The operations of a transaction if all of them are ranges, else None."""
     ranges = []
     for operation in operations_of(txn):

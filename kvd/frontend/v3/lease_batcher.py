@@ -45,7 +45,7 @@ def decode_numbers(data: bytes) -> list[int]:
     return list(struct.unpack(f">{count}q", data))
 
 
-class LeaderNumbers:
+class LeaseRequestBatcher:
     """
     Asks the leader for a number for each of many leases.
 
@@ -53,7 +53,7 @@ class LeaderNumbers:
     keeps all its leases alive at once.
 
     :param kind: kind of the questions, see ``Node.ask_leader``.
-    :ivar asked: clock time at which the last question was sent.
+    :ivar sent_at: clock time at which the last question was sent.
     """
 
     def __init__(self, context: ServiceContext, kind: str) -> None:
@@ -62,19 +62,19 @@ class LeaderNumbers:
         self._after_reading = context.after_reading
         self._kind = kind
         self._waiting: deque[tuple[int, Deferred[int]]] = deque()
-        self._is_asking = False
-        self.asked = 0.0
+        self._is_sending = False
+        self.sent_at = 0.0
 
-    def answer_with(
-        self, numbers_of: Callable[[list[int]], Coroutine[Any, Any, list[int]]]
+    def serve_as_leader(
+        self, handler: Callable[[list[int]], Coroutine[Any, Any, list[int]]]
     ) -> None:
         """Answer such questions with this function while this member leads."""
 
-        async def answer(body: bytes) -> bytes:
-            return encode_numbers(await numbers_of(decode_numbers(body)))
+        async def respond(body: bytes) -> bytes:
+            return encode_numbers(await handler(decode_numbers(body)))
 
         self._member.answer_as_leader(
-            self._kind, lambda body: Deferred.fromCoroutine(answer(body))
+            self._kind, lambda body: Deferred.fromCoroutine(respond(body))
         )
 
     @property
@@ -82,7 +82,7 @@ class LeaderNumbers:
         """True if whoever waits for an answer should ask nothing more."""
         return len(self._waiting) >= BUSY_COUNT
 
-    def ask(self, lease_id: int) -> Deferred[int]:
+    def request(self, lease_id: int) -> Deferred[int]:
         """
         Ask for the number of one lease.
 
@@ -91,22 +91,22 @@ class LeaderNumbers:
         if len(self._waiting) >= WAITING_MAX:
             too_many = UnavailableReason.TOO_MANY_REQUESTS
             return fail(Unavailable(too_many, may_take_effect=False))
-        answer: Deferred[int] = Deferred()
-        self._waiting.append((lease_id, answer))
-        if not self._is_asking:
-            self._is_asking = True
-            self._after_reading.call(self._ask_next)
-        return answer
+        result: Deferred[int] = Deferred()
+        self._waiting.append((lease_id, result))
+        if not self._is_sending:
+            self._is_sending = True
+            self._after_reading.call(self._send_batch)
+        return result
 
-    def _ask_next(self) -> None:
+    def _send_batch(self) -> None:
         waiting = self._waiting
         batch = [waiting.popleft() for _ in range(min(len(waiting), IDS_MAX))]
         body = encode_numbers([lease_id for lease_id, _ in batch])
-        self.asked = self._clock.seconds()
+        self.sent_at = self._clock.seconds()
         asked = self._member.ask_leader(self._kind, body)
-        asked.addCallback(_numbers_for, len(batch)).addBoth(self._answered, batch)
+        asked.addCallback(_decode_results, len(batch)).addBoth(self._on_response, batch)
 
-    def _answered(
+    def _on_response(
         self, numbers: list[int] | Failure, batch: list[tuple[int, Deferred[int]]]
     ) -> None:
         """
@@ -114,14 +114,16 @@ class LeaderNumbers:
 
         A client may have sent thousands, and its next one comes with the answer before.
         """
-        for place, (_, answer) in enumerate(batch):
-            answer.callback(numbers if isinstance(numbers, Failure) else numbers[place])
-        self._is_asking = bool(self._waiting)
-        if self._is_asking:
-            self._clock.callLater(0, self._ask_next)
+        for position, (_, result) in enumerate(batch):
+            result.callback(
+                numbers if isinstance(numbers, Failure) else numbers[position]
+            )
+        self._is_sending = bool(self._waiting)
+        if self._is_sending:
+            self._clock.callLater(0, self._send_batch)
 
 
-def _numbers_for(body: bytes, count: int) -> list[int]:
+def _decode_results(body: bytes, count: int) -> list[int]:
     numbers = decode_numbers(body)
     if len(numbers) != count:
         raise PeerError(

@@ -18,9 +18,9 @@ from twisted.python.failure import Failure
 from kvd.base.timers import Timers
 from kvd.errors import PeerError, Unavailable
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.lease_deadlines import LeaseDeadlines, Spread
+from kvd.frontend.v3.lease_deadlines import DeadlineSpreader, LeaseDeadlines
 from kvd.frontend.v3.lease_transfer import (
-    HANDOVER_KIND,
+    TRANSFER_KIND,
     FinalDeadlines,
     fetch_seconds_left,
 )
@@ -31,10 +31,10 @@ from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.leases import Lease
 
 _log: Final = Logger(__name__)
-GONE: Final = 0
+NOT_FOUND: Final = 0
 """The answer to a renewal: there is no such lease."""
 
-LATER: Final = -1
+RETRY_LATER: Final = -1
 """
 The result of a renewal that must be retried shortly. The lease has expired and its keys
 are about to be deleted; or a grant or revocation of it has not been applied here yet;
@@ -45,21 +45,21 @@ UNKNOWN: Final = -1
 """The remaining time of a lease that does not exist."""
 
 TICK_SECONDS: Final = 0.1
-TICKS_A_SECOND: Final = 10
+TICKS_PER_SECOND: Final = 10
 REVOKES_MAX: Final = 500
 """Maximum number of leases that are revoked in one tick."""
 
-REVOKES_A_SECOND_MAX: Final = 1000
+REVOKES_PER_SECOND_MAX: Final = 1000
 """Maximum number of leases that are revoked in ten ticks in a row; etcd's limit."""
 
 REVOKE_RETRY_SECONDS: Final = 3.0
-STILL_SECONDS: Final = 1.5
+PAUSE_THRESHOLD_SECONDS: Final = 1.5
 """Time without a tick after which the process has stood still; it does not count."""
 
-PLACED_MAX: Final = 1000
+DEADLINE_BATCH_MAX: Final = 1000
 """Leases whose deadlines a new leader computes in one tick; some milliseconds."""
 
-SPREAD_FROM: Final = 1000
+SPREAD_THRESHOLD: Final = 1000
 """Number of leases from which on their ends are spread over time after an election."""
 
 CHECKPOINT_SECONDS: Final = 300.0
@@ -68,7 +68,7 @@ CHECKPOINT_SECONDS: Final = 300.0
 CHECKPOINTS_MAX: Final = 1000
 """Maximum number of leases in one entry with checkpoints."""
 
-TICKS_A_CHECKPOINT: Final = 5
+TICKS_PER_CHECKPOINT: Final = 5
 """Least number of ticks between two such entries."""
 
 
@@ -97,11 +97,11 @@ class LeaseClock:
         self._clock = context.clock
         self._election_seconds = context.config.election_timeout / 1000
         self._makes_checkpoints = context.config.lease_checkpoints
-        self._timers = Timers(context.clock, self._failed)
+        self._timers = Timers(context.clock, self._on_tick_failure)
         self.renewed = self.expired = 0
         self._ticks = 0  # since the last entry with checkpoints
         self._ticked_at = 0.0
-        self._still_seconds = 0.0
+        self._paused_seconds = 0.0
         self._arrivals: list[float] = []  # of the renewals in flight, oldest first
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
@@ -111,13 +111,13 @@ class LeaseClock:
         self._inheriting: set[int] = set()
         # The term in which the deadlines were set; 0: another member leads.
         self._term = 0
-        self._began = 0.0
+        self._elected_at = 0.0
         self._deadlines = LeaseDeadlines()
-        self._unplaced: Iterator[int] | None = None
-        self._spread: Spread | None = None
+        self._unscheduled: Iterator[int] | None = None
+        self._spread: DeadlineSpreader | None = None
         self._revoking: set[int] = set()
         # Numbers of the leases that were revoked in each of the last ticks, this one last.
-        self._revoked = deque([0], TICKS_A_SECOND)
+        self._revoked = deque([0], TICKS_PER_SECOND)
         self._checkpoint_at = 0.0
         self._cursor = 0  # of a round of checkpoints that is under way
         self._unapplied = UnappliedLeases(self._member, self._machine)
@@ -125,23 +125,23 @@ class LeaseClock:
     def start(self) -> None:
         """Begin to count whenever this member leads."""
         self._ticked_at = self._clock.seconds()
-        self._member.on_leader_changed(self._leader_changed)
-        self._member.answer_members(HANDOVER_KIND, self._hand_over)
-        self._leader_changed(self._member.leader_id)
-        self._run()
+        self._member.on_leader_changed(self._on_leader_changed)
+        self._member.answer_members(TRANSFER_KIND, self._serve_final_deadlines)
+        self._on_leader_changed(self._member.leader_id)
+        self._start_ticking()
 
-    def _run(self) -> None:
+    def _start_ticking(self) -> None:
         self._timers.every(TICK_SECONDS, self._tick)
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_tick_failure(self, failure: Failure) -> None:
         """Log a fault of ours, and go on: leases must end all the same."""
         _log.failure("internal error in the lease timer", failure)
-        self._run()
+        self._start_ticking()
 
     def stop(self) -> None:
         """Count no more."""
         self._timers.stop()
-        self._end()
+        self._end_term()
 
     # -- answers, at the leader alone -----------------------------------------------
 
@@ -149,7 +149,7 @@ class LeaseClock:
         """
         Restart leases at their full TTL.
 
-        :returns: for each lease, its TTL in seconds, ``GONE`` or ``LATER``.
+        :returns: for each lease, its TTL in seconds, ``NOT_FOUND`` or ``RETRY_LATER``.
         :raises PeerError: this member is not the leader.
         :raises Unavailable: no quorum.
         """
@@ -187,16 +187,16 @@ class LeaseClock:
             for lease_id in lease_ids
         ]
 
-    def soonest_first(self) -> list[int]:
+    def leases_by_deadline(self) -> list[int]:
         """
         All leases of this member's state; in the order of their ends if it counts.
 
-        There may be a million: :func:`kvd.frontend.v3.lease_deadlines.id_at` gives the id of each.
+        There may be a million: :func:`kvd.frontend.v3.lease_deadlines.lease_id_of` gives the id of each.
         """
-        if not self._counts() or self._unplaced is not None:
+        if not self._is_active() or self._unscheduled is not None:
             return list(self._machine.leases)
-        self._take_changes()
-        return self._deadlines.places()
+        self._sync_lease_changes()
+        return self._deadlines.sort_keys()
 
     def _any_undecided(self, lease_ids: Sequence[int], index: int) -> bool:
         unapplied = self._unapplied
@@ -219,7 +219,7 @@ class LeaseClock:
             if self._unapplied.checkpoint(lease_id)[0]
         }
         if cleared:
-            return self._member.propose("v3", _checkpoint(cleared))
+            return self._member.propose("v3", _encode_checkpoints(cleared))
         if self._any_undecided(lease_ids, index):
             return self._member.read_index()
         return None
@@ -229,15 +229,15 @@ class LeaseClock:
         is_undecided = self._unapplied.is_undecided(lease_id, index)
         lease = self._machine.leases.get(lease_id)
         if lease is None:
-            return LATER if is_undecided else GONE
+            return RETRY_LATER if is_undecided else NOT_FOUND
         if lease_id in self._revoking or self._deadline(lease_id, lease) <= arrived:
-            return LATER
+            return RETRY_LATER
         # The deadline moves even if the client has to retry.
         self._deadlines.set(lease_id, now + lease.ttl)
         self._inheriting.discard(lease_id)
         checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
         if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
-            return LATER
+            return RETRY_LATER
         self.renewed += 1
         return lease.ttl
 
@@ -250,42 +250,42 @@ class LeaseClock:
     def _first_deadline(self, lease_id: int, lease: Lease) -> float:
         """The deadline of a lease that was granted before this member led."""
         checkpoint, _ = self._unapplied.checkpoint(lease_id)
-        return self._began + (checkpoint or lease.ttl) + self._election_seconds
+        return self._elected_at + (checkpoint or lease.ttl) + self._election_seconds
 
     # -- leadership -----------------------------------------------------------------
 
-    def _counts(self) -> bool:
+    def _is_active(self) -> bool:
         member = self._member
         return self._term != 0 and member.is_leader and member.term == self._term
 
-    def _leader_changed(self, leader: int) -> None:
+    def _on_leader_changed(self, leader: int) -> None:
         if leader and leader != self._member.member_id:
             self._former_leader = leader
         self._follow_leadership()
 
     def _follow_leadership(self) -> None:
-        if self._counts():
+        if self._is_active():
             return
-        self._end()
+        self._end_term()
         if self._member.is_leader:
-            self._begin()
+            self._start_term()
 
-    def _begin(self) -> None:
+    def _start_term(self) -> None:
         now, leases = self._now(), self._machine.leases
         self._term = self._member.term
-        self._began = now
+        self._elected_at = now
         self._checkpoint_at = now + CHECKPOINT_SECONDS
         self._machine.lease_changes = []
         self._unapplied.update()
-        self._unplaced = iter(list(leases))
-        self._spread = Spread() if len(leases) >= SPREAD_FROM else None
+        self._unscheduled = iter(list(leases))
+        self._spread = DeadlineSpreader() if len(leases) >= SPREAD_THRESHOLD else None
 
-    def _end(self) -> None:
+    def _end_term(self) -> None:
         if not self._term:
             return
         self._discard_final()
         if self._member.is_transferring_leadership:
-            self._take_changes()
+            self._sync_lease_changes()
             self._final = FinalDeadlines(
                 self._term, self._deadlines, self._unapplied, self._now
             )
@@ -296,7 +296,7 @@ class LeaseClock:
         self._machine.lease_changes = None
         self._inheriting = set()
         self._deadlines = LeaseDeadlines()
-        self._unplaced = self._spread = None
+        self._unscheduled = self._spread = None
         self._revoking = set()
         self._unapplied = UnappliedLeases(self._member, self._machine)
         self._cursor = 0
@@ -306,12 +306,12 @@ class LeaseClock:
             self._freed.append(self._final.deadlines)
             self._final = None
 
-    def _hand_over(self, body: bytes) -> Deferred[bytes]:
+    def _serve_final_deadlines(self, body: bytes) -> Deferred[bytes]:
         if self._final is None:
             raise PeerError("this member has no lease deadlines to hand over")
         return self._final.respond(body)
 
-    async def _inherit(self, lease_ids: list[int]) -> None:
+    async def _inherit_deadlines(self, lease_ids: list[int]) -> None:
         """Shorten restarted leases to the time they had left at the former leader."""
         term, inheriting = self._term, self._inheriting
         inheriting.update(lease_ids)
@@ -329,7 +329,7 @@ class LeaseClock:
                 self._former_leader = 0
         if term != self._term:
             return
-        self._take_changes()
+        self._sync_lease_changes()
         start = self._now() + self._election_seconds
         for lease_id, seconds in left.items():
             restarted = self._deadlines.get(lease_id)
@@ -348,12 +348,12 @@ class LeaseClock:
             before the call.
         """
         term = self._term
-        if not self._counts():
+        if not self._is_active():
             raise PeerError("this member is not the leader")
         index = await self._member.confirm_leadership()
-        if self._term != term or not self._counts():
+        if self._term != term or not self._is_active():
             raise PeerError("this member is no longer the leader")
-        self._take_changes()
+        self._sync_lease_changes()
         return index
 
     # -- time -----------------------------------------------------------------------
@@ -366,35 +366,37 @@ class LeaseClock:
         """
         now = self._clock.seconds()
         passed = now - self._ticked_at
-        if passed > STILL_SECONDS:
-            self._still_seconds += passed - TICK_SECONDS
+        if passed > PAUSE_THRESHOLD_SECONDS:
+            self._paused_seconds += passed - TICK_SECONDS
             self._ticked_at = now
-        return now - self._still_seconds
+        return now - self._paused_seconds
 
     def _tick(self) -> None:
         self._now()  # notices a pause since the last tick
         self._ticked_at = self._clock.seconds()
         if self._final is not None and self._now() > self._final.retain_until:
             self._discard_final()
-        if self._freed and not self._freed[-1].free(PLACED_MAX):
+        if self._freed and not self._freed[-1].free(DEADLINE_BATCH_MAX):
             self._freed.pop()
-        if not self._counts():
+        if not self._is_active():
             self._follow_leadership()
             return
-        self._take_changes()
-        self._place_some()
+        self._sync_lease_changes()
+        self._schedule_batch()
         self._ticks += 1
         self._revoked.append(0)
-        if not self._is_checking and (self._due(1) or self._may_checkpoint()):
+        if not self._is_checking and (
+            self._expired_leases(1) or self._may_checkpoint()
+        ):
             self._is_checking = True
-            checking = Deferred.fromCoroutine(self._check())
+            checking = Deferred.fromCoroutine(self._expire_and_checkpoint())
             checking.addErrback(
                 partial(
                     _log.failure, "internal error while checking for expired leases"
                 )
             )
 
-    def _take_changes(self) -> None:
+    def _sync_lease_changes(self) -> None:
         """Take note of leases that were granted, or have ended, since the last time."""
         self._unapplied.update()
         changes = self._machine.lease_changes
@@ -411,41 +413,41 @@ class LeaseClock:
             else:
                 self._deadlines.set(lease_id, now + lease.ttl)
 
-    def _place_some(self) -> None:
+    def _schedule_batch(self) -> None:
         """Compute some deadlines of leases that were granted before this member led."""
-        if self._unplaced is None:
+        if self._unscheduled is None:
             return
-        some = list(islice(self._unplaced, PLACED_MAX))
+        batch = list(islice(self._unscheduled, DEADLINE_BATCH_MAX))
         deadlines, spread = self._deadlines, self._spread
-        placed: list[int] = []
-        for lease_id in some:
+        scheduled: list[int] = []
+        for lease_id in batch:
             lease = self._machine.leases.get(lease_id)
             if lease is not None and lease_id not in deadlines:
                 deadline = self._first_deadline(lease_id, lease)
                 if spread is not None:
-                    deadline = spread.place(deadline)
+                    deadline = spread.schedule(deadline)
                 deadlines.set(lease_id, deadline)
-                placed.append(lease_id)
-        if placed and self._former_leader:
-            inheriting = Deferred.fromCoroutine(self._inherit(placed))
+                scheduled.append(lease_id)
+        if scheduled and self._former_leader:
+            inheriting = Deferred.fromCoroutine(self._inherit_deadlines(scheduled))
             inheriting.addErrback(partial(_log.failure, "fetching lease deadlines"))
-        if len(some) < PLACED_MAX:
-            self._unplaced = self._spread = None
+        if len(batch) < DEADLINE_BATCH_MAX:
+            self._unscheduled = self._spread = None
 
     # -- what is due ----------------------------------------------------------------
 
-    def _due(self, most: int) -> list[int]:
+    def _expired_leases(self, limit: int) -> list[int]:
         """The first leases that have expired, as many as may be revoked in this tick."""
-        most = min(most, REVOKES_A_SECOND_MAX - sum(self._revoked))
+        limit = min(limit, REVOKES_PER_SECOND_MAX - sum(self._revoked))
         # A renewal that arrived in time must not lose to the expiry while it waits.
         now = self._arrivals[0] if self._arrivals else self._now()
-        return self._deadlines.due(now, most)
+        return self._deadlines.due(now, limit)
 
-    async def _check(self) -> None:
+    async def _expire_and_checkpoint(self) -> None:
         try:
             await self._confirm_leadership()
             self._revoke_due()
-            self._checkpoint_some()
+            self._checkpoint_batch()
         except (PeerError, Unavailable):
             # Another member leads, or soon will; if this one still leads, it checks again.
             pass
@@ -453,7 +455,7 @@ class LeaseClock:
             self._is_checking = False
 
     def _revoke_due(self) -> None:
-        now, due = self._now(), self._due(REVOKES_MAX)
+        now, due = self._now(), self._expired_leases(REVOKES_MAX)
         # A second revocation could hit a new lease that is granted with the same ID.
         expired = [
             lease_id
@@ -476,11 +478,11 @@ class LeaseClock:
     def _may_checkpoint(self) -> bool:
         return (
             self._makes_checkpoints
-            and self._ticks >= TICKS_A_CHECKPOINT
+            and self._ticks >= TICKS_PER_CHECKPOINT
             and (self._cursor > 0 or self._now() >= self._checkpoint_at)
         )
 
-    def _checkpoint_some(self) -> None:
+    def _checkpoint_batch(self) -> None:
         """Log how much time leases have left, those with the least first."""
         if not self._may_checkpoint():
             return
@@ -497,11 +499,11 @@ class LeaseClock:
             for lease_id, end in page
             if not self._unapplied.is_undecided(lease_id, last_index)
         }
-        if not left or self._member.submit_as_leader("v3", [_checkpoint(left)]):
+        if not left or self._member.submit_as_leader("v3", [_encode_checkpoints(left)]):
             self._cursor = cursor
 
 
-def _checkpoint(seconds_left: Mapping[int, int]) -> bytes:
+def _encode_checkpoints(seconds_left: Mapping[int, int]) -> bytes:
     checkpoints = [
         pb.LeaseCheckpoint(ID=lease_id, remaining_TTL=seconds)
         for lease_id, seconds in seconds_left.items()

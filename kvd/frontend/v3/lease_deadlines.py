@@ -7,7 +7,7 @@ from typing import Final
 
 from kvd.base.sorted_map import SortedMap
 
-ENDS_A_SECOND_MAX: Final = 750
+EXPIRIES_PER_SECOND_MAX: Final = 750
 """Maximum number of leases that end in one second, where an election moves their end."""
 
 _ID_BITS: Final = 64
@@ -15,15 +15,15 @@ _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
 _RUNS_FREED: Final = 10  # in one step; each has about 700 leases
 # Number of dicts that share the deadlines: growing one dict of a million takes too long.
-_PARTS: Final = 256
+_SHARDS: Final = 256
 
 
-def _place(lease_id: int, seconds: float) -> int:
+def _sort_key(lease_id: int, seconds: float) -> int:
     """Make one number of both, which sorts by time: ``| milliseconds | id, 64 bits |``."""
     return int(seconds * 1000) << _ID_BITS | lease_id & _ID_MASK
 
 
-def id_at(place: int) -> int:
+def lease_id_of(place: int) -> int:
     """The lease of a place; that of an id is the id itself."""
     lease_id = place & _ID_MASK
     return lease_id - (1 << _ID_BITS) if lease_id & _NEGATIVE else lease_id
@@ -37,44 +37,46 @@ class LeaseDeadlines:
     """
 
     def __init__(self) -> None:
-        self._parts: list[dict[int, int]] = [{} for _ in range(_PARTS)]
+        self._shards: list[dict[int, int]] = [{} for _ in range(_SHARDS)]
         self._order: SortedMap[int, None] = SortedMap()
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self._shards))
 
     def __contains__(self, lease_id: int) -> bool:
-        return lease_id in self._parts[lease_id % _PARTS]
+        return lease_id in self._shards[lease_id % _SHARDS]
 
     def get(self, lease_id: int) -> float | None:
         """The lease's deadline, to a millisecond below; None if it has none."""
-        place = self._parts[lease_id % _PARTS].get(lease_id)
+        place = self._shards[lease_id % _SHARDS].get(lease_id)
         return None if place is None else (place >> _ID_BITS) / 1000
 
     def set(self, lease_id: int, seconds: float) -> None:
         """Set or move a deadline."""
-        places = self._parts[lease_id % _PARTS]
+        places = self._shards[lease_id % _SHARDS]
         before = places.get(lease_id)
         if before is not None:
             self._order.pop(before)
-        place = _place(lease_id, seconds)
+        place = _sort_key(lease_id, seconds)
         places[lease_id] = place
         self._order.put(place, None)
 
     def forget(self, lease_id: int) -> None:
         """Forget a lease; nothing changes if it is not known."""
-        place = self._parts[lease_id % _PARTS].pop(lease_id, None)
+        place = self._shards[lease_id % _SHARDS].pop(lease_id, None)
         if place is not None:
             self._order.pop(place)
 
-    def due(self, now: float, most: int) -> list[int]:
+    def due(self, now: float, limit: int) -> list[int]:
         """The leases whose deadlines have passed, the first ones, at most so many."""
         order, end = self._order, int(now * 1000) << _ID_BITS
         first = order.first()
         if first is None or first >= end:
             return []
         return [
-            id_at(place) for place in islice(order.iter_from(0), most) if place < end
+            lease_id_of(place)
+            for place in islice(order.iter_from(0), limit)
+            if place < end
         ]
 
     @staticmethod
@@ -82,35 +84,35 @@ class LeaseDeadlines:
         """The place before all deadlines of this moment, for :meth:`page`."""
         return int(seconds * 1000) << _ID_BITS
 
-    def page(self, cursor: int, most: int) -> tuple[list[tuple[int, float]], int]:
+    def page(self, cursor: int, limit: int) -> tuple[list[tuple[int, float]], int]:
         """
         List some leases with their deadlines, in that order, beginning at a place.
 
         :returns: with the next cursor; 0 if these were the last ones.
         """
-        places = list(islice(self._order.iter_from(cursor), most))
-        leases = [(id_at(place), (place >> _ID_BITS) / 1000) for place in places]
-        return leases, places[-1] + 1 if len(places) == most else 0
+        places = list(islice(self._order.iter_from(cursor), limit))
+        leases = [(lease_id_of(place), (place >> _ID_BITS) / 1000) for place in places]
+        return leases, places[-1] + 1 if len(places) == limit else 0
 
-    def places(self) -> list[int]:
-        """The places of all leases, in the order of their deadlines; see :func:`id_at`."""
+    def sort_keys(self) -> list[int]:
+        """The places of all leases, in the order of their deadlines; see :func:`lease_id_of`."""
         return list(chain.from_iterable(self._order.runs()))
 
-    def free(self, most: int) -> bool:
+    def free(self, limit: int) -> bool:
         """
         Forget about so many leases; false once there are none left.
 
         To free a million at once would take long. Nothing else may be done afterwards.
         """
-        parts = self._parts
-        while parts and most > 0:
-            most -= len(parts.pop())
+        shards = self._shards
+        while shards and limit > 0:
+            limit -= len(shards.pop())
         for _ in range(_RUNS_FREED):
             self._order.free_run()
-        return bool(parts or self._order)
+        return bool(shards or self._order)
 
 
-class Spread:
+class DeadlineSpreader:
     """Moves deadlines later, so that few of them fall into any second."""
 
     def __init__(self) -> None:
@@ -118,7 +120,7 @@ class Spread:
         # For each second that is full of deadlines, a later second at which to look for room.
         self._later: dict[int, int] = {}
 
-    def place(self, deadline: float) -> float:
+    def schedule(self, deadline: float) -> float:
         """Take the first free place that is not before a deadline."""
         second = int(deadline)
         later, passed = self._later, []
@@ -129,7 +131,7 @@ class Spread:
             later[full] = second
         count = self._counts.get(second, 0)
         self._counts[second] = count + 1
-        if count + 1 >= ENDS_A_SECOND_MAX:
+        if count + 1 >= EXPIRIES_PER_SECOND_MAX:
             del self._counts[second]
             later[second] = second + 1
-        return max(deadline, second + count / ENDS_A_SECOND_MAX)
+        return max(deadline, second + count / EXPIRIES_PER_SECOND_MAX)

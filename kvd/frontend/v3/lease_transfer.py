@@ -21,7 +21,7 @@ from kvd.frontend.v3.lease_deadlines import LeaseDeadlines
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
 from kvd.replica.node.node import Node
 
-HANDOVER_KIND: Final = "lease-handover"
+TRANSFER_KIND: Final = "lease-handover"
 
 RETAIN_SECONDS: Final = 120.0
 """Time for which a former leader keeps its deadlines; enough for a million leases."""
@@ -78,7 +78,7 @@ async def fetch_seconds_left(
     """
     request = encode_numbers([term, *lease_ids])
     left = decode_numbers(
-        await member.ask_member(former_leader, HANDOVER_KIND, request)
+        await member.ask_member(former_leader, TRANSFER_KIND, request)
     )
     if len(left) != len(lease_ids):
         raise PeerError(f"received {len(left)} deadlines for {len(lease_ids)} leases")

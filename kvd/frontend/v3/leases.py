@@ -19,11 +19,11 @@ from kvd.frontend.v3.authorization import Authorize
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.key_responses import list_response
-from kvd.frontend.v3.lease_batcher import LeaderNumbers
-from kvd.frontend.v3.lease_clock import LATER, UNKNOWN, LeaseClock
-from kvd.frontend.v3.lease_deadlines import id_at
+from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
+from kvd.frontend.v3.lease_clock import RETRY_LATER, UNKNOWN, LeaseClock
+from kvd.frontend.v3.lease_deadlines import lease_id_of
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import refusals
@@ -39,8 +39,8 @@ _IDS: Final = (1 << 63) - 1
 PENDING_MAX: Final = 200
 """Keep-alives of one stream without a response."""
 
-LATER_SECONDS: Final = 0.1
-"""Time after which a keep-alive asks again that the leader could not answer; see ``LATER``."""
+RETRY_SECONDS: Final = 0.1
+"""Time after which a keep-alive asks again that the leader could not answer; see ``RETRY_LATER``."""
 
 WARNING_SECONDS: Final = 10.0
 """Minimum time between two warnings about failed keep-alives."""
@@ -51,7 +51,7 @@ class Leases:
     Answers the calls of the Lease service, at any member.
 
     :param authorize: checks reads; writes are checked where they are applied.
-    :ivar later_seconds_max: longest time for which a keep-alive waits for the leader.
+    :ivar retry_seconds_max: longest time for which a keep-alive waits for the leader.
     :ivar grace_seconds: delay of a keep-alive response that is not deducted from its
         TTL. It must not exceed the election timeout, which a new leader adds to leases.
     :ivar clock: the clock of all leases, which counts while this member leads.
@@ -64,7 +64,7 @@ class Leases:
         self._member = context.member
         self.machine = context.store
         self.headers = context.headers
-        self.later_seconds_max = context.member.request_timeout_seconds
+        self.retry_seconds_max = context.member.request_timeout_seconds
         self._clock = context.clock
         # A lease outlives an election.
         self._ttl_min = ceil(1.5 * context.config.election_timeout / 1000)
@@ -76,13 +76,13 @@ class Leases:
         self._quota = quota
         self._authorize = authorize
         self.clock = LeaseClock(context)
-        self.renewals = LeaderNumbers(context, "lease-renew")
-        self._times = LeaderNumbers(context, "lease-remaining")
+        self.renewals = LeaseRequestBatcher(context, "lease-renew")
+        self._ttl_queries = LeaseRequestBatcher(context, "lease-remaining")
 
     def start(self) -> None:
         """Answer the questions of other members, and count while this one leads."""
-        self.renewals.answer_with(self.clock.renew)
-        self._times.answer_with(self.clock.remaining)
+        self.renewals.serve_as_leader(self.clock.renew)
+        self._ttl_queries.serve_as_leader(self.clock.remaining)
         self.clock.start()
 
     def stop(self) -> None:
@@ -95,7 +95,7 @@ class Leases:
 
         :raises Unavailable: see ``Node.ask_leader``.
         """
-        return self._times.ask(lease_id)
+        return self._ttl_queries.ask(lease_id)
 
     # -- through the log ------------------------------------------------------------
 
@@ -110,8 +110,8 @@ class Leases:
             lease_id = 1 + self._randbelow(_IDS)
         ttl = max(request.TTL, self._ttl_min)
         grant = pb.LeaseGrantRequest(TTL=ttl, ID=lease_id)
-        if caller.notes is not None:
-            caller.notes.describe(grant)
+        if caller.audit_record is not None:
+            caller.audit_record.set_request(grant)
         done = await propose(self._member, caller, pb.Request(lease_grant=grant))
         response = pb.LeaseGrantResponse(ID=lease_id, TTL=ttl)
         return self.headers.encode(done.revision, response)
@@ -148,25 +148,27 @@ class Leases:
         response = pb.LeaseTimeToLiveResponse(
             ID=lease_id, TTL=left, grantedTTL=lease.ttl
         )
-        head = header + response.SerializeToString()
+        prefix = header + response.SerializeToString()
         if not request.keys:
-            return head
-        begin = partial(_keys_response, head, lease.keys)
-        made = self._responses.make(caller, len(lease.keys), begin)
-        return await made if isinstance(made, Deferred) else made
+            return prefix
+        begin = partial(_keys_response, prefix, lease.keys)
+        result = self._responses.make(caller, len(lease.keys), begin)
+        return await result if isinstance(result, Deferred) else result
 
     async def lease_leases(self, caller: Caller, _: pb.LeaseLeasesRequest) -> Encoded:
         begin = partial(self._list, caller.principal)
-        made = self._responses.make(caller, len(self.machine.leases), begin)
-        return await made if isinstance(made, Deferred) else made
+        result = self._responses.make(caller, len(self.machine.leases), begin)
+        return await result if isinstance(result, Deferred) else result
 
     def _list(self, principal: Principal | None) -> Generator[None, None, Encoded]:
         """List all leases, for a user who may read their keys."""
         if principal is not None:
             yield from self.machine.check_leases(principal)
-        head = self.headers.field(self.machine.revision)
-        leases = self.clock.soonest_first()
-        return (yield from list_response(head, b"\x12", leases, content=_lease_status))
+        prefix = self.headers.field(self.machine.revision)
+        leases = self.clock.leases_by_deadline()
+        return (
+            yield from list_response(prefix, b"\x12", leases, content=_lease_status)
+        )
 
     # -- keep-alives ----------------------------------------------------------------
 
@@ -194,15 +196,15 @@ class _KeepAlive:
 
     :ivar revision: the store's revision before the lease was renewed: it lived then.
     :ivar ttl: None until there is an answer.
-    :ivar asked: the moment from which on it counts.
+    :ivar sent_at: the moment from which on it counts.
     """
 
     def __init__(self, lease_id: int, *, revision: int, began: float) -> None:
         self.lease_id: Final = lease_id
         self.revision: Final = revision
-        self.began: Final = began
+        self.started_at: Final = began
         self.ttl: int | None = None
-        self.asked = began
+        self.sent_at = began
 
 
 class KeepAliveStream:
@@ -222,7 +224,7 @@ class KeepAliveStream:
         self._renewals = service.renewals
         self._clock = clock
         self._pending: deque[_KeepAlive] = deque()
-        self._room: Deferred[None] | None = None
+        self._ready: Deferred[None] | None = None
         self._is_half_closed = False
         self._has_ended = False
 
@@ -234,51 +236,53 @@ class KeepAliveStream:
             began=self._clock.seconds(),
         )
         self._pending.append(pending)
-        self._ask(pending)
-        if self._has_room():
+        self._request_renewal(pending)
+        if self._has_capacity():
             return None
-        self._room = Deferred()
-        return self._room
+        self._ready = Deferred()
+        return self._ready
 
     def half_closed(self) -> None:
         """See ``RequestStream``."""
         self._is_half_closed = True
-        self._go_on()
+        self._flush_responses()
 
     def resume(self) -> None:
         """See ``RequestStream``."""
-        self._go_on()
+        self._flush_responses()
 
     def stop(self) -> None:
         """See ``RequestStream``."""
         self._has_ended = True
         self._pending.clear()
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         pending = len(self._pending)
-        most = 1 if self._renewals.is_busy else PENDING_MAX
-        return pending < most and not self._outlet.blocked
+        limit = 1 if self._renewals.is_busy else PENDING_MAX
+        return pending < limit and not self._outlet.blocked
 
-    def _ask(self, pending: _KeepAlive) -> None:
+    def _request_renewal(self, pending: _KeepAlive) -> None:
         if not self._has_ended:
             self._renewals.ask(pending.lease_id).addCallbacks(
-                partial(self._answered, pending), self._failed
+                partial(self._on_renewal_result, pending), self._on_failure
             )
 
-    def _answered(self, pending: _KeepAlive, ttl: int) -> None:
+    def _on_renewal_result(self, pending: _KeepAlive, ttl: int) -> None:
         if self._has_ended:
             return
-        if ttl != LATER:
-            pending.ttl, pending.asked = ttl, self._renewals.asked
-            self._go_on()
-        elif self._clock.seconds() - pending.began < self._service.later_seconds_max:
-            self._clock.callLater(LATER_SECONDS, self._ask, pending)
+        if ttl != RETRY_LATER:
+            pending.ttl, pending.sent_at = ttl, self._renewals.sent_at
+            self._flush_responses()
+        elif (
+            self._clock.seconds() - pending.started_at < self._service.retry_seconds_max
+        ):
+            self._clock.callLater(RETRY_SECONDS, self._request_renewal, pending)
         else:
             self._end(refusals.TIMEOUT)
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if not self._has_ended:
-            self._end(refusal_for(failure, "keeping a lease alive"))
+            self._end(translate_failure(failure, "keeping a lease alive"))
 
     def _end(self, refusal: Refusal | None = None) -> None:
         self.stop()
@@ -286,7 +290,7 @@ class KeepAliveStream:
             self._service.keep_alive_failed(refusal)
         self._outlet.end(refusal)
 
-    def _go_on(self) -> None:
+    def _flush_responses(self) -> None:
         """
         Send the responses whose turn it is, and take more requests.
 
@@ -300,30 +304,30 @@ class KeepAliveStream:
         while pending and (ttl := pending[0].ttl) is not None:
             first = pending[0]
             if ttl:
-                ttl -= max(0, ceil(now - first.asked - self._service.grace_seconds))
+                ttl -= max(0, ceil(now - first.sent_at - self._service.grace_seconds))
                 if ttl <= 0:
                     pending[0] = again = _KeepAlive(
                         first.lease_id, revision=first.revision, began=now
                     )
-                    self._ask(again)
+                    self._request_renewal(again)
                     return
             pending.popleft()
             response = pb.LeaseKeepAliveResponse(ID=first.lease_id, TTL=ttl)
             self._outlet.send(self._service.headers.encode(first.revision, response))
         if self._is_half_closed and not pending:
             self._end()
-        elif self._room is not None and self._has_room():
-            room, self._room = self._room, None
-            room.callback(None)
+        elif self._ready is not None and self._has_capacity():
+            ready, self._ready = self._ready, None
+            ready.callback(None)
 
 
 def _keys_response(
-    head: bytes, keys: SortedMap[bytes, None]
+    prefix: bytes, keys: SortedMap[bytes, None]
 ) -> Generator[None, None, Encoded]:
     """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""
-    return list_response(head, b"\x2a", list(chain.from_iterable(keys.runs())))
+    return list_response(prefix, b"\x2a", list(chain.from_iterable(keys.runs())))
 
 
-def _lease_status(place: int) -> bytes:
+def _lease_status(sort_key: int) -> bytes:
     """Encode a LeaseStatus, which has nothing but the id of the lease."""
-    return b"\x08" + varint(id_at(place))
+    return b"\x08" + varint(lease_id_of(sort_key))

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.service_client import ServiceClient
-from kvd.frontend.v3.wait_queue import WaitingLine
+from kvd.frontend.v3.wait_queue import WaitQueue
 from kvd.store.mvcc import messages as pb
 
 
@@ -18,10 +18,10 @@ class Locks:
 
     async def lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
         """Answer once the client owns the lock."""
-        line = WaitingLine(self._client, caller, request.name)
-        place = await line.join(lease=request.lease, value=b"")
-        header = await line.wait(place)
-        return pb.LockResponse(header=header, key=place.key).SerializeToString()
+        queue = WaitQueue(self._client, caller, request.name)
+        entry = await queue.join(lease=request.lease, value=b"")
+        header = await queue.wait(entry)
+        return pb.LockResponse(header=header, key=entry.key).SerializeToString()
 
     async def unlock(self, caller: Caller, request: pb.UnlockRequest) -> Encoded:
         deletion = pb.DeleteRangeRequest(key=request.key)

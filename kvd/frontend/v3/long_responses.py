@@ -22,7 +22,7 @@ Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 SHORT_MAX: Final = 1024
 """Items of a response that needs no permit."""
 
-KEPT_BYTES_MAX: Final = 128 << 20
+RETAINED_BYTES_MAX: Final = 128 << 20
 """Memory for the lists of items of all long responses, until they are sent."""
 
 # Steps of a response that run at once, before the rest waits for a slice; most need no more.
@@ -41,7 +41,7 @@ class LongResponses:
 
     def __init__(self, slices: SliceQueue, clock: IReactorTime) -> None:
         self.slices: Final = slices
-        self._permits: Final = Permits(clock, KEPT_BYTES_MAX)
+        self._permits: Final = Permits(clock, RETAINED_BYTES_MAX)
 
     def make(
         self,
@@ -60,7 +60,7 @@ class LongResponses:
         """
         if items <= SHORT_MAX:
             return self._run(begin(), track)
-        return self.find(caller, items, begin, track).addCallback(_permitted)
+        return self.find(caller, items, begin, track).addCallback(_attach_permit)
 
     def find(
         self,
@@ -72,8 +72,8 @@ class LongResponses:
         """
         Find what a response is made of, as :meth:`make`; fires with a permit to keep it.
         """
-        asking = self._permits.ask(caller.client.address, ITEM_BYTES * items)
-        return asking.addCallback(partial(self._find, begin, track))
+        acquiring = self._permits.ask(caller.client.address, ITEM_BYTES * items)
+        return acquiring.addCallback(partial(self._find, begin, track))
 
     def _find(
         self, begin: Callable[[], Steps[T]], track: Tracker[T] | None, permit: Permit
@@ -85,7 +85,7 @@ class LongResponses:
             raise
         if isinstance(found, Deferred):
             return found.addCallbacks(
-                lambda found: (found, permit), partial(_failed, permit)
+                lambda found: (found, permit), partial(_release_on_failure, permit)
             )
         return found, permit
 
@@ -103,21 +103,21 @@ class LongResponses:
         return result if track is None else track(result)
 
 
-def _permitted(made: tuple[Encoded, Permit]) -> Encoded:
-    response, permit = made
+def _attach_permit(result: tuple[Encoded, Permit]) -> Encoded:
+    response, permit = result
     if isinstance(response, bytes):
         permit.end()
         return response
-    pieces = _permitted_pieces(response.pieces, permit)
-    return response._replace(pieces=pieces)
+    chunks = _chunks_with_permit(response.chunks, permit)
+    return response._replace(chunks=chunks)
 
 
-def _failed(permit: Permit, failure: Failure) -> Failure:
+def _release_on_failure(permit: Permit, failure: Failure) -> Failure:
     permit.end()
     return failure
 
 
-def _permitted_pieces(pieces: Iterator[bytes], permit: Permit) -> Iterator[bytes]:
+def _chunks_with_permit(chunks: Iterator[bytes], permit: Permit) -> Iterator[bytes]:
     """Yield the pieces of a response; its permit ends with them, or when they are given up."""
-    yield from pieces
+    yield from chunks
     permit.end()

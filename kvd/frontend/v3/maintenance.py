@@ -59,7 +59,7 @@ class Maintenance:
             await self._context.member.read_index()
             alarms = self._context.store.alarms
             if request.alarm:
-                alarms = [each for each in alarms if each[1] == request.alarm]
+                alarms = [alarm for alarm in alarms if alarm[1] == request.alarm]
             return self._alarms(self._context.store.revision, alarms)
         if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
             raise Refused(refusals.UNKNOWN_METHOD)
@@ -69,8 +69,8 @@ class Maintenance:
         return self._alarms(done.revision, cast("list[tuple[int, int]]", done.value))
 
     def _alarms(self, revision: int, alarms: list[tuple[int, int]]) -> Encoded:
-        shown = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in alarms]
-        return self._context.headers.encode(revision, pb.AlarmResponse(alarms=shown))
+        members = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in alarms]
+        return self._context.headers.encode(revision, pb.AlarmResponse(alarms=members))
 
     async def status(self, _: Caller, _request: pb.StatusRequest) -> Encoded:
         member, machine = self._context.member, self._context.store

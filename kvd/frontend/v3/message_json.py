@@ -27,15 +27,15 @@ def message_json(message: Message) -> str:
     """Write a message in one turn; fields that are zero are left out."""
     written = []
     for field, value in message.ListFields():
-        prefix, write, is_repeated = _form(field)
+        prefix, write, is_repeated = _field_format(field)
         if is_repeated:
-            written.append(f"{prefix}[{','.join([write(each) for each in value])}]")
+            written.append(f"{prefix}[{','.join([write(item) for item in value])}]")
         else:
             written.append(prefix + write(value))
     return f"{{{','.join(written)}}}"
 
 
-def response_pieces(kind: type[Message], response: Encoded) -> Iterator[bytes]:
+def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[bytes]:
     """
     Write an encoded response in pieces of about ``SLICE_BYTES``.
 
@@ -45,10 +45,10 @@ def response_pieces(kind: type[Message], response: Encoded) -> Iterator[bytes]:
     if isinstance(response, bytes):
         encoded = (response,)
     elif response.is_nested:
-        encoded = (b"".join(response.pieces),)
+        encoded = (b"".join(response.chunks),)
     else:
-        encoded = response.pieces
-    return join_into_chunks(_texts(map(kind.FromString, encoded)))
+        encoded = response.chunks
+    return join_into_chunks(_json_parts(map(kind.FromString, encoded)))
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:
@@ -56,33 +56,33 @@ def response_json(kind: type[Message], response: bytes) -> bytes:
     return encode(message_json(kind.FromString(response)))
 
 
-def _texts(messages: Iterable[Message]) -> Iterator[str]:
+def _json_parts(messages: Iterable[Message]) -> Iterator[str]:
     """
     Write a message that comes in several, each with the next of its fields.
 
     A repeated field may go on in the next one.
     """
     yield "{"
-    before: object = None  # the field whose list is open
+    open_list: object = None  # the field whose list is open
     comma = ""
     for message in messages:
         for field, value in message.ListFields():
-            prefix, write, is_repeated = _form(field)
-            if before is not None and field is not before:
+            prefix, write, is_repeated = _field_format(field)
+            if open_list is not None and field is not open_list:
                 yield "]"
-                before = None
+                open_list = None
             if not is_repeated:
                 yield comma + prefix
-                yield from _value_texts(write, value)
-            for each in value if is_repeated else ():
-                yield "," if field is before else f"{comma}{prefix}["
-                before = field
-                yield from _value_texts(write, each)
+                yield from _value_parts(write, value)
+            for item in value if is_repeated else ():
+                yield "," if field is open_list else f"{comma}{prefix}["
+                open_list = field
+                yield from _value_parts(write, item)
             comma = ","
-    yield "}" if before is None else "]}"
+    yield "}" if open_list is None else "]}"
 
 
-def _value_texts(write: _Write, value: object) -> Iterator[str]:
+def _value_parts(write: _Write, value: object) -> Iterator[str]:
     """Write a value, and what is long in several texts."""
     if isinstance(value, bytes) and len(value) > _BASE64_BYTES:
         yield '"'
@@ -94,7 +94,7 @@ def _value_texts(write: _Write, value: object) -> Iterator[str]:
         yield from escape_in_chunks(value)
         yield '"'
     elif write is message_json and _may_be_long(value):
-        yield from _texts((value,))  # type: ignore[arg-type]  # the same
+        yield from _json_parts((value,))  # type: ignore[arg-type]  # the same
     else:
         yield write(value)
 
@@ -117,7 +117,7 @@ def _write_bytes(value: bytes) -> str:
     return f'"{b2a_base64(value, newline=False).decode("ascii")}"'
 
 
-def _write_long(value: int) -> str:
+def _write_int64(value: int) -> str:
     return f'"{value}"'
 
 
@@ -125,15 +125,15 @@ _WRITERS: Final[dict[int, _Write]] = {
     FieldDescriptor.TYPE_BYTES: _write_bytes,
     FieldDescriptor.TYPE_STRING: quoted,
     FieldDescriptor.TYPE_BOOL: lambda value: "true" if value else "false",
-    FieldDescriptor.TYPE_INT64: _write_long,
-    FieldDescriptor.TYPE_UINT64: _write_long,
+    FieldDescriptor.TYPE_INT64: _write_int64,
+    FieldDescriptor.TYPE_UINT64: _write_int64,
     FieldDescriptor.TYPE_UINT32: str,
     FieldDescriptor.TYPE_MESSAGE: message_json,
 }
 
 
 @cache
-def _form(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- protobuf has no types
+def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- protobuf has no types
     """Find the form of a field: its name with the colon, how it is written, repeated."""
     write = _WRITERS.get(field.type)
     if write is None:  # an enumeration

@@ -7,7 +7,7 @@ from typing import Final
 from twisted.logger import Logger
 
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.failures import translate_failure
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.intervals import interval
@@ -23,7 +23,7 @@ _PUT_BYTES: Final = 256
 _LEASES_SHARE: Final = 4  # leases may take one part in so many
 
 
-def untaken_bytes_max(quota_bytes: int) -> int:
+def undelivered_bytes_max(quota_bytes: int) -> int:
     """Bytes of compacted history that may wait for clients of watchers: an eighth of a small quota."""
     eighth = (quota_bytes or DEFAULT_BYTES) // 8
     return UNTAKEN_BYTES_MAX if eighth < 0 else min(eighth, UNTAKEN_BYTES_MAX)
@@ -94,9 +94,11 @@ class Quota:
         )
         body = member_request(Request(alarm=request))
         raising = self._member.propose("v3", body)
-        raising.addErrback(refusal_for, "raising an alarm").addBoth(self._raised)
+        raising.addErrback(translate_failure, "raising an alarm").addBoth(
+            self._on_alarm_proposed
+        )
 
-    def _raised(self, _: object) -> None:
+    def _on_alarm_proposed(self, _: object) -> None:
         """Try again with the next request that is too much, if it is not raised."""
         self._is_raising = False
 

@@ -46,7 +46,7 @@ class RangeStream(StepStream):
     _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, Found], Permit]]]
     _chunk_bytes: int
 
-    def begin(self, request: RangeRequest) -> Deferred[Iterator[None]]:
+    def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
         """See ``StepStream``."""
         check_stream(request)
         return self._find(request).addCallback(partial(self._send_chunks, request))
@@ -58,28 +58,30 @@ class RangeStream(StepStream):
         (header, found), _permit = result
         at, count = 0, FIRST_RECORDS
         while True:
-            some = self._some(found.records, at, count)
-            at += len(some)
+            batch = self._next_chunk_records(found.records, at, count)
+            at += len(batch)
             if at == len(found.records):
                 break
-            response = short_range_response(b"", request, Found(some, 0, False))
+            response = short_range_response(b"", request, Found(batch, 0, False))
             self._outlet.send(field(b"\x0a", response))
-            if len(some) == count and 2 * len(response) <= self._chunk_bytes:
+            if len(batch) == count and 2 * len(response) <= self._chunk_bytes:
                 count *= 2
             elif len(response) > self._chunk_bytes:
                 count = max(count // 2, 1)
             yield
-        last = Found(some, found.count, found.more)
+        last = Found(batch, found.count, found.more)
         response = short_range_response(header, request, last)
         self._outlet.send(field(b"\x0a", response))
 
-    def _some(self, records: list[bytes], at: int, count: int) -> list[bytes]:
+    def _next_chunk_records(
+        self, records: list[bytes], at: int, count: int
+    ) -> list[bytes]:
         """Some records from a place on, up to a number and the size of a chunk."""
-        some: list[bytes] = []
+        batch: list[bytes] = []
         size = 0
         for record in records[at : at + count]:
             size += len(record)
-            if some and size > self._chunk_bytes:
+            if batch and size > self._chunk_bytes:
                 break
-            some.append(record)
-        return some
+            batch.append(record)
+        return batch

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, joined
+from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.refusals import STOPPED, Refusal, Refused, Status
 
@@ -52,7 +52,7 @@ class ServiceClient:
         kind = pb.LeaseGrantResponse
         return (await self._call("Lease/LeaseGrant", caller, request, kind)).ID
 
-    def watch(self, caller: Caller, request: pb.WatchCreateRequest) -> Events:
+    def watch(self, caller: Caller, request: pb.WatchCreateRequest) -> WatchEvents:
         """
         Begin to watch.
 
@@ -60,11 +60,11 @@ class ServiceClient:
         """
         rpc = self._rpcs["/etcdserverpb.Watch/Watch"]
         assert rpc.open is not None  # noqa: S101 -- it is a stream
-        events = Events(self._clock)
+        events = WatchEvents(self._clock)
         try:
             events.begin(rpc.open(caller, events), request)
         except Refused as refused:
-            raise _unknown(refused.refusal) from refused
+            raise _with_unknown_status(refused.refusal) from refused
         return events
 
     async def _call(
@@ -72,13 +72,13 @@ class ServiceClient:
     ) -> T:
         rpc = self._rpcs[f"/etcdserverpb.{method}"]
         try:
-            answer = await rpc.ask(caller, request)
+            response = await rpc.invoke(caller, request)
         except Refused as refused:
-            raise _unknown(refused.refusal) from refused
-        return kind.FromString(joined(answer))
+            raise _with_unknown_status(refused.refusal) from refused
+        return kind.FromString(join_chunks(response))
 
 
-class Events:
+class WatchEvents:
     """
     The events of one watcher, one after the other; the outlet of its stream.
 
@@ -105,7 +105,7 @@ class Events:
         """
         while not self._events:
             if self._refusal is not None:
-                raise _unknown(self._refusal)
+                raise _with_unknown_status(self._refusal)
             if self._requests is not None:
                 self._requests.resume()
             if not self._events:
@@ -128,12 +128,12 @@ class Events:
 
     def send(self, response: Encoded) -> None:
         """See ``ResponseOutlet.send``."""
-        told = pb.WatchResponse.FromString(joined(response))
-        self._events += told.events
-        if told.compact_revision:
+        message = pb.WatchResponse.FromString(join_chunks(response))
+        self._events += message.events
+        if message.compact_revision:
             self._events.append(None)
-        elif told.canceled:
-            self._refusal = Refusal(Status.UNKNOWN, told.cancel_reason)
+        elif message.canceled:
+            self._refusal = Refusal(Status.UNKNOWN, message.cancel_reason)
         self._wake()
 
     def end(self, refusal: Refusal | None = None) -> None:
@@ -154,5 +154,5 @@ def _fire(waiting: Deferred[None]) -> None:
         waiting.callback(None)
 
 
-def _unknown(refusal: Refusal) -> Refused:
+def _with_unknown_status(refusal: Refusal) -> Refused:
     return Refused(Refusal(Status.UNKNOWN, refusal.text))

@@ -56,11 +56,11 @@ class SignedTokens:
         try:
             token = self._sign(Principal("", 0))
         except (AttributeError, TypeError, ValueError, self._failure):
-            raise _no_key(
+            raise _invalid_key_error(
                 settings.private_key, f"private key for {settings.method}"
             ) from None
         if self.find(token) is None:
-            raise _no_key(
+            raise _invalid_key_error(
                 settings.public_key, f"public key that matches {settings.private_key}"
             )
 
@@ -116,8 +116,8 @@ def _read_key(method: str, path: str) -> Any:  # noqa: ANN401 -- what the algori
     except OSError as error:
         raise ConfigError([f"auth-token: {path}: {error.strerror}"]) from None
     except (TypeError, ValueError, jwt.PyJWTError):
-        raise _no_key(path, f"key for {method}") from None
+        raise _invalid_key_error(path, f"key for {method}") from None
 
 
-def _no_key(path: str, wanted: str) -> ConfigError:
+def _invalid_key_error(path: str, wanted: str) -> ConfigError:
     return ConfigError([f"auth-token: {path} contains no PEM {wanted}"])

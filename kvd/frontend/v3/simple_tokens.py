@@ -20,7 +20,7 @@ Maximum number of tokens; the least recently used make way, and their clients ge
 """
 
 # Number of checks, in a token's time to live, that this member is up to date.
-_LOOKS: Final = 3
+_FRESHNESS_CHECKS_PER_TTL: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16
 
@@ -47,7 +47,7 @@ class SimpleTokens:
         self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
         # Times of the last request for a read index, and of the last one that succeeded: all that
         # was committed before ``_current_at`` has been applied.
-        self._asked_at = self._current_at = -inf
+        self._requested_at = self._current_at = -inf
         self._context.store.token_issued = self._add
 
     async def issue(self, principal: Principal) -> str:
@@ -63,8 +63,8 @@ class SimpleTokens:
     def find(self, token: str) -> Principal | None:
         """See ``Tokens``."""
         now = self._context.clock.seconds()
-        if now - self._asked_at > self._ttl_seconds / _LOOKS:
-            self._ask_whether_current(now)
+        if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:
+            self._check_freshness(now)
         known = self._tokens.pop(token, None)
         if known is None:
             return None
@@ -77,8 +77,8 @@ class SimpleTokens:
         self._tokens[token] = principal, now
         return principal
 
-    def _ask_whether_current(self, now: float) -> None:
-        self._asked_at = now
+    def _check_freshness(self, now: float) -> None:
+        self._requested_at = now
 
         def confirm(_: int) -> None:
             self._current_at = now

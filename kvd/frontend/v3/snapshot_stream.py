@@ -45,7 +45,7 @@ class SnapshotStream(StepStream):
     # The timer that ends a slow copy; None unless a copy is under way.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
-    def begin(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields
+    def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields
         """See ``StepStream``."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)

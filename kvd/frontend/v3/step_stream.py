@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import ResponseOutlet
-from kvd.frontend.v3.failures import refusal_for
+from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http.slices import SliceQueue
 from kvd.store.mvcc.refusals import Refusal
 
@@ -33,12 +33,12 @@ class StepStream:
     _slices: SliceQueue
 
     def __attrs_post_init__(self) -> None:
-        self._beginning: Deferred[None] | None = None
+        self._preparing: Deferred[None] | None = None
         self._steps: Iterator[None] | None = None
-        self._is_called = False  # a slice of ours waits for its turn
-        self._is_over = False
+        self._is_scheduled = False  # a slice of ours waits for its turn
+        self._is_closed = False
 
-    def begin(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401 -- a message of the method's class
+    def prepare(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401 -- a message of the method's class
         """
         Prepare the answer; fires with its steps, each of which sends some of it.
 
@@ -48,35 +48,41 @@ class StepStream:
 
     def received(self, request: Any) -> None:  # noqa: ANN401 -- as above
         """See ``RequestStream``; there is one request."""
-        self._beginning = self.begin(request).addCallbacks(self._go_on, self._failed)
+        self._preparing = self.prepare(request).addCallbacks(
+            self._start_steps, self._failed
+        )
 
     def half_closed(self) -> None:
         """See ``RequestStream``; the client listens on."""
 
     def resume(self) -> None:
         """See ``RequestStream``."""
-        if self._steps is not None and not self._is_called and not self._outlet.blocked:
-            self._is_called = True
-            self._slices.later(self._take_step)
+        if (
+            self._steps is not None
+            and not self._is_scheduled
+            and not self._outlet.blocked
+        ):
+            self._is_scheduled = True
+            self._slices.later(self._run_step)
 
     def stop(self) -> None:
         """See ``RequestStream``."""
-        self._is_over = True
+        self._is_closed = True
         self._steps = None
-        if self._beginning is not None:
-            self._beginning.cancel()
+        if self._preparing is not None:
+            self._preparing.cancel()
 
     def end(self, refusal: Refusal | None = None) -> None:
         """End the call, whatever was sent."""
         self.stop()
         self._outlet.end(refusal)
 
-    def _go_on(self, steps: Iterator[None]) -> None:
+    def _start_steps(self, steps: Iterator[None]) -> None:
         self._steps = steps
         self.resume()
 
-    def _take_step(self) -> None:
-        self._is_called = False
+    def _run_step(self) -> None:
+        self._is_scheduled = False
         if self._steps is None:
             return
         try:
@@ -89,5 +95,5 @@ class StepStream:
             self.resume()
 
     def _failed(self, failure: Failure) -> None:
-        if not self._is_over:
-            self.end(refusal_for(failure, "streaming a response"))
+        if not self._is_closed:
+            self.end(translate_failure(failure, "streaming a response"))

@@ -18,17 +18,17 @@ from typing import Any, Final, TypeAlias
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.v3.calls import (
-    AnswerCall,
     Caller,
     Encoded,
-    Reply,
     Rpcs,
+    UnaryHandler,
+    UnaryResult,
     chainable,
-    gated,
+    intercept,
     lists_alarms,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import refuse
+from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc.messages import AuthenticateRequest, AuthenticateResponse, Method
 from kvd.store.mvcc.refusals import Refusal, Refused, Status
@@ -36,25 +36,27 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.commands import Principal
 
 _READS: Final = frozenset(("reads",))
-REFUSAL: Final = Refusal(
+V2_ROOT_REQUIRED: Final = Refusal(
     Status.PERMISSION_DENIED,
     "etcdserver: permission denied: v2 authentication is enabled, so only a v2 root "
     "user may do this",
 )
 
-Prove: TypeAlias = Callable[
+AuthenticateRoot: TypeAlias = Callable[
     [bytes, Client], "Deferred[Principal | None] | Principal | None"
 ]
 """Finds the root of v2 by ``Authorization: Basic`` or by a certificate; None: it is not."""
 
 
-class V2Users:
+class V2AuthGuard:
     """Stands before the methods of v3 that change something; see above."""
 
-    def __init__(self, context: ServiceContext, users: Auth, prove: Prove) -> None:
+    def __init__(
+        self, context: ServiceContext, users: Auth, authenticate_root: AuthenticateRoot
+    ) -> None:
         self._context = context
         self._users = users
-        self._prove = prove
+        self._authenticate_root = authenticate_root
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """
@@ -62,56 +64,58 @@ class V2Users:
 
         Streams pass: a lease is kept alive by anybody, since its keys would go otherwise.
         """
-        return gated(rpcs, answer=self._answer, free=_READS)
+        return intercept(rpcs, unary=self._intercept_unary, exempt_traits=_READS)
 
-    def _answer(
+    def _intercept_unary(
         self,
         method: Method,
-        answer: AnswerCall,
+        handler: UnaryHandler,
         caller: Caller,
         request: Any,  # noqa: ANN401 -- a message of the method's class
-    ) -> Reply:
+    ) -> UnaryResult:
         if (
             self._users.enabled
             and ("members" in method.traits or not self._context.store.accounts.enabled)
             and not lists_alarms(request)
         ):
             signs_in = "signs-in" in method.traits
-            ask = self._authenticate if signs_in else self._ask_as_root
-            return ask(caller, request, answer).addErrback(refuse)
-        return answer(caller, request)
+            check = self._authenticate if signs_in else self._call_as_root
+            return check(caller, request, handler).addErrback(raise_as_rpc_error)
+        return handler(caller, request)
 
-    def _ask_as_root(
-        self, caller: Caller, request: object, answer: AnswerCall
+    def _call_as_root(
+        self, caller: Caller, request: object, handler: UnaryHandler
     ) -> Deferred[Encoded]:
         """:raises Refused: in the Deferred: the caller is not root."""
         metadata = caller.metadata
-        proof = metadata.get("token") or metadata.get("authorization", b"")
+        credentials = metadata.get("token") or metadata.get("authorization", b"")
 
-        def go_on(root: Principal | None) -> Encoded | Deferred[Encoded]:
+        def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                raise Refused(REFUSAL)
-            if caller.notes is not None:
-                caller.notes.user = root.user
-            return chainable(answer(caller, request))
+                raise Refused(V2_ROOT_REQUIRED)
+            if caller.audit_record is not None:
+                caller.audit_record.user = root.user
+            return chainable(handler(caller, request))
 
-        return self._find_root(proof, caller).addCallback(go_on)
+        return self._find_root(credentials, caller).addCallback(on_authenticated)
 
     def _authenticate(
-        self, caller: Caller, request: AuthenticateRequest, answer: AnswerCall
+        self, caller: Caller, request: AuthenticateRequest, handler: UnaryHandler
     ) -> Deferred[Encoded]:
         """Give the root of v2 its own proof as a token, which every member understands."""
         name_and_password = f"{request.name}:{request.password}".encode()
-        proof = b"Basic " + b64encode(name_and_password)
+        credentials = b"Basic " + b64encode(name_and_password)
 
-        def go_on(root: Principal | None) -> Encoded | Deferred[Encoded]:
+        def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                return chainable(answer(caller, request))  # there are no users here
-            response = AuthenticateResponse(token=proof.decode("ascii"))
+                return chainable(handler(caller, request))  # there are no users here
+            response = AuthenticateResponse(token=credentials.decode("ascii"))
             return self._context.respond(response)
 
-        return self._find_root(proof, caller).addCallback(go_on)
+        return self._find_root(credentials, caller).addCallback(on_authenticated)
 
-    def _find_root(self, proof: bytes, caller: Caller) -> Deferred[Principal | None]:
-        found = self._prove(proof, caller.client)
+    def _find_root(
+        self, credentials: bytes, caller: Caller
+    ) -> Deferred[Principal | None]:
+        found = self._authenticate_root(credentials, caller.client)
         return found if isinstance(found, Deferred) else succeed(found)

@@ -25,7 +25,7 @@ LEASE_SECONDS: Final = 60
 _log: Final = Logger(__name__)
 
 
-class Place(NamedTuple):
+class QueueEntry(NamedTuple):
     """
     A place in a line.
 
@@ -43,7 +43,7 @@ class Place(NamedTuple):
     is_first: bool
 
 
-class WaitingLine:
+class WaitQueue:
     """The waiting line of a name, as one client sees it."""
 
     def __init__(self, client: ServiceClient, caller: Caller, name: bytes) -> None:
@@ -51,16 +51,16 @@ class WaitingLine:
         self._caller: Final = caller
         self._name: Final = name
 
-    async def join(self, *, lease: int, value: bytes) -> Place:
+    async def join(self, *, lease: int, value: bytes) -> QueueEntry:
         """Take the last place in the line, or find the one that the lease has already."""
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
         key = b"%b/%x" % (self._name, lease)
         put = pb.PutRequest(key=key, value=value, lease=lease)
-        first = pb.RequestOp(request_range=first_of(self._name))
+        first = pb.RequestOp(request_range=first_key_request(self._name))
         response = await self._client.transact(
             self._caller,
             pb.TxnRequest(
-                compare=[is_created_at(key, 0)],
+                compare=[compare_create_revision(key, 0)],
                 success=[pb.RequestOp(request_put=put), first],
                 failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key)), first],
             ),
@@ -71,37 +71,39 @@ class WaitingLine:
             revision, value = own.create_revision, own.value
         owner = response.responses[1].response_range.kvs[0]
         is_first = owner.create_revision == revision
-        return Place(key, revision, lease, value, response.header, is_first)
+        return QueueEntry(key, revision, lease, value, response.header, is_first)
 
-    async def wait(self, place: Place) -> pb.ResponseHeader:
+    async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """
         Wait until a place is the first; if that fails or is cancelled, the place is given up.
 
         :raises Refused: its key is gone: the lease has ended.
         """
-        if place.is_first:
-            return place.header
+        if entry.is_first:
+            return entry.header
         try:
-            return await self._wait(place)
+            return await self._wait(entry)
         except Exception:
-            leaving = self.leave(key=place.key, revision=place.revision)
-            Deferred.fromCoroutine(leaving).addErrback(_not_left)
+            leaving = self.leave(key=entry.key, revision=entry.revision)
+            Deferred.fromCoroutine(leaving).addErrback(_on_leave_failed)
             raise
 
-    async def _wait(self, place: Place) -> pb.ResponseHeader:
-        while (before := await self._before(place)) is not None:
+    async def _wait(self, entry: QueueEntry) -> pb.ResponseHeader:
+        while (before := await self._predecessor_watch(entry)) is not None:
             with closing(self._client.watch(self._caller, before)) as events:
                 await events.next()
-        found = await self._client.find(self._caller, pb.RangeRequest(key=place.key))
-        if not found.kvs or found.kvs[0].create_revision != place.revision:
+        found = await self._client.find(self._caller, pb.RangeRequest(key=entry.key))
+        if not found.kvs or found.kvs[0].create_revision != entry.revision:
             raise Refused(LOCK_SESSION_EXPIRED)
         return found.header
 
-    async def _before(self, place: Place) -> pb.WatchCreateRequest | None:
+    async def _predecessor_watch(
+        self, entry: QueueEntry
+    ) -> pb.WatchCreateRequest | None:
         """Find the key right before a place, and how to hear of its end; None: it is first."""
-        request = first_of(self._name)
+        request = first_key_request(self._name)
         request.sort_order = pb.RangeRequest.DESCEND
-        request.max_create_revision = place.revision - 1
+        request.max_create_revision = entry.revision - 1
         request.keys_only = True
         found = await self._client.find(self._caller, request)
         if not found.kvs:
@@ -118,35 +120,35 @@ class WaitingLine:
         response = await self._client.transact(
             self._caller,
             pb.TxnRequest(
-                compare=[is_created_at(key, revision)],
+                compare=[compare_create_revision(key, revision)],
                 success=[pb.RequestOp(request_delete_range=deletion)],
             ),
         )
         return response.header
 
 
-def is_created_at(key: bytes, revision: int) -> pb.Compare:
+def compare_create_revision(key: bytes, revision: int) -> pb.Compare:
     """Make the condition that a key is still the one of a place; 0: that there is none."""
     return pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=revision)
 
 
-def first_of(name: bytes) -> pb.RangeRequest:
+def first_key_request(name: bytes) -> pb.RangeRequest:
     """Make the request for the first key of a line."""
     return pb.RangeRequest(
         key=name + b"/",
-        range_end=end_of(name),
+        range_end=queue_range_end(name),
         sort_target=pb.RangeRequest.CREATE,
         sort_order=pb.RangeRequest.ASCEND,
         limit=1,
     )
 
 
-def end_of(name: bytes) -> bytes:
+def queue_range_end(name: bytes) -> bytes:
     """The end of the interval of a line's keys."""
     return name + b"0"  # the character after the slash
 
 
-def _not_left(failure: Failure) -> None:
+def _on_leave_failed(failure: Failure) -> None:
     """Forget it if nobody could delete the key: its lease will."""
     if not isinstance(failure.value, Refused):
         _log.failure(

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import lru_cache
 from typing import Final
 
-from kvd.frontend.v3.calls import Encoded, LongMessage, pieces_of
+from kvd.frontend.v3.calls import ChunkedMessage, Encoded, coalesce_chunks
 from kvd.store.mvcc.records import is_deletion, mod_revision_of, varint, varint_size
 
 RESPONSE_BYTES: Final = 2 << 20
@@ -20,7 +20,7 @@ Maximum size of a response with several revisions: many clients take no message 
 """
 
 _SHARED_EVENTS: Final = 4
-_PIECE_EVENTS: Final = 512
+_STEP_EVENTS: Final = 512
 _FRAGMENT: Final = b"\x38\x01"
 
 
@@ -39,7 +39,7 @@ def encode_event(change: bytes, before: bytes | None) -> bytes:
     return b"\x5a%b%b" % (varint(len(event)), event)
 
 
-class _Division:
+class _ResponseSplitter:
     """
     Divides the events of a watcher into responses, while their sizes are found out.
 
@@ -84,7 +84,7 @@ class _Division:
 
 
 def change_responses(
-    head: Callable[[int], bytes],
+    encode_prefix: Callable[[int], bytes],
     revision: int,
     changes: list[bytes],
     record_before: Callable[[bytes], bytes | None] | None,
@@ -92,29 +92,33 @@ def change_responses(
 ) -> Generator[None, None, list[Encoded]]:
     """
     Make responses of many or long changes, in steps: find out how long they are; see
-    :class:`_Division`.
+    :class:`_ResponseSplitter`.
 
     Their events are encoded as the client takes them. So what a thousand watchers hear of a
     million deletions is not there a thousand times.
 
-    :param head: encodes the fields before the events, given a revision.
+    :param encode_prefix: encodes the fields before the events, given a revision.
     :param revision: up to which the watcher has heard everything with the last response.
     :param record_before: finds the record before a change; None: the client does not want it.
     """
     before: list[bytes | None] = []
-    division = _Division(fragment_bytes_max)
+    splitter = _ResponseSplitter(fragment_bytes_max)
     for at, change in enumerate(changes):
         if record_before is not None:
             before.append(record_before(change))
-        division.add(change, _event_size(change, before[at] if before else None))
-        if not (at + 1) % _PIECE_EVENTS:
+        splitter.add(change, _event_size(change, before[at] if before else None))
+        if not (at + 1) % _STEP_EVENTS:
             yield
     responses: list[Encoded] = []
-    for first, end, size, is_fragment in division.finish():
+    for first, end, size, is_fragment in splitter.finish():
         last = revision if end == len(changes) else mod_revision_of(changes[end - 1])
-        part_head = head(last) + _FRAGMENT if is_fragment else head(last)
-        pieces = pieces_of(_late_pieces(part_head, changes, before, first, end))
-        responses.append(LongMessage(len(part_head) + size, pieces))
+        part_prefix = (
+            encode_prefix(last) + _FRAGMENT if is_fragment else encode_prefix(last)
+        )
+        chunks = coalesce_chunks(
+            _encode_events_lazily(part_prefix, changes, before, first, end)
+        )
+        responses.append(ChunkedMessage(len(part_prefix) + size, chunks))
     return responses
 
 
@@ -127,9 +131,13 @@ def _field_size(size: int) -> int:
     return 1 + varint_size(size) + size
 
 
-def _late_pieces(
-    head: bytes, changes: list[bytes], before: list[bytes | None], first: int, end: int
+def _encode_events_lazily(
+    prefix: bytes,
+    changes: list[bytes],
+    before: list[bytes | None],
+    first: int,
+    end: int,
 ) -> Iterator[bytes]:
-    yield head
+    yield prefix
     for at in range(first, end):
         yield encode_event(changes[at], before[at] if before else None)

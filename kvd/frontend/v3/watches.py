@@ -62,7 +62,7 @@ Time between two checks that the watchers of a client that asked for progress ar
 the pause after a watcher was cancelled: etcd's Go client fails on an earlier answer.
 """
 
-LOOKS_MAX: Final = 1000
+WATCHER_BATCH_MAX: Final = 1000
 """Watchers that are looked at, resumed or ended in one turn, for one client or all."""
 
 FEW_WATCHERS: Final = 16
@@ -88,16 +88,16 @@ class Watches:
         self.authorization = authorization
         self.response_bytes_max = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self._progress_seconds = config.watch_progress_seconds
-        self._places = ClientShares(config.watchers_max)
+        self._watcher_slots = ClientShares(config.watchers_max)
         self._interval_bytes = ClientShares(INTERVAL_BYTES_MAX)
         # True if a slice is scheduled for the watchers that are behind.
-        self._is_telling = False
+        self._is_catching_up = False
         # Calls whose clients have asked for progress, and are not answered yet.
-        self._asked: dict[WatchCall, None] = {}
-        self._look: IDelayedCall | None = None
+        self._progress_requests: dict[WatchCall, None] = {}
+        self._progress_timer: IDelayedCall | None = None
         # Watchers that asked for progress notices, and when each last got anything; oldest first.
-        self._notified: dict[_OpenWatcher, float] = {}
-        self._notice: IDelayedCall | None = None
+        self._last_sent: dict[_OpenWatcher, float] = {}
+        self._notify_timer: IDelayedCall | None = None
         # The last change that was encoded alone, and its event: the next watcher often wants it.
         self._last_change = self._last_event = b""
 
@@ -108,48 +108,48 @@ class Watches:
     # -- for the calls ------------------------------------------------------------------
 
     @property
-    def open_now(self) -> int:
+    def watcher_count(self) -> int:
         """Number of watchers."""
-        return self._places.taken
+        return self._watcher_slots.taken
 
-    def enter(self, within: Interval, address: str) -> bool:
+    def try_reserve(self, within: Interval, address: str) -> bool:
         """True if there is room for one more watcher of a client."""
-        if not self._places.take(address, 1):
+        if not self._watcher_slots.take(address, 1):
             return False
-        if self._interval_bytes.take(address, _size(within)):
+        if self._interval_bytes.take(address, _interval_size(within)):
             return True
-        self._places.give_back(address, 1)
+        self._watcher_slots.give_back(address, 1)
         return False
 
-    def leave(self, watcher: _OpenWatcher, address: str) -> None:
+    def release_watcher(self, watcher: _OpenWatcher, address: str) -> None:
         """Forget a watcher."""
-        self._places.give_back(address, 1)
-        self._interval_bytes.give_back(address, _size(watcher.within))
-        self._notified.pop(watcher, None)
+        self._watcher_slots.give_back(address, 1)
+        self._interval_bytes.give_back(address, _interval_size(watcher.within))
+        self._last_sent.pop(watcher, None)
 
     def tell_late(self) -> None:
         """Let the watchers that are behind go through the history, in slices."""
-        if not self._is_telling:
-            self._is_telling = True
-            self.slices.later(self._tell_late)
+        if not self._is_catching_up:
+            self._is_catching_up = True
+            self.slices.later(self._catch_up)
 
-    def _tell_late(self) -> None:
-        self._is_telling = False
+    def _catch_up(self) -> None:
+        self._is_catching_up = False
         try:
-            is_telling = self.store.tell_late()
+            has_more = self.store.tell_late()
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
                 "canceled",
                 level=LogLevel.error,
             )
-            is_telling = True  # the other watchers may still be behind
-        if is_telling:
+            has_more = True  # the other watchers may still be behind
+        if has_more:
             self.tell_late()
 
-    def events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
+    def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
-        Encode changes as fields ``events``; None: they are too many or too long to do it now.
+        Encode changes as fields ``encode_events``; None: they are too many or too long to do it now.
 
         :param previous: true if the records before them are encoded, too.
         """
@@ -172,62 +172,70 @@ class Watches:
 
     # -- progress -----------------------------------------------------------------------
 
-    def ask_for_progress(self, call: WatchCall) -> None:
+    def queue_progress_request(self, call: WatchCall) -> None:
         """Look again soon whether the watchers of a call are up to date."""
-        self._asked[call] = None
-        self._look_soon()
+        self._progress_requests[call] = None
+        self._schedule_progress_check()
 
     def forget(self, call: WatchCall) -> None:
         """Forget a call that has ended."""
-        self._asked.pop(call, None)
+        self._progress_requests.pop(call, None)
 
-    def _look_soon(self) -> None:
-        if self._look is None:
-            self._look = self.clock.callLater(PROGRESS_SECONDS, self._look_again)
+    def _schedule_progress_check(self) -> None:
+        if self._progress_timer is None:
+            self._progress_timer = self.clock.callLater(
+                PROGRESS_SECONDS, self._check_progress_requests
+            )
 
-    def _look_again(self) -> None:
+    def _check_progress_requests(self) -> None:
         """Look at some watchers; the calls that are not answered come last next time."""
-        self._look = None
-        left = LOOKS_MAX
-        for call in list(islice(self._asked, LOOKS_MAX)):
+        self._progress_timer = None
+        left = WATCHER_BATCH_MAX
+        for call in list(islice(self._progress_requests, WATCHER_BATCH_MAX)):
             if left <= 0:
                 break
-            self._asked.pop(call, None)
-            left -= call.tell_progress(left)
-        if self._asked:
-            self._look_soon()
+            self._progress_requests.pop(call, None)
+            left -= call.send_progress(left)
+        if self._progress_requests:
+            self._schedule_progress_check()
 
-    def notify(self, watcher: _OpenWatcher) -> None:
+    def enable_progress_notify(self, watcher: _OpenWatcher) -> None:
         """Tell a watcher how far it is, whenever it has heard nothing for long."""
-        self._notified[watcher] = self.clock.seconds()
-        if self._notice is None:
+        self._last_sent[watcher] = self.clock.seconds()
+        if self._notify_timer is None:
             pause = self._progress_seconds / 10
-            self._notice = self.clock.callLater(pause, self._notify_some)
+            self._notify_timer = self.clock.callLater(
+                pause, self._send_progress_notifications
+            )
 
-    def heard(self, watcher: _OpenWatcher) -> None:
+    def record_activity(self, watcher: _OpenWatcher) -> None:
         """Note that a watcher was sent something."""
-        if self._notified.pop(watcher, None) is not None:
-            self._notified[watcher] = self.clock.seconds()
+        if self._last_sent.pop(watcher, None) is not None:
+            self._last_sent[watcher] = self.clock.seconds()
 
-    def _notify_some(self) -> None:
+    def _send_progress_notifications(self) -> None:
         """Tell those that have heard nothing for the longest time; they come first."""
-        self._notice = None
+        self._notify_timer = None
         before = self.clock.seconds() - self._progress_seconds
         pause = self._progress_seconds / 10
-        for watcher, heard in list(islice(self._notified.items(), LOOKS_MAX)):
-            if heard > before:
+        for watcher, sent_at in list(
+            islice(self._last_sent.items(), WATCHER_BATCH_MAX)
+        ):
+            if sent_at > before:
                 break
-            watcher.tell_progress()
-            self.heard(watcher)
+            watcher.send_progress()
+            self.record_activity(watcher)
         else:
-            if len(self._notified) > LOOKS_MAX:
+            if len(self._last_sent) > WATCHER_BATCH_MAX:
                 pause = 0.0
-        if self._notified:
-            self._notice = self.clock.callLater(pause, self._notify_some)
+        if self._last_sent:
+            self._notify_timer = self.clock.callLater(
+                pause, self._send_progress_notifications
+            )
 
     def stop(self) -> None:
         """Look at nothing any more, because the member stops."""
-        for call in (self._look, self._notice):
+        for call in (self._progress_timer, self._notify_timer):
             if call is not None and call.active():
                 call.cancel()
 
@@ -248,7 +256,7 @@ class WatchCall:
         self._owes_progress = False
         # Watchers that have yet to be seen up to date; empty: all. Those that were seen
         # stay so together, unless one falls behind.
-        self._unseen: list[_OpenWatcher] = []
+        self._unconfirmed: list[_OpenWatcher] = []
         self._next_request: Deferred[None] | None = None  # waits for the client
         # Watchers that did not take their changes, because the client took nothing.
         self.waiting: dict[_OpenWatcher, None] = {}
@@ -268,9 +276,9 @@ class WatchCall:
         elif kind == "progress_request":
             # Requests for progress that wait for an answer share the next answer.
             if len(self._watchers) <= FEW_WATCHERS:
-                self.tell_progress(FEW_WATCHERS)
+                self.send_progress(FEW_WATCHERS)
             else:
-                self.service.ask_for_progress(self)
+                self.service.queue_progress_request(self)
         if not self.outlet.blocked:
             return None
         self._next_request = Deferred()
@@ -285,16 +293,16 @@ class WatchCall:
         self._resume(waiting)
         if self._owes_progress:
             self._owes_progress = False
-            self.service.ask_for_progress(self)
+            self.service.queue_progress_request(self)
         next_request, self._next_request = self._next_request, None
         if next_request is not None:
             next_request.callback(None)
 
     def _resume(self, waiting: list[_OpenWatcher]) -> None:
         """Resume some watchers, and the others in later turns."""
-        some = waiting[-LOOKS_MAX:]
-        del waiting[-LOOKS_MAX:]
-        for watcher in some:
+        batch = waiting[-WATCHER_BATCH_MAX:]
+        del waiting[-WATCHER_BATCH_MAX:]
+        for watcher in batch:
             watcher.resume()
         if waiting:
             self.service.slices.later(partial(self._resume, waiting))
@@ -302,7 +310,7 @@ class WatchCall:
     def stop(self) -> None:
         """See ``RequestStream``; very many watchers end in several turns."""
         self.service.forget(self)
-        for watcher in list(islice(self._watchers.values(), LOOKS_MAX)):
+        for watcher in list(islice(self._watchers.values(), WATCHER_BATCH_MAX)):
             watcher.end()
         if self._watchers:
             self.service.slices.later(self.stop)
@@ -312,7 +320,7 @@ class WatchCall:
     def _create(self, request: WatchCreateRequest) -> None:
         store = self.service.store
         within = interval(request.key or b"\0", request.range_end)
-        reason = self._refusal(request, within)
+        reason = self._rejection_reason(request, within)
         if reason:
             refused = WatchResponse(
                 watch_id=NO_WATCHER, created=True, canceled=True, cancel_reason=reason
@@ -329,20 +337,20 @@ class WatchCall:
         position = request.start_revision or store.revision + 1
         watcher = _OpenWatcher(self, watch_id, request, within)
         self._watchers[watch_id] = watcher
-        if self._unseen:
-            self._unseen.append(watcher)
+        if self._unconfirmed:
+            self._unconfirmed.append(watcher)
         if position < store.first_watched_revision:
             watcher.end_compacted()
         else:
             watcher.begin(position)
 
-    def _refusal(self, request: WatchCreateRequest, within: Interval) -> str:
+    def _rejection_reason(self, request: WatchCreateRequest, within: Interval) -> str:
         """Find the reason why a watcher cannot be; empty: there is none."""
         refusal = self.service.authorization.refusal_of(self.caller, request)
         if refusal is not None:
-            return _in_go(refusal)
-        least, end = within
-        if end is not None and end <= least:
+            return _format_go_error(refusal)
+        start, end = within
+        if end is not None and end <= start:
             return refusals.WATCH_EMPTY_RANGE
         if request.start_revision < 0:
             return refusals.WATCH_COMPACTED
@@ -351,16 +359,16 @@ class WatchCall:
             request.watch_id and request.watch_id in self._watchers
         ):
             return refusals.WATCH_DUPLICATE_ID
-        return "" if self.service.enter(within, self._address) else _TOO_MANY
+        return "" if self.service.try_reserve(within, self._address) else _TOO_MANY
 
-    def ended(self, watcher: _OpenWatcher) -> None:
+    def remove_watcher(self, watcher: _OpenWatcher) -> None:
         """Forget a watcher."""
         del self._watchers[watcher.watch_id]
         self.waiting.pop(watcher, None)
         self._cancelled_at = self.service.clock.seconds()
-        self.service.leave(watcher, self._address)
+        self.service.release_watcher(watcher, self._address)
 
-    def tell_progress(self, looks_max: int) -> int:
+    def send_progress(self, checks_max: int) -> int:
         """
         Answer a request for progress once all watchers have heard of everything.
 
@@ -374,28 +382,30 @@ class WatchCall:
             self._owes_progress = True
             return 1
         if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
-            service.ask_for_progress(self)
+            service.queue_progress_request(self)
             return 1
-        unseen = self._unseen = self._unseen or list(self._watchers.values())
-        looks = 1
-        while unseen and looks <= looks_max:
-            looks += 1
-            if not (unseen[-1].has_ended or unseen[-1].is_up_to_date):
+        unconfirmed = self._unconfirmed = self._unconfirmed or list(
+            self._watchers.values()
+        )
+        checks = 1
+        while unconfirmed and checks <= checks_max:
+            checks += 1
+            if not (unconfirmed[-1].has_ended or unconfirmed[-1].is_up_to_date):
                 break
-            unseen.pop()
-        if not unseen and self._watchers:
+            unconfirmed.pop()
+        if not unconfirmed and self._watchers:
             any_one = next(iter(self._watchers.values()))
             if not any_one.is_up_to_date:
-                unseen.append(any_one)
-        if unseen:
-            service.ask_for_progress(self)
+                unconfirmed.append(any_one)
+        if unconfirmed:
+            service.queue_progress_request(self)
         else:
             self.send(WatchResponse(watch_id=NO_WATCHER))
-        return looks
+        return checks
 
     def fell_behind(self) -> None:
         """Note that a watcher that was up to date may not be any more."""
-        self._unseen = []
+        self._unconfirmed = []
 
     def fail(self) -> None:
         """End the call after a bug of ours, which may show again here; never raises."""
@@ -443,9 +453,9 @@ class _OpenWatcher:
         self._previous = request.prev_kv
         self._bytes_max = call.service.response_bytes_max if request.fragment else inf
         # Kinds of changes that the client has filtered out. False: puts; True: deletions.
-        self._unwanted = frozenset([bool(each) for each in request.filters])
+        self._unwanted = frozenset([bool(change) for change in request.filters])
         self._wants_progress = request.progress_notify
-        self._rights = call.service.store.accounts.stamp
+        self._permissions_stamp = call.service.store.accounts.stamp
         self._watcher: Watcher | None = None
         self._encoding: Deferred[list[Encoded]] | None = None
 
@@ -453,10 +463,10 @@ class _OpenWatcher:
         """Hear of everything from a revision on."""
         service = self._service
         self._watcher = service.store.watch(
-            self.within, position=position, callback=self._hear
+            self.within, position=position, callback=self._on_changes
         )
         if self._wants_progress:
-            service.notify(self)
+            service.enable_progress_notify(self)
         service.tell_late()
 
     def resume(self) -> None:
@@ -477,7 +487,7 @@ class _OpenWatcher:
         encoding, self._encoding = self._encoding, None
         if encoding is not None:
             encoding.cancel()
-        self._call.ended(self)
+        self._call.remove_watcher(self)
 
     def end_compacted(self) -> None:
         """Tell the client that what it should hear next was compacted."""
@@ -489,20 +499,22 @@ class _OpenWatcher:
         )
         self._call.send(response, revision=0)
 
-    def _has_lost_its_right(self) -> bool:
+    def _cancel_if_denied(self) -> bool:
         """End the watcher, and say why, if its user may not hear any more what it hears."""
         service, call = self._service, self._call
-        self._rights = service.store.accounts.stamp
+        self._permissions_stamp = service.store.accounts.stamp
         # The client's request is not kept: only the interval counts against its limit.
         key, end = self.within
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
-        refusal = service.authorization.end_of(call.caller, request)
+        refusal = service.authorization.recheck_denial(call.caller, request)
         if refusal is None:
             return False
         self.end()
         call.send(
             WatchResponse(
-                watch_id=self.watch_id, canceled=True, cancel_reason=_in_go(refusal)
+                watch_id=self.watch_id,
+                canceled=True,
+                cancel_reason=_format_go_error(refusal),
             )
         )
         return True
@@ -524,12 +536,12 @@ class _OpenWatcher:
             and store.has_told(watcher)
         )
 
-    def tell_progress(self) -> None:
+    def send_progress(self) -> None:
         """Tell how far the watcher is, if it is up to date."""
         if self.is_up_to_date and not self._call.outlet.blocked:
             self._call.send(WatchResponse(watch_id=self.watch_id))
 
-    def _hear(self, changes: list[bytes], revision: int) -> bool:
+    def _on_changes(self, changes: list[bytes], revision: int) -> bool:
         """
         Take changes; see :data:`kvd.store.mvcc.watchers.Callback`.
 
@@ -544,8 +556,8 @@ class _OpenWatcher:
                 self.end_compacted()
                 return True
             if (
-                self._rights is not self._service.store.accounts.stamp
-                and self._has_lost_its_right()
+                self._permissions_stamp is not self._service.store.accounts.stamp
+                and self._cancel_if_denied()
             ):
                 return True
             if outlet.blocked or self._encoding is not None:
@@ -562,34 +574,36 @@ class _OpenWatcher:
         service = self._service
         if self._unwanted and len(changes) <= SHORT_CHANGES:
             changes = [
-                each for each in changes if is_deletion(each) not in self._unwanted
+                change
+                for change in changes
+                if is_deletion(change) not in self._unwanted
             ]
             if not changes:
                 return
         if self._wants_progress:
-            service.heard(self)
-        events = service.events(changes, previous=self._previous)
+            service.record_activity(self)
+        events = service.encode_events(changes, previous=self._previous)
         if events is not None:
-            self._call.outlet.send(self._head(revision) + events)
+            self._call.outlet.send(self._response_prefix(revision) + events)
             return
         self._call.fell_behind()
         encoding = self._encode(changes, revision)
         if self._previous:  # a compaction may come before its first step
-            encoding = _holding(service.store.hold_before(changes[0]), encoding)
+            encoding = _with_pin(service.store.hold_before(changes[0]), encoding)
         self._encoding = run_in_slices(service.slices, encoding)
-        self._encoding.addCallbacks(self._encoded, self._not_encoded)
+        self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
     def _encode(
         self, changes: list[bytes], revision: int
     ) -> Generator[None, None, list[Encoded]]:
         """Encode changes that are too many or too long for one turn."""
         if self._unwanted:
-            changes = yield from _without(self._unwanted, changes)
+            changes = yield from _filter_changes(self._unwanted, changes)
             if not changes:
                 return []
         return (
             yield from change_responses(
-                self._head,
+                self._response_prefix,
                 revision,
                 changes,
                 self._service.store.record_before if self._previous else None,
@@ -597,11 +611,11 @@ class _OpenWatcher:
             )
         )
 
-    def _head(self, revision: int) -> bytes:
+    def _response_prefix(self, revision: int) -> bytes:
         """Encode what comes before the events of a response."""
         return self._service.headers.field(revision) + self._id_field
 
-    def _encoded(self, responses: list[Encoded]) -> None:
+    def _on_encoded(self, responses: list[Encoded]) -> None:
         self._encoding = None
         for response in responses:
             self._call.outlet.send(response)
@@ -609,38 +623,38 @@ class _OpenWatcher:
             del self._call.waiting[self]
             self.resume()
 
-    def _not_encoded(self, failure: Failure) -> None:
+    def _on_encode_failed(self, failure: Failure) -> None:
         if self._watcher is not None:
             _log.failure("internal error while encoding watch events", failure)
             self._call.fail()
 
 
-def _holding(
+def _with_pin(
     _hold: Hold, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
     """Take steps, and keep what they read in the store until the last one."""
     return (yield from steps)
 
 
-def _without(
+def _filter_changes(
     unwanted: frozenset[bool], changes: list[bytes]
 ) -> Generator[None, None, list[bytes]]:
     """Leave out unwanted changes; most often there are none, and all share the same list."""
     wanted: list[bytes] = []
     for at in range(0, len(changes), SHORT_CHANGES):
-        some = changes[at : at + SHORT_CHANGES]
-        wanted += [each for each in some if is_deletion(each) not in unwanted]
+        batch = changes[at : at + SHORT_CHANGES]
+        wanted += [change for change in batch if is_deletion(change) not in unwanted]
         yield
     return wanted if len(wanted) < len(changes) else changes
 
 
-def _in_go(refusal: Refusal) -> str:
+def _format_go_error(refusal: Refusal) -> str:
     """Word a refusal as Go's gRPC does; clients look for parts of it."""
     words = Status(refusal.status).name.split("_")
     code = "".join([word.capitalize() for word in words])
     return f"rpc error: code = {code} desc = {refusal.text}"
 
 
-def _size(within: Interval) -> int:
-    least, end = within
-    return len(least) + len(end or b"")
+def _interval_size(within: Interval) -> int:
+    start, end = within
+    return len(start) + len(end or b"")

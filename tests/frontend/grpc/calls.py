@@ -60,8 +60,8 @@ class GrpcPort(Port):
         self.opening: Any = None  # what a streaming call does first
         super().__init__(
             rpcs={
-                PUT: Rpc(PUT, answer=self._put),
-                RANGE: Rpc(RANGE, answer=self._range),
+                PUT: Rpc(PUT, unary=self._put),
+                RANGE: Rpc(RANGE, unary=self._range),
                 WATCH: Rpc(WATCH, open_=self._watch),
                 OBSERVE: Rpc(OBSERVE, open_=self._watch),
             },

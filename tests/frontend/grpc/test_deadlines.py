@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from kvd.frontend.grpc.deadlines import ENDED_MAX, TICK_SECONDS, Deadlines
+from kvd.frontend.grpc.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS, Deadlines
 
 
 class Call:
@@ -64,7 +64,7 @@ def test_calls_that_were_answered_do_not_wake_the_process_one_by_one():
 def test_very_many_calls_end_in_several_turns(monkeypatch):
     clock = Clock()
     deadlines = Deadlines(clock)
-    calls = [Call(clock) for _ in range(3 * ENDED_MAX)]
+    calls = [Call(clock) for _ in range(3 * EXPIRE_BATCH_MAX)]
     for call in calls:
         deadlines.add(call, 1.0)
     ended = []
@@ -76,7 +76,7 @@ def test_very_many_calls_end_in_several_turns(monkeypatch):
 
     monkeypatch.setattr(clock, "callLater", count)
     clock.advance(2)
-    assert ended == [ENDED_MAX, 2 * ENDED_MAX]
+    assert ended == [EXPIRE_BATCH_MAX, 2 * EXPIRE_BATCH_MAX]
     assert all(each.expired_at is not None for each in calls)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 
-from kvd.frontend.v3.calls import LongMessage
+from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_sender import BATCH_BYTES
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings, window_update
@@ -35,7 +35,7 @@ def wide(port: GrpcPort) -> RawClient:
 
 def test_an_event_waits_for_one_write_at_most():
     port = GrpcPort()
-    port.range_answer = LongMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = wide(port)
     client.client.send(call(1, WATCH, last=False) + call(3, RANGE))
     (watch,) = port.watches
@@ -72,7 +72,7 @@ def test_streams_take_turns_of_a_frame():
 
 def test_a_blocked_transport_gets_nothing_more():
     port = GrpcPort()
-    port.range_answer = LongMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = wide(port)
     wire = client.client.wire
     wire.room = 100_000
@@ -92,11 +92,13 @@ def test_an_answer_that_fails_while_it_is_made_resets_its_stream(logged_failures
         raise RuntimeError("a bug")
 
     port = GrpcPort()
-    port.range_answer = LongMessage(LONG, pieces())
+    port.range_answer = ChunkedMessage(LONG, pieces())
     client = wide(port)
     said = client.send(call(1, RANGE))
     assert said[-1].kind == frames.RST_STREAM
-    port.range_answer = LongMessage(LONG, iter([b"x" * 1000]))  # shorter than it says
+    port.range_answer = ChunkedMessage(
+        LONG, iter([b"x" * 1000])
+    )  # shorter than it says
     assert client.send(call(3, RANGE))[-1].kind == frames.RST_STREAM
     assert client.end == "open"
     assert [each.type for each in logged_failures] == [RuntimeError, ValueError]

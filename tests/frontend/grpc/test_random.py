@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.calls import LongMessage
+from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, SETTING, frame, window_update
 from kvd.store.mvcc.refusals import COMPACTED, Refused
@@ -106,7 +106,7 @@ class Game:
     def do_answer(self, well: bool) -> None:
         waiting = [each for each in self.waiting if not each.called]
         if waiting and well:
-            pieces = LongMessage(100_000, iter([b"x" * 10_000] * 10))
+            pieces = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))
             waiting[0].callback(pieces if len(waiting) % 2 else b"x" * 70_000)
         elif waiting:
             waiting[0].errback(Refused(COMPACTED))

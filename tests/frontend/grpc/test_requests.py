@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvd.frontend.grpc.requests import (
     FIELDS_MAX,
     RequestParser,
-    has_many_fields,
+    exceeds_field_limit,
     shape_of,
 )
 from kvd.store.mvcc import messages as pb
@@ -86,11 +86,11 @@ def count(message) -> int:
 def test_fields_are_counted_at_all_depths(txn):
     shape = shape_of(pb.TxnRequest.DESCRIPTOR)
     body, fields = txn.SerializeToString(), count(txn)
-    assert not has_many_fields(shape, body, fields)
-    assert not fields or has_many_fields(shape, body, fields - 1)
+    assert not exceeds_field_limit(shape, body, fields)
+    assert not fields or exceeds_field_limit(shape, body, fields - 1)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=50))
 def test_bytes_that_are_no_message_are_left_to_the_parser(body):
-    has_many_fields(shape_of(pb.TxnRequest.DESCRIPTOR), body, 20)
+    exceeds_field_limit(shape_of(pb.TxnRequest.DESCRIPTOR), body, 20)

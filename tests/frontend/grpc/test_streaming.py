@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.grpc.messages import MISSING, SEVERAL
-from kvd.frontend.v3.calls import LongMessage
+from kvd.frontend.grpc.messages import MISSING_REQUEST, MULTIPLE_REQUESTS
+from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.refusals import NO_LEADER, Refused
@@ -98,14 +98,14 @@ def test_a_method_with_one_request_gets_no_other(client, port):
     client.send(stream, framed(b""))
     assert len(observation.requests) == 1
     assert observation.told == ["stop"]
-    assert refusal(client.answers[stream]) == (13, SEVERAL.text)
+    assert refusal(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
 
 
 def test_a_method_with_one_request_does_not_wait_for_it_in_vain(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, b"", last=True)
     assert port.watches[0].told == ["stop"]
-    assert refusal(client.answers[stream]) == (13, MISSING.text)
+    assert refusal(client.answers[stream]) == (13, MISSING_REQUEST.text)
 
 
 def test_a_cancelled_call_is_stopped(client, port):
@@ -226,7 +226,7 @@ def test_a_long_response_stands_among_others(client, port):
     stream = client.open(WATCH)
     outlet = port.watches[0].outlet
     outlet.send(b"first")
-    outlet.send(LongMessage(90_000, iter([b"x" * 30_000] * 3)))
+    outlet.send(ChunkedMessage(90_000, iter([b"x" * 30_000] * 3)))
     outlet.send(b"last")
     outlet.end()
     client.settle()

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.calls import LongMessage, PendingResponse, Rpc
+from kvd.frontend.v3.calls import ChunkedMessage, PendingResponse, Rpc
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc import messages as pb
@@ -204,7 +204,7 @@ def test_a_head_that_comes_again_has_its_deadline_again(client, port, monkeypatc
 def test_a_call_that_waits_for_others_does_not_delay_the_end():
     cancelled = []
     path = "/v3lockpb.Lock/Lock"
-    rpcs = {path: Rpc(path, answer=lambda *_: Deferred(cancelled.append))}
+    rpcs = {path: Rpc(path, unary=lambda *_: Deferred(cancelled.append))}
     port = Port(rpcs=rpcs)
     client = GrpcClient(port)
     stream = client.open(path)
@@ -223,7 +223,7 @@ def test_a_response_of_pieces_is_made_as_the_client_takes_it(port):
             made.append(number)
             yield b"x" * 10_000
 
-    port.range_answer = LongMessage(1_000_000, pieces())
+    port.range_answer = ChunkedMessage(1_000_000, pieces())
     client = port.client(takes=False)
     answer = client.call(RANGE, pb.RangeRequest())
     client.settle()

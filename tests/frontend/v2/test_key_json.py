@@ -136,7 +136,7 @@ def test_a_long_value_is_written_in_pieces_wherever_they_end(part, before):
     node = NodeView("/k", value, False, None, None, 1, 1)
     event = Event("get", node, node, 1, False)
     whole = slow_event(event)
-    assert b"".join(key_json.event_pieces(event, now_ns=NOW)) == whole
+    assert b"".join(key_json.event_json_chunks(event, now_ns=NOW)) == whole
     assert key_json.event_json(event, now_ns=NOW) == whole
 
 

@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from kvd.frontend.v2.key_json import event_pieces
-from kvd.frontend.v2.watches import LongEvent
+from kvd.frontend.v2.key_json import event_json_chunks
+from kvd.frontend.v2.watches import ChunkedEvent
 from kvd.store.v2.commands import Command, Op, encode_command
 
 
@@ -85,7 +85,7 @@ def test_a_hit_in_the_history_is_answered_at_once(port, read):
     assert json.loads(answer.body)["node"]["value"] == "1"
     assert answer["X-Etcd-Index"] == "2"
     assert client.end == "open"
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0
 
 
 def test_stream_with_past_wait_index(port):
@@ -98,7 +98,7 @@ def test_stream_with_past_wait_index(port):
     assert client.said == b""
     assert client.end == "open"
     client.lose()
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0
 
 
 def test_a_stream_from_an_index_to_come_works(port):
@@ -118,7 +118,7 @@ def test_an_index_that_history_has_forgotten_is_401(port):
     assert error["errorCode"] == 401
     assert error["cause"] == "the requested history has been cleared [6/2]"
     assert error["index"] == 1005
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0
 
 
 def test_http_1_0_gets_the_events_alone(port):
@@ -141,7 +141,7 @@ def test_a_client_that_is_gone_is_forgotten(port):
         assert port.v2.stats.watchers == 1
         client.lose()
         assert port.v2.stats.watchers == 0
-        assert port.site._keys._watches.open_now == 0
+        assert port.site._keys._watches.watcher_count == 0
         port.request("PUT", "/v2/keys/a", "value=1")
 
 
@@ -293,7 +293,7 @@ def test_10k_watchers_memory_and_release(make_port):
     for number in range(1, 100, 2):
         port.request("PUT", f"/v2/keys/{number}", "value=1")
     assert port.v2.stats.watchers == 0
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0
     assert len(port.site.connections) == 5_000 + 50
     assert not port.site.deadlines
     told = [client for client in clients if b'"value":"1"' in client.said]
@@ -313,7 +313,7 @@ def set_in_store(port, value: str, key: str = "/a") -> None:
 
 def long_events() -> int:
     """In memory."""
-    return sum(type(each) is LongEvent for each in gc.get_objects())
+    return sum(type(each) is ChunkedEvent for each in gc.get_objects())
 
 
 def whole(data: bytes) -> tuple[list[str], bool]:
@@ -331,9 +331,9 @@ def test_a_long_event_is_rendered_once_for_all_and_not_when_it_happens(
 
     def counted(event, *, now_ns):
         rendered.append(event)
-        return event_pieces(event, now_ns=now_ns)
+        return event_json_chunks(event, now_ns=now_ns)
 
-    monkeypatch.setattr("kvd.frontend.v2.watches.event_pieces", counted)
+    monkeypatch.setattr("kvd.frontend.v2.watches.event_json_chunks", counted)
     polls = [port.connect().send(watch()) for _ in range(3)]
     streams = [port.connect().send(watch("stream=true")) for _ in range(3)]
     heads = [client.said for client in polls + streams]
@@ -414,7 +414,7 @@ def test_a_body_does_not_end_amid_an_event(make_port, how):
     port.settle()
     assert whole(client.said) == ([LONG], True)
     assert client.end == ("open" if how == "too slow" else "closed")
-    assert port.site.watches.open_now == 0
+    assert port.site.watches.watcher_count == 0
 
 
 def test_a_client_that_leaves_amid_a_long_event_is_forgotten(port):
@@ -424,7 +424,7 @@ def test_a_client_that_leaves_amid_a_long_event_is_forgotten(port):
     client.lose()
     port.settle()
     assert port.v2.stats.watchers == 0
-    assert port.site.watches.open_now == 0
+    assert port.site.watches.watcher_count == 0
 
 
 def test_a_bug_amid_a_long_event_costs_its_connection_alone(
@@ -438,7 +438,7 @@ def test_a_bug_amid_a_long_event_costs_its_connection_alone(
     other = port.connect().send(watch(path="/b"))
     assert other.said
     with monkeypatch.context() as patched:
-        patched.setattr("kvd.frontend.v2.watches.event_pieces", broken)
+        patched.setattr("kvd.frontend.v2.watches.event_json_chunks", broken)
         set_in_store(port, LONG)
         set_in_store(port, "1", "/b")
     port.settle()
@@ -477,7 +477,7 @@ def test_a_bug_behind_a_watch_costs_its_connection_alone(
     assert other.end == "open"
     client.lose()
     assert port.v2.stats.watchers == 0
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0
     assert len(logged_failures) == 1
     logged_failures.clear()
 
@@ -519,4 +519,4 @@ def test_events_between_acceptance_and_the_head_are_not_lost(make_port, events):
         stream.stop()
     stream.finish()
     assert port.v2.stats.watchers == 0
-    assert port.site._keys._watches.open_now == 0
+    assert port.site._keys._watches.watcher_count == 0

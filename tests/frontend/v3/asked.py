@@ -5,8 +5,8 @@ import itertools
 from twisted.internet.task import Clock
 
 from kvd.frontend.v3.authorization import Authorization
-from kvd.frontend.v3.calls import Caller, joined
-from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.calls import Caller, join_chunks
+from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.simple_tokens import SimpleTokens
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.auth import Auth
@@ -47,8 +47,8 @@ class Asked:
         outcome = []
         kind = self.rpcs[path].method.response
         self.rpcs[path].ask(self.caller, request).addCallbacks(
-            lambda data: outcome.append(kind.FromString(joined(data))),
-            lambda failure: outcome.append(refusal_of(failure.value)),
+            lambda data: outcome.append(kind.FromString(join_chunks(data))),
+            lambda failure: outcome.append(translate_error(failure.value)),
         )
         return outcome
 

@@ -28,7 +28,7 @@ class SmallStore:
             "Lease/LeaseGrant": self._grant,
         }
         self.rpcs = {
-            service + name: Rpc(service + name, answer=self._answering(answer))
+            service + name: Rpc(service + name, unary=self._answering(answer))
             for name, answer in unary.items()
         }
         watch = f"{service}Watch/Watch"

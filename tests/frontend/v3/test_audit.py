@@ -49,7 +49,7 @@ class Audited:
             ),
             cluster=port.cluster,
             users=port.auth,
-            prove=port.site.roots.prove,
+            prove=port.site.roots.authenticate_root,
             checks=port.site.authorization._authentication._checks,
             secret=b"secret",
             audit=self.audit,
@@ -176,7 +176,7 @@ def test_a_lock_is_written_as_the_calls_that_it_is_made_of(audited):
 
 def test_a_lease_is_written_with_the_keys_that_go_with_it(audited):
     ours = []
-    audited.audit.note_leases(lambda time_ns: time_ns == NOW_NS and bool(ours))
+    audited.audit.audit_lease_expiry(lambda time_ns: time_ns == NOW_NS and bool(ours))
     for lease in (0xA1, 0xB1, 0xC1):
         audited.ask("lease/grant", {"ID": lease, "TTL": 60})
         audited.ask("kv/put", put(f"of {lease:x}", lease=lease))
@@ -264,10 +264,12 @@ def test_the_caller_of_a_stream_is_not_kept_by_itself(audited):
     callers = []
 
     def open_(caller, _):
-        assert caller.notes is caller
+        assert caller.audit_record is caller
         callers.append(ref(caller))
 
-    audited.audit._open(METHODS["/etcdserverpb.Watch/Watch"], open_, Caller(), None)
+    audited.audit._intercept_stream(
+        METHODS["/etcdserverpb.Watch/Watch"], open_, Caller(), None
+    )
     assert callers[0]() is None
 
 

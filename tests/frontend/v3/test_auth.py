@@ -10,7 +10,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.passwords import ComparedPasswords, hash_password
 from kvd.frontend.v3 import simple_tokens
-from kvd.frontend.v3.auth import _ATTEMPTS, Auth
+from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, Auth
 from kvd.frontend.v3.calls import Caller, Rpc, service_rpcs
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.keys import Keys
@@ -176,7 +176,7 @@ def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
     cluster.threads.before = change
     assert cluster.sign_in("ann").token
     assert not changes
-    changes += ["root"] * _ATTEMPTS
+    changes += ["root"] * _TOKEN_ATTEMPTS_MAX
     assert cluster.sign_in("root") == refusals.AUTH_OLD_REVISION
 
 
@@ -255,9 +255,9 @@ def test_all_calls_need_a_user_but_for_a_few(cluster):
     for path, method in pb.METHODS.items():
         if method.client_streams or method.server_streams or path in ASK_THEMSELVES:
             continue
-        rpc = Rpc(path, answer=lambda *_, path=path: answered.append(path) or b"")
+        rpc = Rpc(path, unary=lambda *_, path=path: answered.append(path) or b"")
         protected = cluster.authorization.protect({path: rpc})[path]
-        waiting = protected.answer(Caller(), method.request())
+        waiting = protected.unary(Caller(), method.request())
         if isinstance(waiting, Deferred):
             cluster.member.turn()
             assert isinstance(waiting.result, Failure)

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.task import Clock
 
-from kvd.frontend.v3.availability import ENDED_MAX, Availability
+from kvd.frontend.v3.availability import CLOSE_BATCH_MAX, Availability
 from kvd.frontend.v3.calls import Caller, Rpc
 from kvd.store.mvcc.messages import METHODS, PutRequest, RangeRequest
 from kvd.store.mvcc.refusals import (
@@ -76,7 +76,7 @@ def world():
     world.start()
     world.rpcs = world.protect(
         {
-            UNARY: Rpc(UNARY, answer=lambda _, request: request * 2),
+            UNARY: Rpc(UNARY, unary=lambda _, request: request * 2),
             STREAM: Rpc(STREAM, open_=open_),
         }
     )
@@ -84,7 +84,7 @@ def world():
 
 
 def test_with_a_leader_everything_passes(world):
-    assert world.rpcs[UNARY].answer(WANTS, b"a") == b"aa"
+    assert world.rpcs[UNARY].unary(WANTS, b"a") == b"aa"
     outlet = Outlet()
     stream = world.rpcs[STREAM].open(WANTS, outlet)
     assert stream.received("request") is None
@@ -103,7 +103,7 @@ def test_with_a_leader_everything_passes(world):
 def test_without_a_leader_calls_are_refused_if_they_want_one(world):
     world._member.changed(0)
     for call in (
-        lambda caller: world.rpcs[UNARY].answer(caller, b"a"),
+        lambda caller: world.rpcs[UNARY].unary(caller, b"a"),
         lambda caller: world.rpcs[STREAM].open(caller, Outlet()),
     ):
         with pytest.raises(Refused) as refused:
@@ -148,7 +148,7 @@ def test_a_stream_that_its_service_refuses_is_forgotten(world):
 
 
 def test_thousands_of_streams_end_in_several_turns(world):
-    outlets = [Outlet() for _ in range(ENDED_MAX + 1)]
+    outlets = [Outlet() for _ in range(CLOSE_BATCH_MAX + 1)]
     for outlet in outlets:
         world.rpcs[STREAM].open(WANTS, outlet)
     world._member.changed(0)
@@ -156,12 +156,12 @@ def test_thousands_of_streams_end_in_several_turns(world):
     turns = []
     call_later, clock.callLater = clock.callLater, lambda *args: turns.append(args)
     clock.advance(3)
-    assert sum(len(outlet.ends) for outlet in outlets) == ENDED_MAX
+    assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX
     clock.callLater = call_later
     (seconds, end_more), *_ = turns
     assert seconds == 0
     end_more()
-    assert sum(len(outlet.ends) for outlet in outlets) == ENDED_MAX + 1
+    assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX + 1
     world.stop()
     assert world._clock.getDelayedCalls() == []
 
@@ -174,11 +174,11 @@ def own_name(path):
     name = path.encode()
     if METHODS[path].client_streams or METHODS[path].server_streams:
         return Rpc(path, open_=lambda _caller, _outlet: name)
-    return Rpc(path, answer=lambda _caller, _request: name)
+    return Rpc(path, unary=lambda _caller, _request: name)
 
 
 def call(rpc, request=None):
-    return (rpc.answer or rpc.open)(Caller(), request)
+    return (rpc.unary or rpc.open)(Caller(), request)
 
 
 @pytest.mark.parametrize("path", METHODS)

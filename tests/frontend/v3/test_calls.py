@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.frontend.v3.calls import read_timeout
+from kvd.frontend.v3.calls import parse_grpc_timeout
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from kvd.frontend.v3.calls import read_timeout
     ],
 )
 def test_a_timeout_is_up_to_eight_digits_and_a_unit(value, seconds):
-    assert read_timeout(value) == pytest.approx(seconds)
+    assert parse_grpc_timeout(value) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize(
@@ -25,4 +25,4 @@ def test_a_timeout_is_up_to_eight_digits_and_a_unit(value, seconds):
     [b"", b"S", b"12", b"1s", b"-1S", b"/S", b":S", b"1 S", b"1S\n", b"123456789n"],
 )
 def test_anything_else_is_no_timeout(value):
-    assert read_timeout(value) is None
+    assert parse_grpc_timeout(value) is None

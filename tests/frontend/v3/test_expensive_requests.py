@@ -199,13 +199,13 @@ def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
         raise Refused(refusals.TOO_MANY_OPS)
 
     lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
-    (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, answer=refuse)}).values()
+    (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, unary=refuse)}).values()
     field = b"\x12%c%b" % (len(operation), operation)
     txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
 
     def ask():
         with pytest.raises(Refused):
-            rpc.answer(Caller(), txn)
+            rpc.unary(Caller(), txn)
 
     assert lines_of(ask) < TURN_MAX_LINES / 10
     (refused,) = lines.take()

@@ -9,7 +9,7 @@ from kvd.errors import (
     Unavailable,
     UnavailableReason,
 )
-from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.failures import translate_error
 from kvd.raft.messages import ChangeRefusal
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.refusals import Refused, Status
@@ -29,34 +29,36 @@ from kvd.store.mvcc.refusals import Refused, Status
     ],
 )
 def test_a_member_that_cannot_answer_says_why(reason, refusal):
-    assert refusal_of(Unavailable(reason, may_take_effect=True)) == refusal
+    assert translate_error(Unavailable(reason, may_take_effect=True)) == refusal
 
 
 def test_every_reason_of_a_member_has_its_words():
     for reason in UnavailableReason:
-        assert refusal_of(Unavailable(reason, may_take_effect=False))
+        assert translate_error(Unavailable(reason, may_take_effect=False))
 
 
 def test_a_membership_change_that_is_refused_for_a_moment_may_be_tried_again():
     for reason in ChangeRefusal:
-        refusal = refusal_of(ReconfigurationRejected(reason.value))
+        refusal = translate_error(ReconfigurationRejected(reason.value))
         assert refusal.text.startswith("etcdserver: ")
         if reason.value in refusal.text:
             assert refusal.status == Status.UNAVAILABLE
     unhealthy = ReconfigurationRejected(ChangeRefusal.UNHEALTHY.value)
-    assert refusal_of(unhealthy) == refusals.UNHEALTHY
+    assert translate_error(unhealthy) == refusals.UNHEALTHY
 
 
 def test_a_request_that_is_too_large_for_the_log_has_etcds_words():
     too_large = RequestError(210, "request too large")
-    assert refusal_of(too_large) == refusals.REQUEST_TOO_LARGE
-    assert refusal_of(RequestError(300, "no state machine")) == refusals.NOT_CAPABLE
+    assert translate_error(too_large) == refusals.REQUEST_TOO_LARGE
+    assert (
+        translate_error(RequestError(300, "no state machine")) == refusals.NOT_CAPABLE
+    )
 
 
 def test_a_refusal_that_was_raised_goes_on_as_it_is():
-    assert refusal_of(Refused(refusals.EMPTY_KEY)) is refusals.EMPTY_KEY
-    assert refusal_of(CancelledError()) is refusals.CANCELED
+    assert translate_error(Refused(refusals.EMPTY_KEY)) is refusals.EMPTY_KEY
+    assert translate_error(CancelledError()) is refusals.CANCELED
 
 
 def test_a_fault_of_ours_is_no_refusal():
-    assert refusal_of(ValueError("x")) is None
+    assert translate_error(ValueError("x")) is None

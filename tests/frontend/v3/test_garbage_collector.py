@@ -3,9 +3,9 @@
 import pytest
 
 from kvd.frontend.v3.garbage_collector import (
-    LOOK_SECONDS,
-    UNTAKEN_LOOKS,
-    GarbageCollection,
+    POLL_SECONDS,
+    STALLED_WATCHER_POLLS,
+    GarbageCollector,
 )
 from kvd.store.mvcc import messages as pb
 from tests.frontend.v3.asked import Asked
@@ -22,7 +22,7 @@ def apply(asked, **request):
 
 
 def test_what_was_compacted_is_freed_without_a_write(asked):
-    collection = GarbageCollection(asked.context)
+    collection = GarbageCollector(asked.context)
     collection.start()
     for _ in range(2000):
         apply(asked, put=pb.PutRequest(key=b"a", value=b"x" * 100))
@@ -31,7 +31,7 @@ def test_what_was_compacted_is_freed_without_a_write(asked):
     size = asked.v3.size
     apply(asked, compaction=pb.CompactionRequest(revision=asked.v3.revision))
     assert not asked.v3.publish()
-    asked.clock.advance(LOOK_SECONDS)
+    asked.clock.advance(POLL_SECONDS)
     assert not asked.v3.has_garbage
     assert asked.v3.size < size / 500
     collection.stop()
@@ -40,7 +40,7 @@ def test_what_was_compacted_is_freed_without_a_write(asked):
 
 
 def test_clients_of_watchers_have_some_seconds_to_take_what_was_compacted(asked):
-    collection = GarbageCollection(asked.context)
+    collection = GarbageCollector(asked.context)
     collection.start()
     asked.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)
     for _ in range(3):
@@ -50,7 +50,7 @@ def test_clients_of_watchers_have_some_seconds_to_take_what_was_compacted(asked)
     apply(asked, compaction=pb.CompactionRequest(revision=asked.v3.revision))
     seconds = 0
     while asked.v3.size > asked.v3.live_size:
-        asked.clock.advance(LOOK_SECONDS)
-        seconds += LOOK_SECONDS
-    assert UNTAKEN_LOOKS < seconds / LOOK_SECONDS <= 2 * UNTAKEN_LOOKS
+        asked.clock.advance(POLL_SECONDS)
+        seconds += POLL_SECONDS
+    assert STALLED_WATCHER_POLLS < seconds / POLL_SECONDS <= 2 * STALLED_WATCHER_POLLS
     collection.stop()

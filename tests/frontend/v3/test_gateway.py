@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 
 from kvd.config import Config
 from kvd.frontend.v3 import gateway, gateway_stream
-from kvd.frontend.v3.calls import LongMessage, Rpc
-from kvd.frontend.v3.failures import refuse
+from kvd.frontend.v3.calls import ChunkedMessage, Rpc
+from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.gateway import PREFIXES
 from kvd.net.http.calls import Call, CallRequest
 from kvd.net.http.exchange import Client
@@ -117,7 +117,7 @@ def streams():
 
 @pytest.fixture
 def port(make_port, service, streams):
-    rpcs = {path: Rpc(path, answer=service) for path in (RANGE, PUT, LOCK)}
+    rpcs = {path: Rpc(path, unary=service) for path in (RANGE, PUT, LOCK)}
     for path in (WATCH, OBSERVE, KEEP_ALIVE):
         rpcs[path] = Rpc(path, open_=streams)
     return make_port(rpcs=rpcs)
@@ -174,7 +174,7 @@ def test_a_method_that_this_member_does_not_serve_is_not_implemented(port):
 
 
 def test_there_is_no_gateway_where_it_is_not_wanted(make_port, service):
-    rpcs = {RANGE: Rpc(RANGE, answer=service)}
+    rpcs = {RANGE: Rpc(RANGE, unary=service)}
     port = make_port(rpcs=rpcs, enable_grpc_gateway=False)
     assert ask(port, "/v3/kv/range", "{}").body == b"404 page not found\n"
 
@@ -234,7 +234,7 @@ def test_a_long_body_is_read_in_slices(port, service):
 def test_a_long_response_is_written_in_slices(port, service):
     kvs = [pb.KeyValue(key=b"%d" % at, value=b"x" * 1000) for at in range(500)]
     pieces = [pb.RangeResponse(kvs=[each]).SerializeToString() for each in kvs]
-    service.result = LongMessage(sum(map(len, pieces)), iter(pieces))
+    service.result = ChunkedMessage(sum(map(len, pieces)), iter(pieces))
     client = port.connect().send(post("/v3/kv/range", "{}"))
     assert len(client.wire.written) == 0
     port.settle()
@@ -252,7 +252,7 @@ def test_a_long_field_of_a_response_is_written_as_a_whole(port, service, monkeyp
     pieces = [whole[at : at + 100] for at in range(0, len(whole), 100)]
 
     def answer():
-        service.result = LongMessage(len(whole), iter(pieces), is_nested=True)
+        service.result = ChunkedMessage(len(whole), iter(pieces), is_nested=True)
         client = port.connect().send(post("/v3/kv/range", "{}"))
         port.settle()
         (answer,) = port.read(client.said)
@@ -293,7 +293,7 @@ def test_metadata_comes_from_the_header(port, service):
 def test_a_deadline_ends_a_call(port, service, words):
     waiting = service.wait()
     if words:  # of its own for a call that was cancelled
-        waiting.addErrback(refuse)
+        waiting.addErrback(raise_as_rpc_error)
     client = port.connect().send(post("/v3/kv/range", "{}", "Grpc-Timeout: 300m\r\n"))
     port.clock.advance(0.2)
     assert not client.said
@@ -560,7 +560,7 @@ def test_a_long_response_is_still_one_chunk(port, streams):
 def test_a_longer_response_comes_in_chunks_as_its_client_reads(
     port, streams, monkeypatch
 ):
-    monkeypatch.setattr(gateway_stream, "CHUNK_BYTES", 100_000)
+    monkeypatch.setattr(gateway_stream, "HTTP_CHUNK_BYTES", 100_000)
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     client.wire.room = 10
@@ -615,7 +615,7 @@ def test_a_stream_that_fails_costs_its_own_call_only(port, streams, logged_failu
         yield answered(7)
         raise ValueError("x")
 
-    stream.outlet.send(LongMessage(50, broken()))
+    stream.outlet.send(ChunkedMessage(50, broken()))
     port.settle()
     assert client.end == "aborted"
     assert [failure.type for failure in logged_failures] == [ValueError]

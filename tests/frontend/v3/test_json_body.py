@@ -6,7 +6,7 @@ import json
 import pytest
 
 from kvd.frontend.v3.calls import BadBodyError
-from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, long_body
+from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.store.mvcc import messages as pb
 from tests.turns import lines_of
 
@@ -27,7 +27,7 @@ def run(steps):
 
 
 def read_long(data, kind=pb.PutRequest):
-    body, _ = run(long_body(data))
+    body, _ = run(extract_long_strings(data))
     return run(body.next_in_steps(kind))[0]
 
 
@@ -164,7 +164,7 @@ VALUE = bytes(range(256)) * 4096
 def test_a_long_value_is_read_in_steps(written):
     data = b'{"key":"YQ==","value":"%b","lease":"7"}' % written
     assert len(data) > LONG_BYTES
-    body, _ = run(long_body(data))
+    body, _ = run(extract_long_strings(data))
     message, steps = run(body.next_in_steps(pb.PutRequest))
     assert message == pb.PutRequest(key=b"a", value=VALUE, lease=7)
     assert steps >= len(data) // (40 << 10)

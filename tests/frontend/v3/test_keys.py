@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3 import calls, key_responses, key_validation, keys, long_responses
-from kvd.frontend.v3.calls import Caller, LongMessage, service_rpcs
-from kvd.frontend.v3.failures import refusal_of
+from kvd.frontend.v3.calls import Caller, ChunkedMessage, service_rpcs
+from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.net.http.exchange import Client
@@ -44,8 +44,8 @@ def _small_steps(monkeypatch):
     monkeypatch.setattr(transaction, "STEP_KEYS", 2)
     monkeypatch.setattr(key_responses, "SHORT_RECORDS", 2)
     monkeypatch.setattr(key_responses, "_STEP_RECORDS", 2)
-    monkeypatch.setattr(key_responses, "PIECE_BYTES", 30)
-    monkeypatch.setattr(calls, "PIECE_BYTES", 30)
+    monkeypatch.setattr(key_responses, "CHUNK_BYTES", 30)
+    monkeypatch.setattr(calls, "CHUNK_BYTES", 30)
     monkeypatch.setattr(long_responses, "_STEPS_AT_ONCE", 1)
 
 
@@ -180,12 +180,12 @@ def test_long_responses_are_made_in_pieces_that_are_messages(asked):
         pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True, limit=19),
     ):
         rpc = asked.rpcs["/etcdserverpb.KV/Range"]
-        rpc.answer(Caller(), request).addCallback(responses.append)
+        rpc.unary(Caller(), request).addCallback(responses.append)
         for _ in range(50):
             asked.clock.advance(0)
     for response, kept in zip(responses, (True, False), strict=True):
-        assert isinstance(response, LongMessage)
-        pieces = list(response.pieces)
+        assert isinstance(response, ChunkedMessage)
+        pieces = list(response.chunks)
         assert sum(map(len, pieces)) == response.size
         for piece in pieces:
             pb.RangeResponse.FromString(piece)
@@ -220,7 +220,7 @@ def ask_for_everything(asked, times):
     inner = operation(txn=pb.TxnRequest(success=[everything]))
     txn = pb.TxnRequest(success=[everything] * (times - 1) + [inner])
     responses = []
-    answer = asked.rpcs["/etcdserverpb.KV/Txn"].answer(Caller(), txn)
+    answer = asked.rpcs["/etcdserverpb.KV/Txn"].unary(Caller(), txn)
     answer.addCallbacks(responses.append, responses.append)
     for _ in range(200):
         asked.clock.advance(0)
@@ -234,9 +234,9 @@ def test_a_long_transaction_is_answered_in_pieces(asked, monkeypatch):
     for number in range(20):
         put(asked, b"%d" % number, b"value")
     response = ask_for_everything(asked, 5)
-    assert isinstance(response, LongMessage)
+    assert isinstance(response, ChunkedMessage)
     assert response.is_nested
-    pieces = list(response.pieces)
+    pieces = list(response.chunks)
     assert sum(map(len, pieces)) == response.size
     assert max(map(len, pieces)) < 100
     whole = pb.TxnResponse.FromString(b"".join(pieces))
@@ -335,10 +335,10 @@ def test_what_the_member_cannot_do_is_told_in_the_words_of_v3(asked):
 def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
     for number in range(50):
         put(asked, b"%d" % number)
-    delete = asked.rpcs["/etcdserverpb.KV/DeleteRange"].answer
+    delete = asked.rpcs["/etcdserverpb.KV/DeleteRange"].unary
     request = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     response, outcomes = delete(Caller(), request), []
-    response.addErrback(lambda failure: outcomes.append(refusal_of(failure.value)))
+    response.addErrback(lambda failure: outcomes.append(translate_error(failure.value)))
     asked.member.turn()
     assert asked.clock.getDelayedCalls()
     response.cancel()
@@ -363,7 +363,7 @@ def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(asked):
     responses = []
     tracemalloc.start()
     try:
-        answer = asked.rpcs["/etcdserverpb.KV/Range"].answer(Caller(), request)
+        answer = asked.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
         answer.addCallback(responses.append)
         asked.clock.advance(0)
         kept, _ = tracemalloc.get_traced_memory()
@@ -377,7 +377,7 @@ def test_long_records_before_the_puts_of_a_transaction_are_not_copied(asked):
     body = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(600_000)))
     asked.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
     put_ = operation(put=pb.PutRequest(key=b"a", prev_kv=True))
-    txn = asked.rpcs["/etcdserverpb.KV/Txn"].answer
+    txn = asked.rpcs["/etcdserverpb.KV/Txn"].unary
     response = txn(Caller(), pb.TxnRequest(success=[put_]))
     tracemalloc.start()
     try:
@@ -386,7 +386,7 @@ def test_long_records_before_the_puts_of_a_transaction_are_not_copied(asked):
     finally:
         tracemalloc.stop()
     assert most < 100_000
-    message = pb.TxnResponse.FromString(b"".join(response.result.pieces))
+    message = pb.TxnResponse.FromString(b"".join(response.result.chunks))
     assert len(message.responses[0].response_put.prev_kv.value) == 600_000
 
 
@@ -395,14 +395,14 @@ def greedy(asked, monkeypatch):
     """Asks, from an address, for a transaction that looks at many keys and changes nothing."""
     for number in range(9):
         put(asked, b"%d" % number)
-    monkeypatch.setattr(keys, "LOOKS_MAX", 8)
+    monkeypatch.setattr(keys, "CONCURRENT_TXN_KEYS_MAX", 8)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 
     def ask(address, *others):
         txn = pb.TxnRequest(compare=[compare, *others], success=[deletion])
         rpc = asked.rpcs["/etcdserverpb.KV/Txn"]
-        return rpc.answer(Caller(Client(address)), txn)
+        return rpc.unary(Caller(Client(address)), txn)
 
     return ask
 

@@ -8,17 +8,17 @@ from twisted.internet.task import deferLater
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.lease_clock import (
-    GONE,
-    LATER,
+    NOT_FOUND,
+    RETRY_LATER,
     REVOKES_MAX,
     UNKNOWN,
     LeaseClock,
 )
 from kvd.frontend.v3.lease_deadlines import (
-    ENDS_A_SECOND_MAX,
+    EXPIRIES_PER_SECOND_MAX,
+    DeadlineSpreader,
     LeaseDeadlines,
-    Spread,
-    id_at,
+    lease_id_of,
 )
 from kvd.frontend.v3.lease_transfer import RETAIN_SECONDS
 from kvd.store.mvcc.messages import Request
@@ -50,7 +50,7 @@ def renew(member, *lease_ids):
 
 
 def ids(member):
-    return [id_at(place) for place in member.times.soonest_first()]
+    return [lease_id_of(place) for place in member.times.leases_by_deadline()]
 
 
 def left(member, lease_id):
@@ -85,10 +85,10 @@ def test_a_renewed_lease_gets_its_full_time_again():
     for _ in range(10):
         member.run(4)
         assert left(member, 7) in {0, 1}
-        assert renew(member, 7, 8) == [5, GONE]
+        assert renew(member, 7, 8) == [5, NOT_FOUND]
         assert left(member, 7) in {4, 5}
     member.run(6)
-    assert renew(member, 7) == [GONE]
+    assert renew(member, 7) == [NOT_FOUND]
     assert left(member, 7) == UNKNOWN
 
 
@@ -126,7 +126,7 @@ def test_t25_a_revoke_that_is_lost_is_tried_again_and_no_time_is_negative():
     real, member.submit_as_leader = member.submit_as_leader, lambda *_: True  # lost
     member.run(2)
     assert left(member, 7) == 0
-    assert renew(member, 7) == [LATER]
+    assert renew(member, 7) == [RETRY_LATER]
     member.submit_as_leader = real
     member.run(1)
     assert 7 in member.machine.leases
@@ -242,11 +242,11 @@ def test_leases_are_renewed_and_expire_while_apply_lags():
     member.grant(9, 60)
     for _ in range(3):
         member.run(0.8)
-        assert renew(member, 7, 10) == [2, GONE]
+        assert renew(member, 7, 10) == [2, NOT_FOUND]
     assert [revoke.ID for revoke in member.requests("lease_revoke")] == [8]
-    assert renew_while_lagging(member, 7, 8, 9) == [2, LATER, LATER]
+    assert renew_while_lagging(member, 7, 8, 9) == [2, RETRY_LATER, RETRY_LATER]
     member.apply_all()
-    assert renew(member, 7, 8, 9) == [2, GONE, 60]
+    assert renew(member, 7, 8, 9) == [2, NOT_FOUND, 60]
 
 
 def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
@@ -254,7 +254,7 @@ def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
     member.grant(7, 60)
     member.lagging = True
     member.revoke(7)  # a faster member may have acknowledged this already
-    assert renew_while_lagging(member, 7) == [LATER]
+    assert renew_while_lagging(member, 7) == [RETRY_LATER]
 
 
 def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
@@ -263,7 +263,7 @@ def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
     member.lagging = True
     member.revoke(7, user="intruder")
     for _ in range(10):
-        assert renew_while_lagging(member, 7) == [LATER]
+        assert renew_while_lagging(member, 7) == [RETRY_LATER]
     member.apply_all()
     assert renew(member, 7) == [2]
 
@@ -306,7 +306,10 @@ def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
     member.grant(8, 5)
     member.lagging, member.committed = True, committed
     for _ in range(2):
-        assert renew_while_lagging(member, 7, 8) == [1000 if committed else LATER, 5]
+        assert renew_while_lagging(member, 7, 8) == [
+            1000 if committed else RETRY_LATER,
+            5,
+        ]
     assert len(member.log) == 1
 
 
@@ -420,7 +423,7 @@ def test_t23_after_a_revoke_no_keep_alive_succeeds():
         # Another member has applied the revoke already, this one has not.
         member.held = True
         member.revoke(lease_id)
-        assert renew(member, lease_id) == [GONE]
+        assert renew(member, lease_id) == [NOT_FOUND]
         member.held = False
 
 
@@ -434,7 +437,7 @@ def test_a_revoke_amid_a_renewal_wins():
     assert got == []
     member.revoke(7)
     member.apply_all()
-    assert got == [[GONE]]
+    assert got == [[NOT_FOUND]]
 
 
 def test_t24_a_lease_that_was_just_granted_elsewhere_is_found():
@@ -512,7 +515,7 @@ def test_checkpoints_that_cannot_be_cleared_are_no_endless_loop():
     member.grant(7, 1000)
     member.machine.leases[7].remaining = 5
     member.machine.lease_checkpoint = lambda _: None
-    assert renew(member, 7) == [LATER]
+    assert renew(member, 7) == [RETRY_LATER]
 
 
 def test_a_checkpoint_that_cannot_be_cleared_costs_neither_its_lease_nor_others():
@@ -526,7 +529,7 @@ def test_a_checkpoint_that_cannot_be_cleared_costs_neither_its_lease_nor_others(
     member.machine.leases[7].remaining = 5  # a checkpoint of an earlier leader
     full = Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)
     member.propose = lambda *_: fail(full)
-    assert renew(member, 7, 8, 9) == [LATER, 60, GONE]
+    assert renew(member, 7, 8, 9) == [RETRY_LATER, 60, NOT_FOUND]
     member.run(59)
     assert renew(member, 8) == [60]
     assert left(member, 7) == 341, "it was renewed, though its client does not know yet"
@@ -561,7 +564,7 @@ def test_after_an_election_few_leases_end_in_one_second():
         member.run(1)
         ended = before - len(member.machine.leases)
         assert ended <= (
-            0 if second < 10 else ENDS_A_SECOND_MAX + 100
+            0 if second < 10 else EXPIRIES_PER_SECOND_MAX + 100
         )  # and one tick's
     assert len(member.machine.leases) == 0
 
@@ -585,10 +588,10 @@ def test_t27_negative_ids_are_ids():
 def test_a_fault_is_logged_and_the_clock_goes_on(logged_failures):
     member = counting()
     member.grant(7, 2)
-    place = member.times._place_some
-    member.times._place_some = lambda: 1 / 0
+    place = member.times._schedule_batch
+    member.times._schedule_batch = lambda: 1 / 0
     member.run(0.2)
-    member.times._place_some = place
+    member.times._schedule_batch = place
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
     member.run(3)
@@ -639,7 +642,7 @@ def test_many_leases_cost_a_new_leader_no_long_turn():
         turn(member.lead)
         for _ in range(1001):
             turn(lambda: member.clock.advance(0.1))
-        assert member.times._unplaced is None
+        assert member.times._unscheduled is None
         assert len(member.times._deadlines) == MANY
         turn(lambda: member.lead(is_leader=False))
         for _ in range(510):
@@ -657,7 +660,7 @@ def test_deadlines_in_order():
     assert 4 in deadlines
     assert deadlines.get(4) == 0.5
     assert deadlines.get(5) is None
-    assert [id_at(place) for place in deadlines.places()] == [4, 2, 1, 3]
+    assert [lease_id_of(place) for place in deadlines.sort_keys()] == [4, 2, 1, 3]
     assert deadlines.due(0.5, 10) == []
     assert deadlines.due(2.6, 3) == [4, 2, 1]
     page, cursor = deadlines.page(LeaseDeadlines.cursor(1.0), 2)
@@ -673,9 +676,9 @@ def test_deadlines_in_order():
 
 
 def test_a_spread_is_never_early_and_never_crowded():
-    spread = Spread()
-    placed = [(wanted, spread.place(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
+    spread = DeadlineSpreader()
+    placed = [(wanted, spread.schedule(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
     assert all(wanted <= at for wanted, at in placed)
     seconds = [int(at) for _, at in placed]
-    assert max(map(seconds.count, set(seconds))) <= ENDS_A_SECOND_MAX
-    assert max(seconds) - min(seconds) <= 6000 // ENDS_A_SECOND_MAX
+    assert max(map(seconds.count, set(seconds))) <= EXPIRIES_PER_SECOND_MAX
+    assert max(seconds) - min(seconds) <= 6000 // EXPIRIES_PER_SECOND_MAX

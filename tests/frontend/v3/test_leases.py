@@ -6,9 +6,9 @@ import pytest
 from twisted.internet.defer import fail, succeed
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
-from kvd.frontend.v3.calls import Caller, LongMessage
+from kvd.frontend.v3.calls import Caller, ChunkedMessage
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.lease_batcher import IDS_MAX, LeaderNumbers, decode_numbers
+from kvd.frontend.v3.lease_batcher import IDS_MAX, LeaseRequestBatcher, decode_numbers
 from kvd.frontend.v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.accounts import Principal
@@ -95,8 +95,8 @@ class Service:
         (response,) = got
         if isinstance(response, Refused):
             return response.refusal
-        if isinstance(response, LongMessage):
-            pieces = list(response.pieces)
+        if isinstance(response, ChunkedMessage):
+            pieces = list(response.chunks)
             assert sum(map(len, pieces)) == response.size
             assert max(map(len, pieces)) <= 65_536
             response = b"".join(pieces)
@@ -410,7 +410,7 @@ def test_a_long_list_comes_in_pieces(service):
 
 def test_leases_that_wait_for_the_leader_are_limited(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.WAITING_MAX", 2)
-    numbers = LeaderNumbers(service.context, "lease-renew")
+    numbers = LeaseRequestBatcher(service.context, "lease-renew")
     answers = [numbers.ask(7), numbers.ask(7)]
     errors = []
     numbers.ask(7).addErrback(lambda failure: errors.append(failure.value.reason))
@@ -428,7 +428,7 @@ def test_a_keep_alive_is_answered_in_the_turn_in_which_it_comes(service):
 
 
 def test_what_comes_with_an_answer_waits_for_the_next_turn(service):
-    numbers = LeaderNumbers(service.context, "lease-renew")
+    numbers = LeaseRequestBatcher(service.context, "lease-renew")
     answers = []
 
     def ask_again(number):

@@ -39,7 +39,7 @@ class Calls:
     def begin(self, path, request):
         """A call's result: a message, a refusal, or nothing yet."""
         outcome = Outcome()
-        outcome.calling = self.rpcs[path].answer(CALLER, request)
+        outcome.calling = self.rpcs[path].unary(CALLER, request)
         kind = self.rpcs[path].method.response
         outcome.calling.addCallbacks(
             lambda data: outcome.ended(kind.FromString(data)), outcome.failed
@@ -276,7 +276,7 @@ def test_observers_share_a_long_value(calls):
     value = b"x" * 300_000
     calls.campaign(7, value)
     calls.clock.advance(0)
-    first, second = [list(each.pieces) for each in sent]
+    first, second = [list(each.chunks) for each in sent]
     assert first[-1] is second[-1]
     assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 
 from kvd.frontend.v3 import long_responses
-from kvd.frontend.v3.calls import Caller, LongMessage
+from kvd.frontend.v3.calls import Caller, ChunkedMessage
 from kvd.frontend.v3.key_responses import list_response
 from kvd.frontend.v3.long_responses import SHORT_MAX, LongResponses
 from kvd.frontend.v3.permits import Permits
@@ -34,7 +34,7 @@ class World:
         def make():
             for _ in range(steps):
                 yield
-            return LongMessage(3, iter([b"abc"]))
+            return ChunkedMessage(3, iter([b"abc"]))
 
         def begin():
             self.begun.append(name)
@@ -51,7 +51,7 @@ class World:
 @pytest.fixture
 def world(monkeypatch):
     monkeypatch.setattr(
-        long_responses, "KEPT_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
+        long_responses, "RETAINED_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
     )
     gc.disable()  # nothing waits for it
     yield World()
@@ -64,7 +64,7 @@ def test_a_long_response_waits_until_others_are_sent(world):
     world.run()
     assert world.begun == ["a1", "a2", "b1"]
     for name in ("a1", "b1"):
-        assert b"".join(world.made[name].pieces) == b"abc"
+        assert b"".join(world.made[name].chunks) == b"abc"
     world.run()
     assert world.begun == ["a1", "a2", "b1", "a3"]
 

@@ -110,7 +110,7 @@ def test_hashes_are_computed_in_the_turns_of_their_clients(asked):
     rpc = asked.rpcs["/etcdserverpb.Maintenance/HashKV"]
     said = []
     for address in "aaab":
-        answer = rpc.answer(Caller(Client(address)), pb.HashKVRequest())
+        answer = rpc.unary(Caller(Client(address)), pb.HashKVRequest())
         answer.addCallback(lambda _, address=address: said.append(address))
     asked.clock.advance(0)
     assert said == ["a", "a", "b", "a"]
@@ -118,8 +118,8 @@ def test_hashes_are_computed_in_the_turns_of_their_clients(asked):
 
 def test_a_hash_that_nobody_waits_for_leaves_its_turn_to_others(asked):
     rpc = asked.rpcs["/etcdserverpb.Maintenance/HashKV"]
-    first = rpc.answer(Caller(), pb.HashKVRequest())
-    waiting = rpc.answer(Caller(), pb.HashKVRequest())
+    first = rpc.unary(Caller(), pb.HashKVRequest())
+    waiting = rpc.unary(Caller(), pb.HashKVRequest())
     last = asked.begin("HashKV", pb.HashKVRequest())
     for given_up in (waiting, first):
         given_up.cancel()
@@ -169,7 +169,7 @@ def test_a_downgrade_is_never_possible(asked):
 
 def test_a_member_that_answers_is_healthy():
     rpcs = service_rpcs("grpc.health.v1.Health", Health())
-    check = rpcs["/grpc.health.v1.Health/Check"].answer
+    check = rpcs["/grpc.health.v1.Health/Check"].unary
     serving = pb.HealthCheckResponse(status=1).SerializeToString()
     assert check(Caller(), pb.HealthCheckRequest()) == serving
     with pytest.raises(Refused) as caught:

@@ -7,8 +7,12 @@ from google.protobuf.json_format import Parse
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.frontend.v3.calls import LongMessage
-from kvd.frontend.v3.message_json import message_json, response_json, response_pieces
+from kvd.frontend.v3.calls import ChunkedMessage
+from kvd.frontend.v3.message_json import (
+    message_json,
+    response_json,
+    response_json_chunks,
+)
 from kvd.store.mvcc import messages as pb
 
 HEADER = pb.ResponseHeader(cluster_id=2**64 - 1, revision=5)
@@ -55,7 +59,7 @@ def test_a_message_is_written_as_etcd_does(message, text):
     assert message_json(message) == text
     encoded = message.SerializeToString()
     assert response_json(type(message), encoded) == text.encode()
-    assert b"".join(response_pieces(type(message), encoded)) == text.encode()
+    assert b"".join(response_json_chunks(type(message), encoded)) == text.encode()
 
 
 @given(
@@ -79,7 +83,7 @@ def test_a_long_message_is_the_same_in_pieces(sizes, cuts, count):
             parts.append(b"")
     whole = b"".join(parts)
     written = b"".join(
-        response_pieces(pb.RangeResponse, LongMessage(len(whole), iter(parts)))
+        response_json_chunks(pb.RangeResponse, ChunkedMessage(len(whole), iter(parts)))
     )
     assert written == response_json(pb.RangeResponse, whole)
     message = Parse(written, pb.RangeResponse())
@@ -89,7 +93,7 @@ def test_a_long_message_is_the_same_in_pieces(sizes, cuts, count):
 def test_no_piece_is_long():
     inner = pb.RangeResponse(kvs=[kv(b"a", b"x" * 200_000), kv(b"b", b"")])
     response = pb.TxnResponse(responses=[pb.ResponseOp(response_range=inner)] * 2)
-    pieces = list(response_pieces(pb.TxnResponse, response.SerializeToString()))
+    pieces = list(response_json_chunks(pb.TxnResponse, response.SerializeToString()))
     assert max(map(len, pieces)) < 70_000
     assert json.loads(b"".join(pieces))["responses"][1]["response_range"]["kvs"][1] == {
         "key": "Yg==",
@@ -98,6 +102,8 @@ def test_no_piece_is_long():
         "version": "1",
     }
     text = pb.AuthenticateResponse(token="\x00" * 100_000)
-    pieces = list(response_pieces(pb.AuthenticateResponse, text.SerializeToString()))
+    pieces = list(
+        response_json_chunks(pb.AuthenticateResponse, text.SerializeToString())
+    )
     assert max(map(len, pieces)) < 70_000
     assert json.loads(b"".join(pieces))["token"] == "\x00" * 100_000

@@ -57,7 +57,7 @@ class Store(Asked):
 
 @pytest.fixture
 def store(monkeypatch):
-    monkeypatch.setattr(long_responses, "KEPT_BYTES_MAX", 1)
+    monkeypatch.setattr(long_responses, "RETAINED_BYTES_MAX", 1)
     monkeypatch.setattr(long_responses, "SHORT_MAX", 1)
     gc.disable()  # the revision must be released without a garbage collection
     yield Store()

@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, untaken_bytes_max
+from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, undelivered_bytes_max
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import refusals
 from kvd.store.mvcc.leases import LEASE_BYTES
@@ -117,7 +117,7 @@ def test_t37_a_transaction_costs_its_dearer_branch_with_what_is_nested_in_it():
 
 def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
     asked = asked_with(3000)
-    put = asked.rpcs["/etcdserverpb.KV/Put"].answer
+    put = asked.rpcs["/etcdserverpb.KV/Put"].unary
     for _ in range(2):
         answer = put(Caller(), PUT).deferred()
         answer.addErrback(lambda failure: failure.trap(CancelledError))
@@ -172,4 +172,4 @@ def test_what_is_under_way_is_refused_its_room_but_raises_no_alarm():
     ("quota", "most"), [(0, 128 << 20), (-1, 128 << 20), (80_000, 10_000)]
 )
 def test_slow_watchers_do_not_fill_a_small_quota(quota, most):
-    assert untaken_bytes_max(quota) == most
+    assert undelivered_bytes_max(quota) == most

@@ -83,7 +83,7 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(asked, txn):
 def test_responses_that_start_together_share_the_iteration(asked):
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [
-        asked.rpcs["/etcdserverpb.KV/Range"].answer(Caller(), request)
+        asked.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
         for _ in range(100)
     ]
     assert isinstance(responses[0], bytes)

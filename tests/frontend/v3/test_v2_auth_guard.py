@@ -8,9 +8,9 @@ from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v3.calls import HARMLESS, Caller, Rpc, joined
-from kvd.frontend.v3.failures import refusal_of
-from kvd.frontend.v3.v2_auth_guard import REFUSAL, V2Users
+from kvd.frontend.v3.calls import READ_ONLY_TRAITS, Caller, Rpc, join_chunks
+from kvd.frontend.v3.failures import translate_error
+from kvd.frontend.v3.v2_auth_guard import V2_ROOT_REQUIRED, V2AuthGuard
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.messages import METHODS
 from kvd.store.mvcc.refusals import Refused, Status
@@ -27,14 +27,14 @@ class Guarded:
     def __init__(self, *, v2=True, v3=False, prove=None):
         self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
         member = SimpleNamespace(member_id=1, cluster_id=2, term=3)
-        users = V2Users(
+        users = V2AuthGuard(
             service_context(member, self.machine, Clock()),
             SimpleNamespace(enabled=v2),
             prove or (lambda proof, _: "root" if proof == ROOT else None),
         )
         self.rpcs = users.protect(
             {
-                path: Rpc(path, answer=lambda _, __, path=path: path.encode())
+                path: Rpc(path, unary=lambda _, __, path=path: path.encode())
                 for path in METHODS
             }
         )
@@ -42,7 +42,7 @@ class Guarded:
     def ask(self, path, request=None, **metadata):
         """The answer, or the refusal."""
         outcome = []
-        answer = self.rpcs[path].answer(Caller(metadata=metadata), request)
+        answer = self.rpcs[path].unary(Caller(metadata=metadata), request)
         if isinstance(answer, bytes):
             return answer
         answer.addCallbacks(outcome.append, lambda why: outcome.append(why.value))
@@ -50,17 +50,17 @@ class Guarded:
 
 
 def refused(answer):
-    return isinstance(answer, Refused) and answer.refusal == REFUSAL
+    return isinstance(answer, Refused) and answer.refusal == V2_ROOT_REQUIRED
 
 
 def test_while_only_v2_has_users_its_root_alone_writes():
     guarded = Guarded()
     for path in METHODS.keys() - {AUTHENTICATE}:
-        changes = not METHODS[path].traits & HARMLESS
+        changes = not METHODS[path].traits & READ_ONLY_TRAITS
         assert refused(guarded.ask(path)) == changes
         assert guarded.ask(path, authorization=ROOT) == path.encode()
         assert guarded.ask(path, token=ROOT) == path.encode()
-    assert REFUSAL.status == Status.PERMISSION_DENIED
+    assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
 
 
 def test_any_client_sees_whether_a_member_is_healthy():
@@ -87,7 +87,7 @@ def test_streams_go_on():
     """A lease that nobody may keep alive would take its keys with it."""
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda *_: None)
-    users = V2Users(None, None, None)
+    users = V2AuthGuard(None, None, None)
     assert users.protect({path: rpc})[path] is rpc
 
 
@@ -96,7 +96,7 @@ def test_root_gets_a_token_that_every_member_understands():
     guarded = Guarded()
     request = pb.AuthenticateRequest(name="root", password="pw")
     answer = guarded.ask(AUTHENTICATE, request)
-    token = pb.AuthenticateResponse.FromString(joined(answer)).token
+    token = pb.AuthenticateResponse.FromString(join_chunks(answer)).token
     assert guarded.ask(PUT, token=token.encode()) == PUT.encode()
 
 
@@ -110,4 +110,4 @@ def test_a_password_may_take_its_time_or_not_be_checked_at_all():
     assert refused(Guarded(prove=lambda *_: succeed(None)).ask(PUT))
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
     answer = Guarded(prove=lambda *_: fail(busy)).ask(PUT)
-    assert answer.refusal == refusal_of(busy)
+    assert answer.refusal == translate_error(busy)

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.errors import WatchersFailed
 from kvd.frontend.v3 import watch_responses, watches
-from kvd.frontend.v3.calls import Caller, LongMessage, joined, size_of
+from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
 from kvd.frontend.v3.watches import PROGRESS_SECONDS, SHORT_PREVIOUS, Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
@@ -32,7 +32,7 @@ class Outlet:
     def send(self, response):
         if self.told is None:
             raise ZeroDivisionError
-        self.told.append(pb.WatchResponse.FromString(joined(response)))
+        self.told.append(pb.WatchResponse.FromString(join_chunks(response)))
 
     def end(self, refusal=None):
         self.ended.append(refusal)
@@ -63,7 +63,7 @@ class Watching:
     def cancel(self, watch_id):
         self.send(cancel_request=pb.WatchCancelRequest(watch_id=watch_id))
 
-    def ask_for_progress(self):
+    def queue_progress_request(self):
         return self.send(progress_request=pb.WatchProgressRequest())
 
     def apply(self, **request):
@@ -129,7 +129,7 @@ def watching():
 def _long_revisions(monkeypatch):
     """Two changes take several turns to encode."""
     monkeypatch.setattr(watches, "SHORT_CHANGES", 1)
-    monkeypatch.setattr(watch_responses, "_PIECE_EVENTS", 1)
+    monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
 
 def test_a_watcher_is_created_before_it_hears_anything(watching):
@@ -163,7 +163,7 @@ def test_t16_a_watcher_of_a_revision_to_come_hears_nothing_before_it(watching):
     watching.watch(start_revision=5, progress_notify=True)
     watching.put(b"a")
     watching.put(b"a")
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.clock.advance(700)
     assert watching.heard() == [(0, "created")]
     watching.put(b"a")
@@ -190,7 +190,7 @@ def test_t11_progress_is_told_behind_the_events_of_all_watchers(watching):
     watching.heard()
     watching.put(b"a")
     watching.put(b"b")
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.clock.advance(PROGRESS_SECONDS)
     assert watching.outlet.told == []
     watching.heard()
@@ -204,7 +204,7 @@ def test_t11_progress_waits_for_a_client_that_takes_nothing(watching):
     watching.outlet.blocked = True
     watching.put(b"a")
     assert watching.heard() == []
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.clock.advance(1)
     assert watching.heard() == []
     watching.outlet.blocked = False
@@ -266,7 +266,7 @@ def test_t21_watchers_behind_a_compaction_are_cancelled_once_each(watching):
     watching.outlet.blocked = False
     watching.call.resume()
     assert sorted(watching.heard()) == [(number, "canceled 3") for number in range(600)]
-    assert watching.service.open_now == 0
+    assert watching.service.watcher_count == 0
 
 
 def test_t15_a_deletion_at_the_compaction_is_heard(watching):
@@ -448,7 +448,7 @@ def test_a_client_that_takes_4_mib_catches_up(watching):
     for _ in range(8):
         watching.put(b"a", value=b"x" * 700_000)
     sizes = []
-    watching.outlet.send = lambda response: sizes.append(size_of(response))
+    watching.outlet.send = lambda response: sizes.append(encoded_size(response))
     watching.watch(start_revision=2, prev_kv=True)
     watching.turn()
     assert sum(sizes) > 15 * 700_000
@@ -467,9 +467,9 @@ def test_watchers_that_take_their_time_share_long_values(watching):
     watching.delete(b"a", b"\0")
     watching.turn()
     responses = messages[-2:]
-    assert all(isinstance(each, LongMessage) for each in responses)
+    assert all(isinstance(each, ChunkedMessage) for each in responses)
     for response in responses:
-        pieces = list(response.pieces)
+        pieces = list(response.chunks)
         assert sum(map(len, pieces)) == response.size
         assert max(map(len, pieces)) < 301_000
         whole = pb.WatchResponse.FromString(b"".join(pieces))
@@ -492,7 +492,7 @@ def test_what_many_watchers_hear_of_large_records_is_there_once(watching):
     try:
         watching.turn()
         waiting, _ = tracemalloc.get_traced_memory()
-        being_sent = [[next(each.pieces), next(each.pieces)] for each in sent]
+        being_sent = [[next(each.chunks), next(each.chunks)] for each in sent]
         begun, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -517,7 +517,7 @@ def test_a_long_revision_is_encoded_in_turns_and_nothing_overtakes_it(watching):
     watching.put(b"a")
     while watching.v3.publish():
         pass
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     assert watching.outlet.told == []
     heard = watching.heard()
     watching.clock.advance(PROGRESS_SECONDS)
@@ -579,12 +579,12 @@ def test_a_client_that_takes_nothing_while_its_events_are_encoded_hears_all(watc
 def test_a_client_that_takes_nothing_cannot_ask_on(watching):
     """Each response to it would be kept for it."""
     watching.outlet.blocked = True
-    next_ = watching.ask_for_progress()
+    next_ = watching.queue_progress_request()
     assert not next_.called
     watching.outlet.blocked = False
     watching.call.resume()
     assert next_.called
-    assert watching.ask_for_progress() is None
+    assert watching.queue_progress_request() is None
 
 
 def test_there_is_a_limit_to_watchers(monkeypatch):
@@ -620,9 +620,9 @@ def test_the_end_of_a_call_frees_its_watchers(watching):
     watching.watch(progress_notify=True)
     watching.watch()
     watching.put(b"b")
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.call.stop()
-    assert watching.service.open_now == 0
+    assert watching.service.watcher_count == 0
     watching.put(b"a")
     watching.clock.advance(1000)
     assert watching.heard() == [(0, "created"), (1, "created")]
@@ -639,7 +639,7 @@ def test_a_bug_of_ours_costs_a_client_its_call_only(watching, logged_failures):
     watching.put(b"a")
     assert watching.heard(other) == [(0, "+a2")]
     assert watching.outlet.ended[0].status == refusals.Status.INTERNAL
-    assert watching.service.open_now == 1
+    assert watching.service.watcher_count == 1
     logged_failures.clear()
 
 
@@ -649,7 +649,7 @@ def test_a_bug_that_shows_twice_does_not_reach_the_member(watching, logged_failu
     watching.outlet.told = watching.outlet.ended = None
     watching.put(b"a")
     watching.turn()
-    assert watching.service.open_now == 0
+    assert watching.service.watcher_count == 0
     assert len(logged_failures) == 2
     logged_failures.clear()
 
@@ -668,7 +668,7 @@ def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
         watching.watch(start_revision=2)
         watching.turn()
     assert [each.status for each in watching.outlet.ended] == [refusals.Status.INTERNAL]
-    assert watching.service.open_now == 0
+    assert watching.service.watcher_count == 0
     (failure,) = logged_failures
     assert failure.check(WatchersFailed)
     logged_failures.clear()
@@ -680,7 +680,7 @@ def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
 def test_a_member_that_stops_looks_at_nothing_more(watching):
     watching.watch(progress_notify=True, start_revision=9)
     watching.heard()
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.service.stop()
     watching.service.stop()
     assert not watching.clock.getDelayedCalls()
@@ -707,14 +707,14 @@ def test_a_long_revision_is_not_copied_for_each_watcher(watching):
     assert len(sent) == 20
     assert size > 20 * 3000 * 200
     assert kept < size / 5
-    assert len(joined(sent[0])) == sent[0].size
-    assert len(pb.WatchResponse.FromString(joined(sent[1])).events) == 3000
+    assert len(join_chunks(sent[0])) == sent[0].size
+    assert len(pb.WatchResponse.FromString(join_chunks(sent[1])).events) == 3000
 
 
 @pytest.fixture
 def looks(monkeypatch):
     """Two watchers are very many; counts how often one is looked at."""
-    monkeypatch.setattr(watches, "LOOKS_MAX", 2)
+    monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
     counted = []
     is_up_to_date = watches._OpenWatcher.is_up_to_date.fget
@@ -733,7 +733,7 @@ def test_requests_for_the_progress_of_many_watchers_share_an_answer(watching, lo
     watching.clock.advance(PROGRESS_SECONDS)
     watching.heard()
     for _ in range(100):
-        watching.ask_for_progress()
+        watching.queue_progress_request()
     assert not looks
     for _ in range(5):
         watching.clock.advance(PROGRESS_SECONDS)
@@ -748,7 +748,7 @@ def test_progress_waits_for_a_watcher_that_falls_behind_after_it_was_seen(
         watching.watch()
     watching.clock.advance(PROGRESS_SECONDS)
     watching.heard()
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     watching.clock.advance(PROGRESS_SECONDS)
     assert looks == [5, 4]
     watching.outlet.blocked = True
@@ -770,7 +770,7 @@ def test_a_watcher_of_the_future_is_looked_at_alone(watching, looks):
     for revision in (0, 0, 0, 0, 9):
         watching.watch(start_revision=revision)
     watching.clock.advance(PROGRESS_SECONDS)
-    watching.ask_for_progress()
+    watching.queue_progress_request()
     for _ in range(10):
         watching.clock.advance(PROGRESS_SECONDS)
     assert looks == [4] * 10
@@ -780,9 +780,9 @@ def test_very_many_watchers_end_in_several_turns(watching, looks):
     for _ in range(5):
         watching.watch()
     watching.call.stop()
-    assert watching.service.open_now == 3
+    assert watching.service.watcher_count == 3
     watching.turn()
-    assert watching.service.open_now == 0
+    assert watching.service.watcher_count == 0
 
 
 def test_very_many_watchers_hear_of_their_progress_in_several_turns(

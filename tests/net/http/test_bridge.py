@@ -150,7 +150,7 @@ def test_mounted_requests_are_audited_once(tmp_path):
 def test_draining_cancels_a_mounted_lock_request_and_responds():
     service = Service()
     service.wait()
-    outer = Outer(rpcs={LOCK: Rpc(LOCK, answer=service)})
+    outer = Outer(rpcs={LOCK: Rpc(LOCK, unary=service)})
     channel, transport = outer.connect()
     channel.dataReceived(post("/kvd/v3/lock/lock", "{}"))
     assert outer.site.drain(5).called

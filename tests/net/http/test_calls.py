@@ -50,7 +50,7 @@ def test_a_client_may_cancel_its_call_while_the_answer_begins(port):
         )
         port.site.submit(client.call)
         port.request("PUT", "/v2/keys/a", "value=1")
-        assert port.site.watches.open_now == 0
+        assert port.site.watches.watcher_count == 0
         assert client.written[-1][0] == word
         assert not port.site.calls
 

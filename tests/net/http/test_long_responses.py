@@ -222,7 +222,7 @@ def test_a_bug_amid_a_long_answer_does_not_look_like_its_end(
         yield from pieces
         raise RuntimeError("a bug")
 
-    monkeypatch.setattr("kvd.frontend.v2.key_responses.event_pieces", broken)
+    monkeypatch.setattr("kvd.frontend.v2.key_responses.event_json_chunks", broken)
     client = full.connect().send(get())
     full.settle()
     if good:

@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from kvd.frontend.v3.calls import LongMessage
+from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http.stalled_clients import BUSY_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.answer_memory import ALL_BYTES_MAX, HELD_BYTES_MAX
@@ -200,7 +200,7 @@ def test_many_clients_that_do_not_take_their_answers_share_a_memory():
 
 def test_a_client_that_takes_nothing_of_a_very_long_answer_is_cut_off_soon():
     port = GrpcPort()
-    port.range_answer = LongMessage(1 << 30, iter([b"x" * 1000]))
+    port.range_answer = ChunkedMessage(1 << 30, iter([b"x" * 1000]))
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     call = [*CALL[:2], (":path", RANGE), CALL[3]]
