@@ -46,7 +46,7 @@ COMPILED = {
     "base/process": "main_loop",
     "frontend/admin": "audit_log request_counts",
     "frontend/grpc": "*",
-    "frontend/ui": "change_memory change_rates changes",
+    "frontend/ui": "change_history change_rates changes",
     "frontend/v2": "audit authorization key_json key_params key_responses keys watches",
     "frontend/v3": "audit authorization availability calls headers key_validation "
     "key_responses keys lease_batcher lease_clock lease_deadlines leases quota "

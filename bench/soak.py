@@ -38,7 +38,7 @@ from conditions import (
     turn_counts,
     use_build,
 )
-from soak_judge import Violation
+from soak_checker import Violation
 from soak_load import ControlPlane
 from table import aligned
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import grpc
-from soak_judge import GuardedKey, HeardEvents, Violation, judge_list, record_of
+from soak_checker import GuardedKey, HeardEvents, Violation, judge_list, record_of
 
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed

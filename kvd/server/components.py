@@ -16,7 +16,7 @@ from kvd.config import Config
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
-from kvd.frontend.admin.process_diagnosis import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.member_report import METRICS

@@ -20,11 +20,11 @@ from twisted.web.resource import IResource
 from twisted.web.server import Request
 from werkzeug.exceptions import NotFound
 
+from kvd.frontend.admin.debug_vars import variables
 from kvd.frontend.admin.log_level import put_log_level
 from kvd.frontend.admin.status import Status, alive, ready
-from kvd.frontend.admin.variables import variables
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.page_files import is_entry, redirect_to_ui
+from kvd.frontend.ui.static_files import is_entry, redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
 from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
 from kvd.frontend.v2.imports import Imports

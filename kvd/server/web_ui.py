@@ -12,12 +12,12 @@ from twisted.internet.defer import Deferred
 from kvd.base.histogram import Peak
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
-from kvd.frontend.ui.figure_sampler import FigureSampler
+from kvd.frontend.ui.local_report import OwnReport
 from kvd.frontend.ui.member_report import Metrics
-from kvd.frontend.ui.own_report import OwnReport
-from kvd.frontend.ui.page_files import PageFiles
+from kvd.frontend.ui.metric_sampler import FigureSampler
+from kvd.frontend.ui.static_files import PageFiles
 
 if TYPE_CHECKING:
     from kvd.frontend.ui.cluster_page import ClusterPage

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.member_list import MEMBERS_PATH, V3_MEMBERS_PATH, parse_membe
 from kvd.cli.kvctl.tree import printable
 from kvd.cli.kvctl.wire import EndpointResponse
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.member_figures import Observation, metrics_of, unreachable
+from kvd.frontend.checks.observations import Observation, metrics_of, unreachable
 
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"

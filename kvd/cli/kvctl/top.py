@@ -16,7 +16,7 @@ from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberSurvey
 from kvd.cli.kvctl.tree import printable
-from kvd.frontend.checks.member_figures import NOTHING, Observation, in_bytes, lag_of
+from kvd.frontend.checks.observations import NOTHING, Observation, in_bytes, lag_of
 
 if TYPE_CHECKING:
     from rich.console import Group

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
-from kvd.frontend.admin.process_diagnosis import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, findings_about
-from kvd.frontend.checks.member_figures import Observation, in_bytes
+from kvd.frontend.checks.observations import Observation, in_bytes
 
 ok, warning, problem = findings_about("disk")
 PROBE_BYTES: Final = 4096

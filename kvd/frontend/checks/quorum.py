@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
-from kvd.frontend.checks.member_figures import Observation, in_bytes, lag_of
+from kvd.frontend.checks.observations import Observation, in_bytes, lag_of
 
 LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
 NOT_REACHED: Final = (

@@ -12,17 +12,17 @@ from twisted.logger import Logger
 
 from kvd.base.process.logs import release
 from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.ui.cluster_events import lost_leads
 from kvd.frontend.ui.cluster_survey import ClusterSurvey, SurveyAnswer
 from kvd.frontend.ui.endpoints import Query, Reply
-from kvd.frontend.ui.figure_rings import Window
-from kvd.frontend.ui.happenings import lost_leads
+from kvd.frontend.ui.formatting import sentence
+from kvd.frontend.ui.health_summary import Health, Verdict, judge
 from kvd.frontend.ui.key_count import KeyCount
-from kvd.frontend.ui.lanes import clipped
+from kvd.frontend.ui.local_report import OwnReport
+from kvd.frontend.ui.metric_rings import Window
 from kvd.frontend.ui.overview import Overview
-from kvd.frontend.ui.own_report import OwnReport
 from kvd.frontend.ui.series import series, window_of
-from kvd.frontend.ui.verdict import Health, Verdict, judge
-from kvd.frontend.ui.words import sentence
+from kvd.frontend.ui.timelines import clipped
 
 if TYPE_CHECKING:
     from kvd.frontend.checks.findings import Finding

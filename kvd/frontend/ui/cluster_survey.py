@@ -24,7 +24,13 @@ from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.figure_rings import (
+from kvd.frontend.ui.member_report import (
+    BAD_JSON,
+    MemberReport,
+    decode_report,
+    encode_report,
+)
+from kvd.frontend.ui.metric_rings import (
     PIECE_SAMPLES_MAX,
     RINGS,
     FigureRings,
@@ -32,12 +38,6 @@ from kvd.frontend.ui.figure_rings import (
     Window,
     decode_samples,
     joined,
-)
-from kvd.frontend.ui.member_report import (
-    BAD_JSON,
-    MemberReport,
-    decode_report,
-    encode_report,
 )
 
 REPORT: Final = "page-report"

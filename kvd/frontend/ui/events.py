@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.frontend.ui.change_rates import SECONDS_KEPT
 from kvd.frontend.ui.changes import LONG_BYTES, Change, Root, kind_of
 from kvd.frontend.ui.endpoints import Query, Reply, keys_of_v3

@@ -7,11 +7,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kvd.frontend.checks.certificate_expiry import check_reported
 from kvd.frontend.checks.disk import check_members_disks
-from kvd.frontend.checks.expiry import check_reported
 from kvd.frontend.checks.findings import Finding, Level, problem, warning
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.member_figures import Observation, unreachable
+from kvd.frontend.checks.observations import Observation, unreachable
 from kvd.frontend.checks.quorum import NOT_REACHED, check_quorum
 from kvd.frontend.ui.overview import Overview
 from kvd.store.membership.members import MemberRecord

@@ -11,7 +11,7 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from kvd.errors import Unavailable
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.frontend.ui.changes import LONG_BYTES, change_json, of_history
 from kvd.frontend.ui.endpoints import (
     LIMIT_MAX,

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvd.frontend.ui.change_memory import Selection
+from kvd.frontend.ui.change_history import Selection
 from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
 from kvd.frontend.ui.endpoints import event_bytes
 from kvd.frontend.ui.events import LINES_EACH_SECOND, Scope

@@ -8,12 +8,12 @@ from urllib.parse import urlsplit
 
 import attrs
 
+from kvd.frontend.ui.cluster_events import Happening, happenings
 from kvd.frontend.ui.cluster_survey import SurveyAnswer
-from kvd.frontend.ui.happenings import Happening, happenings
-from kvd.frontend.ui.lanes import LaneState, lanes, leaderships
+from kvd.frontend.ui.health_summary import CATCHING_UP_ENTRIES, Condition, Situation
 from kvd.frontend.ui.member_history import Note
 from kvd.frontend.ui.member_report import MemberReport
-from kvd.frontend.ui.verdict import CATCHING_UP_ENTRIES, Condition, Situation
+from kvd.frontend.ui.timelines import LaneState, lanes, leaderships
 from kvd.replica.node.interfaces import MemberStatus
 from kvd.store.membership.members import MemberRecord
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from math import isnan
 from typing import Final
 
-from kvd.frontend.ui.figure_rings import RINGS, Figure, Samples, Window, member_code
+from kvd.frontend.ui.metric_rings import RINGS, Figure, Samples, Window, member_code
 
 POINTS_MAX: Final = 720
 """A wider window has samples that are further apart, if there are any."""

@@ -20,9 +20,10 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.frontend.ui.changes import Root
 from kvd.frontend.ui.cluster_page import ClusterPage
+from kvd.frontend.ui.current_user import me
 from kvd.frontend.ui.endpoints import (
     Attachment,
     Endpoint,
@@ -34,9 +35,8 @@ from kvd.frontend.ui.endpoints import (
 )
 from kvd.frontend.ui.events import Events
 from kvd.frontend.ui.keys import Keys
-from kvd.frontend.ui.me import me
-from kvd.frontend.ui.page_files import COMMON_HEADERS, FRESH, POLICY
 from kvd.frontend.ui.search import Search
+from kvd.frontend.ui.static_files import COMMON_HEADERS, FRESH, POLICY
 from kvd.frontend.ui.streams import Streams
 from kvd.frontend.ui.v3_tree import decoded
 from kvd.frontend.ui.viewer import Viewer

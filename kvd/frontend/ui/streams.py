@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.frontend.ui.changes import Change, Root, change_json, removes_directory
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.endpoints import (

@@ -9,7 +9,13 @@ from functools import partial
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.config import Config
-from kvd.frontend.ui.page_files import API, PREFIX, PageFiles, is_entry, redirect_to_ui
+from kvd.frontend.ui.static_files import (
+    API,
+    PREFIX,
+    PageFiles,
+    is_entry,
+    redirect_to_ui,
+)
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock

@@ -9,7 +9,7 @@ from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberSurvey
 from kvd.cli.kvctl.wire import EndpointResponse
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.member_figures import Observation
+from kvd.frontend.checks.observations import Observation
 
 
 def member(name, *, port=1, host="10.0.0.1", **more):

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.top import (
     format_notes,
     format_plain,
 )
-from kvd.frontend.checks.member_figures import in_bytes, lag_of
+from kvd.frontend.checks.observations import in_bytes, lag_of
 from tests.cli.kvctl.conftest import typed
 from tests.cli.kvctl.looks import member, missing, seen
 

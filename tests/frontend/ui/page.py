@@ -10,7 +10,7 @@ from twisted.internet.defer import fail, succeed
 
 from kvd.base.histogram import Peak
 from kvd.errors import PeerError
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.server.web_ui import WebPage
 from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import Done

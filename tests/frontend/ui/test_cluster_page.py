@@ -7,12 +7,12 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.ui.cluster_survey import SurveyAnswer
+from kvd.frontend.ui.health_summary import judge
 from kvd.frontend.ui.overview import Overview, address_of, name_of
-from kvd.frontend.ui.verdict import judge
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
-from tests.frontend.ui.figures import Pages
+from tests.frontend.ui.metric_helpers import Pages
 from tests.frontend.ui.reports import NOW, report
 
 

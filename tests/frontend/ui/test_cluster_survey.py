@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import PeerError
 from kvd.frontend.ui.cluster_survey import REPORT, SAMPLES, ClusterSurvey, Window
-from kvd.frontend.ui.figure_rings import PIECE_SAMPLES_MAX, Figure, FigureRings
+from kvd.frontend.ui.metric_rings import PIECE_SAMPLES_MAX, Figure, FigureRings
 from tests.client_port import FakeImports
 from tests.frontend.ui.reports import NOW, report
 from tests.replica.node.fakes import World

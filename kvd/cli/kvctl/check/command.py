@@ -22,7 +22,7 @@ from kvd.cli.kvctl.member_survey import (
     MemberSurvey,
 )
 from kvd.cli.kvctl.tree import printable
-from kvd.frontend.checks import clocks, disk, expiry, names, quorum
+from kvd.frontend.checks import certificate_expiry, clocks, disk, host_names, quorum
 from kvd.frontend.checks.findings import Finding, Level, problem
 
 if TYPE_CHECKING:
@@ -74,14 +74,14 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
     yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
-    hosts = names.hosts_of(found.members)
+    hosts = host_names.hosts_of(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
-    yield from names.check_names(found.members, lambda host: resolved[host]())
+    yield from host_names.check_names(found.members, lambda host: resolved[host]())
     advertised = [url for member in found.members for url in member.client_urls]
     yield from _check_server_certificates(
         [*cluster.endpoints, *advertised], files, jobs
     )
-    yield from expiry.check_reported(seen)
+    yield from certificate_expiry.check_reported(seen)
 
 
 _UNREACHABLE_HINT: Final = (
@@ -158,9 +158,9 @@ def _date_samples(
                     taken.append(clocks.DateSample(sent_at, time.time(), date))
         return taken
 
-    names = {member.member_id: member.shown for member in found.members}
+    host_names = {member.member_id: member.shown for member in found.members}
     seen = jobs.map(samples, found.endpoints.values())
-    members = (names.get(member_id, member_id) for member_id in found.endpoints)
+    members = (host_names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))
 
 

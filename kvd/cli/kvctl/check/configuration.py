@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.errors import ConfigError
 from kvd.frontend.checks.findings import Finding, findings_about
+from kvd.frontend.checks.host_names import check_addresses, host_of, is_address
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.names import check_addresses, host_of, is_address
 from kvd.frontend.checks.quorum import check_size
 
 if TYPE_CHECKING:

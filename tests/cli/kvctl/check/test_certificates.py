@@ -18,7 +18,7 @@ from kvd.cli.kvctl.check.certificates import (
     check_presented,
 )
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.frontend.checks.expiry import check_reported
+from kvd.frontend.checks.certificate_expiry import check_reported
 from kvd.frontend.checks.findings import Level
 from kvd.net.tls.certificates import issue, make_ca
 from tests.cli.kvctl.looks import seen

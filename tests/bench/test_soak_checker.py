@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from soak_judge import (
+from soak_checker import (
     ABSENT,
     GuardedKey,
     HeardEvents,

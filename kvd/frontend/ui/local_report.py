@@ -12,9 +12,9 @@ from kvd.base.process.allocator import resident_bytes
 from kvd.base.process.logs import release
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.admin.status import ALARMS
-from kvd.frontend.ui.figure_rings import Figure, Window
-from kvd.frontend.ui.figure_sampler import FigureSampler
 from kvd.frontend.ui.member_report import MemberReport, Metrics
+from kvd.frontend.ui.metric_rings import Figure, Window
+from kvd.frontend.ui.metric_sampler import FigureSampler
 
 USUAL_SECONDS: Final = 60
 

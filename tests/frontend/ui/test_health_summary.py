@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.frontend.ui.verdict import Condition, Situation, judge
+from kvd.frontend.ui.health_summary import Condition, Situation, judge
 
 
 def cluster(size=3, *, silent=0, **last):

@@ -7,8 +7,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvd.base.histogram import Peak
-from kvd.frontend.ui.figure_rings import Figure, Window
-from kvd.frontend.ui.figure_sampler import FigureSampler
+from kvd.frontend.ui.metric_rings import Figure, Window
+from kvd.frontend.ui.metric_sampler import FigureSampler
 from kvd.raft.messages import Configuration, Role
 
 NOON = 1_766_188_800

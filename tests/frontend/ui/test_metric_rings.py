@@ -5,7 +5,7 @@ from math import inf, isnan, nan
 import pytest
 
 from kvd.errors import PeerError
-from kvd.frontend.ui.figure_rings import (
+from kvd.frontend.ui.metric_rings import (
     RINGS,
     Figure,
     FigureRings,

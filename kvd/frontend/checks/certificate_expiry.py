@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, findings_about
-from kvd.frontend.checks.member_figures import Observation
+from kvd.frontend.checks.observations import Observation
 
 ok, warning, problem = findings_about("certificates")
 WARN_DAYS: Final = 30.0  # as a member's log does

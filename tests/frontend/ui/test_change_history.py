@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.ui import change_memory
+from kvd.frontend.ui import change_history
 from kvd.frontend.ui.change_rates import DIRECTORIES_MAX
 from kvd.frontend.ui.changes import LONG_BYTES
 from kvd.store.mvcc import messages as pb
 from kvd.store.v2.commands import Op
 from kvd.store.v2.events import Event
-from tests.frontend.ui.memory import NOW_MS, Stores
+from tests.frontend.ui.history_helpers import NOW_MS, Stores
 
 
 @pytest.fixture
@@ -329,7 +329,7 @@ def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
     memory.listen(lambda root, changes, _: told.append((root, len(changes))))
     stores.clock.advance(0.1)
     assert told == []
-    monkeypatch.setattr(change_memory, "TAKEN_MAX", 2)
+    monkeypatch.setattr(change_history, "TAKEN_MAX", 2)
     for _ in range(3):
         stores.set("/a")
     stores.put(b"a")

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.words import counted, listed, seconds, size
+from kvd.frontend.ui.formatting import counted, listed, seconds, size
 
 ELECTION_SECONDS: Final = 5.0
 """Time after which a missing leader means that something keeps the members from an election."""

@@ -2,10 +2,10 @@
 
 from math import nan
 
-from kvd.frontend.ui.figure_rings import Figure, Samples
-from kvd.frontend.ui.happenings import happenings, lost_leads
-from kvd.frontend.ui.lanes import lanes, leaderships
+from kvd.frontend.ui.cluster_events import happenings, lost_leads
 from kvd.frontend.ui.member_history import Incident, Note
+from kvd.frontend.ui.metric_rings import Figure, Samples
+from kvd.frontend.ui.timelines import lanes, leaderships
 from tests.frontend.ui.reports import HEARD, LEADS, MISSED, ago, report
 
 NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}

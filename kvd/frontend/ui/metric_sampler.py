@@ -13,8 +13,8 @@ from twisted.logger import Logger
 from kvd.base.histogram import Peak
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.figure_rings import Figure, FigureRings, member_code
 from kvd.frontend.ui.member_history import Incident, MemberHistory, Note
+from kvd.frontend.ui.metric_rings import Figure, FigureRings, member_code
 from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 

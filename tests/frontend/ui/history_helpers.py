@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from kvd.frontend.ui.change_memory import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeMemory
 from kvd.store.mvcc import machine as v3_machine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
-from kvd.frontend.checks.member_figures import metrics_of, unreachable
+from kvd.frontend.checks.observations import metrics_of, unreachable
 from tests.cli.kvctl.looks import member, said, survey
 
 URL = "http://m1"

@@ -1,6 +1,6 @@
 """Numbers and lists in sentences."""
 
-from kvd.frontend.ui.words import counted, listed, seconds, sentence, size
+from kvd.frontend.ui.formatting import counted, listed, seconds, sentence, size
 
 
 def test_numbers():

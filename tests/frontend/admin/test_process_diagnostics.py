@@ -6,7 +6,7 @@ import sys
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.allocator import resident_bytes
-from kvd.frontend.admin.process_diagnosis import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
 from kvd.replica.storage.worker import WorkerLoad
 
 

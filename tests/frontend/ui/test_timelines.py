@@ -1,6 +1,6 @@
 """Lanes of members: leading, following, silent, unknown."""
 
-from kvd.frontend.ui.lanes import LaneSpan, LaneState, clipped, lanes, leaderships
+from kvd.frontend.ui.timelines import LaneSpan, LaneState, clipped, lanes, leaderships
 from tests.frontend.ui.reports import HEARD, LEADS, MISSED, NOW, ago, report
 
 

@@ -7,10 +7,10 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.figure_rings import Figure, Samples
-from kvd.frontend.ui.lanes import LaneSpan, LaneState, Leadership
+from kvd.frontend.ui.formatting import counted, listed, seconds, size
 from kvd.frontend.ui.member_history import Incident, Note
-from kvd.frontend.ui.words import counted, listed, seconds, size
+from kvd.frontend.ui.metric_rings import Figure, Samples
+from kvd.frontend.ui.timelines import LaneSpan, LaneState, Leadership
 
 NEAR_MS: Final = 15_000
 """Maximum time between a note or a sample and the event in the lanes to which it belongs."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.names import check_names, host_of, hosts_of
+from kvd.frontend.checks.host_names import check_names, host_of, hosts_of
 from tests.cli.kvctl.looks import member
 
 DNS = {
