@@ -23,7 +23,7 @@ from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.restoring import REVISION_MAX, history_of
+from kvd.store.bbolt.restore import REVISION_MAX, history_of
 from kvd.store.membership.codec import dump, level_as_json
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine

@@ -40,8 +40,8 @@ from kvd.server.bootstrap.forced_log import committed_removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.v3_api import V3Api
 from kvd.server.web_ui import EARLY, WebPage
-from kvd.store.membership.facts import ClusterFacts
-from kvd.store.membership.folders import FolderIds
+from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.directory_ids import FolderIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import StateMachine

@@ -33,7 +33,7 @@ from kvd.frontend.v3.simple_tokens import SimpleTokens
 from kvd.frontend.v3.v2_auth_guard import AuthenticateRoot, V2AuthGuard
 from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
-from kvd.store.bbolt.saving import database_of
+from kvd.store.bbolt.export import database_of
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2.auth import Auth as AuthOfV2
 

@@ -20,8 +20,8 @@ from kvd.replica.storage.disk import RealDisk
 from kvd.store.bbolt import bolt_file
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.restoring import REVISION_MAX, history_of
-from kvd.store.bbolt.saving import database_of
+from kvd.store.bbolt.export import database_of
+from kvd.store.bbolt.restore import REVISION_MAX, history_of
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Principal

@@ -14,7 +14,7 @@ from kvd.raft.messages import RequestVote
 from kvd.replica.transport.commands import Hello, Members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
-from kvd.store.membership.facts import decode_facts
+from kvd.store.membership.cluster_info import decode_facts
 from tests.patience import until
 from tests.servers import HOST, Server, kill_all, start_all
 

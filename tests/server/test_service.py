@@ -50,9 +50,9 @@ from kvd.server.bootstrap.identity import identity_of, initial_member_records
 from kvd.server.components import node_settings
 from kvd.server.options.table import BY_NAME
 from kvd.server.service import KvdService
-from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.directory_ids import Founders
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.membership.folders import Founders
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Command, Op, encode_command

@@ -5,7 +5,7 @@ import attrs
 from kvd.replica.storage.folder import Folder
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import JoinRequest
-from kvd.store.membership.folders import Founders
+from kvd.store.membership.directory_ids import Founders
 from tests.simulator.member import Parts
 
 from .test_mutants import expect

@@ -49,7 +49,7 @@ from kvd.replica.node.proposals import Proposals
 from kvd.replica.storage import segments, snapshots
 from kvd.replica.transport.listener import PeerListener
 from kvd.server.bootstrap.agreement import BootstrapAgreement
-from kvd.store.membership.folders import UNKNOWN, FolderIds
+from kvd.store.membership.directory_ids import UNKNOWN, FolderIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2 import mutations
 from kvd.store.v2.commands import Op, decode_command

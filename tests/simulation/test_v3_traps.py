@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from kvd.frontend.v3.calls import Caller, join_chunks
-from kvd.store.mvcc.refusals import Refused, Status
+from kvd.store.mvcc.rpc_errors import Refused, Status
 from tests.simulation.world import World
 from tests.simulator.v3_history import hashes
 

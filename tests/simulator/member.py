@@ -29,8 +29,8 @@ from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.v3_api import V3Api
-from kvd.store.membership.facts import ClusterFacts
-from kvd.store.membership.folders import UNKNOWN, FolderIds
+from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.directory_ids import UNKNOWN, FolderIds
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import StateMachine
 from kvd.testing.clock import Timer

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from kvd.errors import Unavailable
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import ROOT, Principal
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.simulator.invariants import Violated
 from tests.simulator.member import TOKEN_SECONDS
 from tests.simulator.random_client import RandomClient

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Caller, Encoded, Rpc, join_chunks
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import (
     CompactionRequest,
     Compare,
@@ -28,7 +28,7 @@ from kvd.store.mvcc.messages import (
     WatchResponse,
 )
 from kvd.store.mvcc.records import deletion
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
@@ -335,7 +335,7 @@ class SimulatedOutlet:
         self._hear(WatchResponse.FromString(join_chunks(response)))
 
     def end(self, refusal: Refusal | None = None) -> None:
-        if refusal == refusals.INTERNAL_ERROR:
+        if refusal == rpc_errors.INTERNAL_ERROR:
             self._failed(sys.exception() or Violated("v3: a watch failed"))
 
 

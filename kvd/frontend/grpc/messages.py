@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 PREFIX_BYTES: Final = 5
 

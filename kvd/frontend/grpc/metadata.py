@@ -9,7 +9,7 @@ from typing import Final
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_decoder import Field
 from kvd.net.http2.header_encoder import block, field
-from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.rpc_errors import Refusal
 
 CONTENT_TYPE: Final = b"application/grpc"
 STATUS: Final = b"grpc-status"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvd.store.mvcc.messages import DecodeError, Method
-from kvd.store.mvcc.refusals import TOO_MANY_OPS, Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Refusal, Refused, Status
 
 FIELDS_MAX: Final = 20_000
 """

@@ -22,7 +22,7 @@ from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
 from kvd.net.http2.request_headers import TIMEOUT, RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
-from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Status
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort

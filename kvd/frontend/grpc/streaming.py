@@ -34,8 +34,8 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
@@ -139,7 +139,7 @@ class StreamingCall(StreamReceiver):
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``; clients go on at another member."""
-        self._abort(refusals.STOPPED)
+        self._abort(rpc_errors.STOPPED)
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``."""
@@ -156,7 +156,7 @@ class StreamingCall(StreamReceiver):
 
     def expire(self) -> None:
         """See ``Expiring``."""
-        self._abort(refusals.DEADLINE_EXCEEDED)
+        self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _read(self) -> None:
         """Give the service the requests that it takes now."""

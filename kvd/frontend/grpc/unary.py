@@ -36,8 +36,8 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream, StreamReceiver
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
@@ -168,7 +168,7 @@ class _MultiFrameRequest(StreamReceiver):
 
     def time_out(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
-        self._method.reject(stream, refusals.DEADLINE_EXCEEDED)
+        self._method.reject(stream, rpc_errors.DEADLINE_EXCEEDED)
 
     def closed(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
@@ -229,11 +229,11 @@ class _PendingCall(StreamReceiver):
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``."""
         if self.is_idle:
-            self._abort(refusals.STOPPED)
+            self._abort(rpc_errors.STOPPED)
 
     def expire(self) -> None:
         """See ``Expiring``."""
-        self._abort(refusals.DEADLINE_EXCEEDED)
+        self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _abort(self, refusal: Refusal) -> None:
         response = self._response

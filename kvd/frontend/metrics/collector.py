@@ -25,7 +25,7 @@ from kvd.raft.status import RaftStatus
 from kvd.replica.node.node import Node
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.transport import AmpTransport
-from kvd.store.mvcc.refusals import Status
+from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.v2.stats import StoreStats
 
 # etcd's word for an operation, and the name of our counters for it.

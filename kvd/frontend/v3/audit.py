@@ -37,13 +37,13 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.failures import translate_error
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.refusals import Refusal, Status
 from kvd.store.mvcc.results import Deleted, Done, Put, TxnResult
+from kvd.store.mvcc.rpc_errors import Refusal, Status
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
 _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
@@ -55,10 +55,10 @@ _UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
 _DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 # Refusals for a user that was not proved; their status is only that of a wrong argument.
 _AUTHENTICATION_ERRORS: Final = (
-    refusals.USER_EMPTY,
-    refusals.AUTH_FAILED,
-    refusals.AUTH_OLD_REVISION,
-    refusals.NO_PASSWORD_USER,
+    rpc_errors.USER_EMPTY,
+    rpc_errors.AUTH_FAILED,
+    rpc_errors.AUTH_OLD_REVISION,
+    rpc_errors.NO_PASSWORD_USER,
 )
 # Statuses after which a request may or may not have been carried out.
 _INDETERMINATE_STATUSES: Final = frozenset(
@@ -277,7 +277,7 @@ class AuditedCall(Caller):
         if self.audit_record is None:
             return
         self.audit_record = None
-        self._record_error(translate_error(error) or refusals.INTERNAL_ERROR)
+        self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
     def record_denied(self, request: pb.Message, refusal: Refusal) -> None:
         """Write a request of a stream that its user may not make."""

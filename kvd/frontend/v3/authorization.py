@@ -26,10 +26,10 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import Message, Method, WatchRequest
-from kvd.store.mvcc.refusals import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Refusal, Refused
 
 Authorize: TypeAlias = Callable[[Caller, Message], None]
 """Checks what a client may do, by the state of this moment; see :meth:`Authorization.check`."""
@@ -138,7 +138,7 @@ class Authorization:
             return principal
         caller.principal = principal
         if accounts.is_replaced(principal):
-            return refusals.AUTH_OLD_REVISION
+            return rpc_errors.AUTH_OLD_REVISION
         now = Principal(principal.user, accounts.revision)
         return self._store.denial_for(now, request)
 
@@ -153,10 +153,10 @@ class Authorization:
             scheme, _, rest = text.partition(" ")
             if scheme.lower() == "bearer":
                 text = rest
-            return self._tokens.find(text) or refusals.INVALID_AUTH_TOKEN
+            return self._tokens.find(text) or rpc_errors.INVALID_AUTH_TOKEN
         name = next(iter(caller.client.names), None)
         return (
-            refusals.USER_EMPTY
+            rpc_errors.USER_EMPTY
             if name is None
             else Principal(name, _NEVER_STALE_REVISION)
         )

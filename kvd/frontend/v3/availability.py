@@ -21,7 +21,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.store.mvcc.messages import Message, Method, RangeRequest
-from kvd.store.mvcc.refusals import (
+from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
     Refusal,

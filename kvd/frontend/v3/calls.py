@@ -14,7 +14,7 @@ from kvd.net.http.exchange import NO_CLIENT, Client
 from kvd.replica.node.interfaces import ApplyObserver
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import METHODS, AlarmRequest, Message, Method
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
@@ -235,11 +235,11 @@ def chainable(result: UnaryResult) -> Encoded | Deferred[Encoded]:
 UnaryHandler: TypeAlias = Callable[[Caller, Any], UnaryResult]
 """
 Answers a call with one request and one response. Raises or fails with
-:class:`kvd.store.mvcc.refusals.Refused`; cancelling the reply means that nobody listens any more.
+:class:`kvd.store.mvcc.rpc_errors.Refused`; cancelling the reply means that nobody listens any more.
 """
 
 StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
-"""Opens a streaming call; raises :class:`kvd.store.mvcc.refusals.Refused`."""
+"""Opens a streaming call; raises :class:`kvd.store.mvcc.rpc_errors.Refused`."""
 
 
 class Rpc:

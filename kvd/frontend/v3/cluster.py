@@ -16,18 +16,18 @@ from kvd.store.membership.feature_level import STAYING_LEARNERS
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, RefusalReason
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refused
 
 _log: Final = Logger(__name__)
 _REJECTION_ERRORS: Final = {
-    RefusalReason.ID_EXISTS: refusals.MEMBER_EXIST,
-    RefusalReason.PEER_URL_EXISTS: refusals.PEER_URL_EXIST,
-    RefusalReason.NOT_FOUND: refusals.MEMBER_NOT_FOUND,
-    RefusalReason.REMOVED: refusals.MEMBER_NOT_FOUND,
-    RefusalReason.LAST_VOTER: refusals.MEMBER_NOT_ENOUGH_STARTED,
-    RefusalReason.UNDECODABLE: refusals.MEMBER_BAD_URLS,
-    RefusalReason.TOO_MANY_LEARNERS: refusals.TOO_MANY_LEARNERS,
+    RefusalReason.ID_EXISTS: rpc_errors.MEMBER_EXIST,
+    RefusalReason.PEER_URL_EXISTS: rpc_errors.PEER_URL_EXIST,
+    RefusalReason.NOT_FOUND: rpc_errors.MEMBER_NOT_FOUND,
+    RefusalReason.REMOVED: rpc_errors.MEMBER_NOT_FOUND,
+    RefusalReason.LAST_VOTER: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
+    RefusalReason.UNDECODABLE: rpc_errors.MEMBER_BAD_URLS,
+    RefusalReason.TOO_MANY_LEARNERS: rpc_errors.TOO_MANY_LEARNERS,
 }
 
 
@@ -47,7 +47,7 @@ class Cluster:
         peer_urls = _peer_urls(request.peerURLs)
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
-            raise Refused(refusals.NOT_CAPABLE)
+            raise Refused(rpc_errors.NOT_CAPABLE)
         added = _raise_if_rejected(
             await self._membership_for(caller).add(
                 peer_urls, stays_learner=stays_learner
@@ -88,9 +88,9 @@ class Cluster:
         await self._context.member.read_index()
         record = self._cluster.member(request.ID)
         if record is None:
-            raise Refused(refusals.MEMBER_NOT_FOUND)
+            raise Refused(rpc_errors.MEMBER_NOT_FOUND)
         if not record.learner:
-            raise Refused(refusals.MEMBER_NOT_LEARNER)
+            raise Refused(rpc_errors.MEMBER_NOT_LEARNER)
         _raise_if_rejected(await self._membership_for(caller).promote(request.ID))
         return self._respond(pb.MemberPromoteResponse)
 
@@ -108,7 +108,7 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     try:
         return urls.peer_urls(given)
     except urls.BadUrlError:
-        raise Refused(refusals.MEMBER_BAD_URLS) from None
+        raise Refused(rpc_errors.MEMBER_BAD_URLS) from None
 
 
 def _raise_if_rejected(changed: Changed) -> MemberRecord:

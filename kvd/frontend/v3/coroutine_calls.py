@@ -12,8 +12,8 @@ from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, service_rpcs
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.messages import Message, Request
-from kvd.store.mvcc.refusals import Refusal, Refused
 from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.rpc_errors import Refusal, Refused
 
 # The request is a message of the method's class; each function says which.
 CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]

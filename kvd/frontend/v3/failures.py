@@ -16,30 +16,30 @@ from kvd.errors import (
     UnavailableReason,
 )
 from kvd.raft.messages import ChangeRefusal
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 _log: Final = Logger(__name__)
 _UNAVAILABLE: Final = {
-    UnavailableReason.TIMED_OUT: refusals.TIMEOUT,
-    UnavailableReason.LEADER_FAILURE: refusals.TIMEOUT_DUE_TO_LEADER_FAIL,
-    UnavailableReason.CONNECTION_LOST: refusals.TIMEOUT_DUE_TO_CONNECTION_LOST,
-    UnavailableReason.STOPPED: refusals.STOPPED,
-    UnavailableReason.NO_LEADER: refusals.NO_LEADER,
-    UnavailableReason.NO_SPACE: refusals.NO_SPACE,
-    UnavailableReason.DISK_FULL: refusals.DISK_FULL,
-    UnavailableReason.TOO_MANY_REQUESTS: refusals.TOO_MANY_REQUESTS,
-    UnavailableReason.FEATURE_LEVEL: refusals.NOT_CAPABLE,
+    UnavailableReason.TIMED_OUT: rpc_errors.TIMEOUT,
+    UnavailableReason.LEADER_FAILURE: rpc_errors.TIMEOUT_DUE_TO_LEADER_FAIL,
+    UnavailableReason.CONNECTION_LOST: rpc_errors.TIMEOUT_DUE_TO_CONNECTION_LOST,
+    UnavailableReason.STOPPED: rpc_errors.STOPPED,
+    UnavailableReason.NO_LEADER: rpc_errors.NO_LEADER,
+    UnavailableReason.NO_SPACE: rpc_errors.NO_SPACE,
+    UnavailableReason.DISK_FULL: rpc_errors.DISK_FULL,
+    UnavailableReason.TOO_MANY_REQUESTS: rpc_errors.TOO_MANY_REQUESTS,
+    UnavailableReason.FEATURE_LEVEL: rpc_errors.NOT_CAPABLE,
 }
 
 # etcd's refusals for refused changes of members. The other reasons pass in a moment, and etcd has
 # no message for them.
 _RECONFIGURATION: Final = {
-    ChangeRefusal.NO_LEADER.value: refusals.NO_LEADER,
-    ChangeRefusal.LAST_VOTER.value: refusals.MEMBER_NOT_ENOUGH_STARTED,
-    ChangeRefusal.NOT_CAUGHT_UP.value: refusals.LEARNER_NOT_READY,
-    ChangeRefusal.UNHEALTHY.value: refusals.UNHEALTHY,
-    ChangeRefusal.NO_SPACE.value: refusals.DISK_FULL,
+    ChangeRefusal.NO_LEADER.value: rpc_errors.NO_LEADER,
+    ChangeRefusal.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
+    ChangeRefusal.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
+    ChangeRefusal.UNHEALTHY.value: rpc_errors.UNHEALTHY,
+    ChangeRefusal.NO_SPACE.value: rpc_errors.DISK_FULL,
 }
 
 
@@ -58,11 +58,11 @@ def translate_error(error: BaseException | None) -> Refusal | None:
         return known or Refusal(Status.UNAVAILABLE, f"etcdserver: {error}")
     if isinstance(error, RequestError):
         if error.code == ErrorCode.INVALID_FORM:
-            return refusals.REQUEST_TOO_LARGE
+            return rpc_errors.REQUEST_TOO_LARGE
         # A request of a newer release: the machine does not take it yet.
-        return refusals.NOT_CAPABLE
+        return rpc_errors.NOT_CAPABLE
     if isinstance(error, CancelledError):
-        return refusals.CANCELED
+        return rpc_errors.CANCELED
     return None
 
 
@@ -75,7 +75,7 @@ def translate_failure(failure: Failure, activity: str) -> Refusal:
     refusal = translate_error(failure.value)
     if refusal is None:
         _log.failure("internal error while {doing}", failure, doing=activity)
-    return refusal or refusals.INTERNAL_ERROR
+    return refusal or rpc_errors.INTERNAL_ERROR
 
 
 def raise_as_rpc_error(failure: Failure) -> Failure:

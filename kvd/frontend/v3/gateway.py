@@ -42,7 +42,7 @@ from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.port import HttpPort
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import METHODS, Message, Method
-from kvd.store.mvcc.refusals import Refusal, Refused, Status, after_write
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status, after_write
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 """Beginnings of all paths; clients of older releases have the other two."""

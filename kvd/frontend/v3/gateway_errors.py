@@ -13,7 +13,7 @@ from kvd.net.http.common_responses import JSON
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.response_framing import REASONS
-from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Status
 
 _log: Final = Logger(__name__)
 

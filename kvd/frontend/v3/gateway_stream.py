@@ -32,7 +32,7 @@ from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import Message, Method
-from kvd.store.mvcc.refusals import CANCELED, Refusal
+from kvd.store.mvcc.rpc_errors import CANCELED, Refusal
 
 SHORT_BYTES: Final = 4 << 10
 """Maximum size of an encoded response that is written at once."""

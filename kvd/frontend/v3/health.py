@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.store.mvcc.messages import HealthCheckRequest, HealthCheckResponse
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 _UNKNOWN: Final = Refusal(Status.NOT_FOUND, "unknown service")
 

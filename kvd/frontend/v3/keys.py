@@ -49,12 +49,11 @@ from kvd.frontend.v3.range_streams import RangeStream
 from kvd.net.http.slices import run_in_slices
 from kvd.replica.node.interfaces import Applied
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import operations_of, puts_in
-from kvd.store.mvcc.plain_puts import plain_puts
+from kvd.store.mvcc.put_fast_path import plain_puts
 from kvd.store.mvcc.ranges import Found
 from kvd.store.mvcc.records import varint
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
 from kvd.store.mvcc.results import (
     Deleted,
     Done,
@@ -63,6 +62,7 @@ from kvd.store.mvcc.results import (
     Selected,
     TxnResult,
 )
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 from kvd.store.mvcc.store import FORGOTTEN_MAX
 
 if TYPE_CHECKING:
@@ -231,7 +231,7 @@ class Keys:
     def _track_pin(self, request: pb.RangeRequest, result: Deferred[T]) -> Deferred[T]:
         """Limit how long a range may pin its revision, once its evaluation starts."""
         revision = request.revision if request.revision > 0 else self._store.revision
-        return self._pinned.track(result, revision, refusals.COMPACTED)
+        return self._pinned.track(result, revision, rpc_errors.COMPACTED)
 
     def _evaluate_range(
         self, caller: Caller, request: pb.RangeRequest
@@ -269,7 +269,7 @@ class Keys:
         body = field(tag, request) + caller.requester_field()
         self._quota.check(proposal.cost)
         if len(body) > self._request_bytes_max:
-            raise Refused(refusals.REQUEST_TOO_LARGE)
+            raise Refused(rpc_errors.REQUEST_TOO_LARGE)
         try:
             self._member.propose_for(proposal, "v3", body, caller.apply_observer())
         except (RequestError, Unavailable) as error:
@@ -338,8 +338,8 @@ class Keys:
             return encoded_response
         oldest = min([selection.view.revision for selection in selected])
         written = result.revision if txn.has_changes else 0
-        error = refusals.after_write(
-            written, _TOO_SLOW if written else refusals.COMPACTED
+        error = rpc_errors.after_write(
+            written, _TOO_SLOW if written else rpc_errors.COMPACTED
         )
         return self._pinned.track(encoded_response, oldest, error)
 
@@ -398,7 +398,7 @@ class Keys:
                 header, operation_headers, txn, range_steps, TXN_BYTES_MAX
             )
         except Refused as error:
-            raise Refused(refusals.after_write(written, error.refusal)) from None
+            raise Refused(rpc_errors.after_write(written, error.refusal)) from None
         if isinstance(encoded_response, ChunkedMessage):
             return encoded_response._replace(written_revision=written)
         return encoded_response
@@ -580,7 +580,7 @@ def _as_rpc_error(error: KvdError) -> KvdError:
 
 def _raise_timeout(_: object, _seconds: float) -> NoReturn:
     """Refuse a request that was never proposed."""
-    raise Refused(refusals.TIMEOUT)
+    raise Refused(rpc_errors.TIMEOUT)
 
 
 def _is_plain_put(result: OperationResult) -> bool:

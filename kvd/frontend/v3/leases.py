@@ -26,11 +26,11 @@ from kvd.frontend.v3.lease_clock import RETRY_LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease_deadlines import lease_id_of
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.records import varint
-from kvd.store.mvcc.refusals import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Refusal, Refused
 
 _log: Final = Logger(__name__)
 
@@ -104,7 +104,7 @@ class Leases:
     ) -> Encoded:
         self._quota.check_lease()
         if request.TTL > TTL_MAX:
-            raise Refused(refusals.LEASE_TTL_TOO_LARGE)
+            raise Refused(rpc_errors.LEASE_TTL_TOO_LARGE)
         lease_id = request.ID
         while not lease_id or (not request.ID and lease_id in self.machine.leases):
             lease_id = 1 + self._randbelow(_IDS)
@@ -278,7 +278,7 @@ class KeepAliveStream:
         ):
             self._clock.callLater(RETRY_SECONDS, self._request_renewal, pending)
         else:
-            self._end(refusals.TIMEOUT)
+            self._end(rpc_errors.TIMEOUT)
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._has_ended:

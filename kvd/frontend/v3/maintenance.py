@@ -21,8 +21,8 @@ from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.slices import run_in_slices
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 SNAPSHOTS_MAX: Final = 4
 """Copies under way; each keeps the history of its moment from being forgotten."""
@@ -62,7 +62,7 @@ class Maintenance:
                 alarms = [alarm for alarm in alarms if alarm[1] == request.alarm]
             return self._alarms(self._context.store.revision, alarms)
         if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
-            raise Refused(refusals.UNKNOWN_METHOD)
+            raise Refused(rpc_errors.UNKNOWN_METHOD)
         if request.action == request.ACTIVATE and request.alarm not in {0, *ALARMS}:
             raise Refused(_UNKNOWN_ALARM)
         done = await propose(self._context.member, caller, pb.Request(alarm=request))
@@ -75,7 +75,7 @@ class Maintenance:
     async def status(self, _: Caller, _request: pb.StatusRequest) -> Encoded:
         member, machine = self._context.member, self._context.store
         status = member.status()
-        errors = [] if status.leader else [refusals.NO_LEADER.text]
+        errors = [] if status.leader else [rpc_errors.NO_LEADER.text]
         errors += [
             f"memberID:{id_} alarm:{ALARMS.get(kind, kind)} "
             for id_, kind in machine.alarms
@@ -121,19 +121,19 @@ class Maintenance:
         status = member.status()
         target = request.targetID
         if not status.is_leader:
-            raise Refused(refusals.NOT_LEADER)
+            raise Refused(rpc_errors.NOT_LEADER)
         if target not in status.raft.configuration.voters:
-            raise Refused(refusals.BAD_LEADER_TRANSFEREE)
+            raise Refused(rpc_errors.BAD_LEADER_TRANSFEREE)
         if target != member.member_id and not await member.transfer_leadership(target):
-            raise Refused(refusals.TRANSFER_TIMEOUT)
+            raise Refused(rpc_errors.TRANSFER_TIMEOUT)
         return b""
 
     async def downgrade(self, _: Caller, request: pb.DowngradeRequest) -> Encoded:
         if request.action == request.CANCEL:
-            raise Refused(refusals.NO_INFLIGHT_DOWNGRADE)
+            raise Refused(rpc_errors.NO_INFLIGHT_DOWNGRADE)
         if request.action in {request.VALIDATE, request.ENABLE}:
-            raise Refused(refusals.INVALID_DOWNGRADE_TARGET_VERSION)
-        raise Refused(refusals.UNKNOWN_METHOD)
+            raise Refused(rpc_errors.INVALID_DOWNGRADE_TARGET_VERSION)
+        raise Refused(rpc_errors.UNKNOWN_METHOD)
 
     def snapshot(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
         address = caller.client.address
@@ -141,7 +141,7 @@ class Maintenance:
         def begin() -> BoltFile:
             """:raises Refused: too many copies are under way."""
             if not self._snapshots.take(address, 1):
-                raise Refused(refusals.TOO_MANY_REQUESTS)
+                raise Refused(rpc_errors.TOO_MANY_REQUESTS)
             return self._database()
 
         return SnapshotStream(

@@ -10,7 +10,7 @@ from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.quota import Quota, plain_puts_cost
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 
 
 @attrs.frozen

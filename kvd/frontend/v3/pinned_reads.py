@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.quota import DEFAULT_BYTES
-from kvd.store.mvcc.refusals import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Refusal, Refused
 
 T = TypeVar("T")
 

@@ -8,14 +8,14 @@ from twisted.logger import Logger
 
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import NO_SPACE, UNTAKEN_BYTES_MAX, V3
 from kvd.store.mvcc.messages import AlarmRequest, PutRequest, Request, TxnRequest
-from kvd.store.mvcc.plain_puts import PlainPut
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.put_fast_path import PlainPut
+from kvd.store.mvcc.rpc_errors import Refused
 
 _log: Final = Logger(__name__)
 DEFAULT_BYTES: Final = 2 << 30
@@ -53,7 +53,7 @@ class Quota:
         if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
                 self._raise_alarm()  # else room comes back if what is under way fails
-            raise Refused(refusals.NO_SPACE)
+            raise Refused(rpc_errors.NO_SPACE)
 
     def reserve(self, cost: int) -> None:
         """Count the bytes of a request that has gone into the log, until :meth:`release`."""
@@ -74,7 +74,7 @@ class Quota:
         """
         leases = self._store.lease_size + LEASE_BYTES
         if 0 <= self.bytes_max < leases * _LEASES_SHARE:
-            raise Refused(refusals.NO_SPACE)
+            raise Refused(rpc_errors.NO_SPACE)
         self.check(LEASE_BYTES)
 
     def _raise_alarm(self) -> None:

@@ -13,10 +13,10 @@ from kvd.frontend.v3.key_responses import field, short_range_response
 from kvd.frontend.v3.key_validation import check_range
 from kvd.frontend.v3.permits import Permit
 from kvd.frontend.v3.step_stream import StepStream
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.ranges import Found, is_filtered, is_sorted
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 
 FIRST_RECORDS: Final = 10
 """
@@ -29,9 +29,9 @@ def check_stream(request: RangeRequest) -> None:
     """:raises Refused: the range cannot be sent in chunks."""
     check_range(request)
     if is_sorted(request):
-        raise Refused(refusals.STREAM_SORT)
+        raise Refused(rpc_errors.STREAM_SORT)
     if is_filtered(request):
-        raise Refused(refusals.STREAM_FILTER)
+        raise Refused(rpc_errors.STREAM_FILTER)
 
 
 @attrs.define(eq=False, slots=False)

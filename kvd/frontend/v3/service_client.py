@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import STOPPED, Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import STOPPED, Refusal, Refused, Status
 
 T = TypeVar("T", bound=pb.Message)
 

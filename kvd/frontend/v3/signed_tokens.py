@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 
 _REVISIONS: Final = 1 << 63
 # Claims that the library must not verify: the expiry is checked by our own clock, and the other

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from kvd.frontend.v3.calls import ResponseOutlet
 from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http.slices import SliceQueue
-from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.rpc_errors import Refusal
 
 
 @attrs.define(eq=False, slots=False)

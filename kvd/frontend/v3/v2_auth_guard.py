@@ -31,7 +31,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc.messages import AuthenticateRequest, AuthenticateResponse, Method
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.commands import Principal
 

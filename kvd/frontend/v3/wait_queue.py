@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import LOCK_SESSION_EXPIRED, Refused
+from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, Refused
 
 LEASE_SECONDS: Final = 60
 """Time to live of the lease that is granted to a client without one."""

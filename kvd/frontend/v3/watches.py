@@ -32,12 +32,12 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.watch_responses import change_responses, encode_event
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.slices import run_in_slices
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.hold import Hold
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
 from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from kvd.store.mvcc.records import is_deletion, varint
-from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.revision_pins import Hold
+from kvd.store.mvcc.rpc_errors import Refusal, Status
 from kvd.store.mvcc.watchers import FAILED, Watcher
 
 _log: Final = Logger(__name__)
@@ -351,14 +351,14 @@ class WatchCall:
             return _format_go_error(refusal)
         start, end = within
         if end is not None and end <= start:
-            return refusals.WATCH_EMPTY_RANGE
+            return rpc_errors.WATCH_EMPTY_RANGE
         if request.start_revision < 0:
-            return refusals.WATCH_COMPACTED
+            return rpc_errors.WATCH_COMPACTED
         # 0 is no id, but the wish for any.
         if request.watch_id < 0 or (
             request.watch_id and request.watch_id in self._watchers
         ):
-            return refusals.WATCH_DUPLICATE_ID
+            return rpc_errors.WATCH_DUPLICATE_ID
         return "" if self.service.try_reserve(within, self._address) else _TOO_MANY
 
     def remove_watcher(self, watcher: _OpenWatcher) -> None:
@@ -411,7 +411,7 @@ class WatchCall:
         """End the call after a bug of ours, which may show again here; never raises."""
         try:
             self.stop()
-            self.outlet.end(refusals.INTERNAL_ERROR)
+            self.outlet.end(rpc_errors.INTERNAL_ERROR)
         except Exception:  # noqa: BLE001 -- whatever it is
             _log.failure("internal error while closing a watch")
 

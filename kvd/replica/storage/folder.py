@@ -21,8 +21,8 @@ from zlib import crc32
 import attrs
 
 from kvd.replica.storage.records import FORMAT_VERSION
+from kvd.store.membership.directory_ids import Founders
 from kvd.store.membership.feature_level import FIRST
-from kvd.store.membership.folders import Founders
 
 FOLDER_BYTES_MAX = 1 << 20
 

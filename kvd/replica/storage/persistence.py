@@ -35,7 +35,7 @@ from kvd.replica.storage.snapshots import (
 )
 from kvd.replica.storage.wal import Wal
 from kvd.replica.storage.worker import Worker, WorkerLoad
-from kvd.store.membership.folders import Founders
+from kvd.store.membership.directory_ids import Founders
 
 T = TypeVar("T")
 

@@ -37,8 +37,8 @@ from kvd.replica.transport.settings import (
     PeerIdentity,
     PeerSettings,
 )
+from kvd.store.membership.directory_ids import Founders, FounderState
 from kvd.store.membership.feature_level import FIRST
-from kvd.store.membership.folders import Founders, FounderState
 
 UNSENT_BYTES = 64 << 10
 """Size of the data that the kernel may hold unsent before it takes no more from us."""

@@ -21,8 +21,13 @@ from kvd.replica.transport.dialled_connection import Dialler, HelloRefused
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
-from kvd.store.membership.facts import ClusterFacts
-from kvd.store.membership.folders import UNKNOWN, FolderIds, Founders, FounderState
+from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.directory_ids import (
+    UNKNOWN,
+    FolderIds,
+    Founders,
+    FounderState,
+)
 from kvd.store.membership.machine import ClusterMachine
 
 _LOST: Final = {

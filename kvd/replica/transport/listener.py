@@ -22,8 +22,8 @@ from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver, SnapshotStream
-from kvd.store.membership.facts import ClusterFacts, encode_facts
-from kvd.store.membership.folders import UNKNOWN, FolderIds, FounderState
+from kvd.store.membership.cluster_info import ClusterFacts, encode_facts
+from kvd.store.membership.directory_ids import UNKNOWN, FolderIds, FounderState
 
 REFUSAL_SECONDS = 60.0
 """Time between two log lines with the same reason for a refused Hello."""

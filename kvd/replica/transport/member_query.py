@@ -21,7 +21,7 @@ from kvd.replica.transport.settings import (
     PROTOCOL_VERSION,
     PeerSettings,
 )
-from kvd.store.membership.facts import ClusterFacts, decode_facts
+from kvd.store.membership.cluster_info import ClusterFacts, decode_facts
 
 ASK_SECONDS: Final = 3.0
 """Time limit for one URL: to connect, and for the whole answer."""

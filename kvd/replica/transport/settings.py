@@ -22,7 +22,7 @@ class PeerIdentity:
     The identity that a member sends in its Hello; ids are never 0.
 
     :ivar folder_id: id of its data folder, see
-        :class:`kvd.store.membership.folders.FolderIds`.
+        :class:`kvd.store.membership.directory_ids.FolderIds`.
     :ivar process_id: a random number, new at each start; 0: it is not sent.
     """
 

@@ -29,8 +29,8 @@ from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
 from kvd.replica.transport.snapshot_sender import SnapshotSender
-from kvd.store.membership.facts import ClusterFacts
-from kvd.store.membership.folders import FolderIds
+from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.directory_ids import FolderIds
 
 _log: Final = Logger(__name__)
 

@@ -25,7 +25,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
 
 RETRY_SECONDS: Final = 0.25
 """Time between two rounds of questions while a founder is missing."""

@@ -20,7 +20,7 @@ from kvd.replica.transport.member_query import ask_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import founding_problems
-from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterFacts
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import version_number
 from kvd.store.membership.members import MemberRecord

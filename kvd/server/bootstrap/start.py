@@ -42,8 +42,8 @@ from kvd.server.bootstrap.join import JoinRequest
 from kvd.server.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import founding_problems
+from kvd.store.membership.directory_ids import UNKNOWN, Founders
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.membership.folders import UNKNOWN, Founders
 from kvd.store.membership.members import MemberRecord, member_id_of
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ class MemberRecord:
     :ivar stays_learner: true for a learner that gets its vote only when a client promotes it;
         others get theirs once they have caught up.
     :ivar folder_id: the id of its data folder, 0 until it has published itself; see
-        :class:`kvd.store.membership.folders.FolderIds`.
+        :class:`kvd.store.membership.directory_ids.FolderIds`.
     :ivar feature_level: the highest feature level that it can apply, as published at its last
         start.
     """

@@ -14,11 +14,11 @@ from zlib import crc32
 
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, interval
 from kvd.store.mvcc.leases import Lease, Owner
 from kvd.store.mvcc.permissions import LeaseKeys, Ranges, Rights, allows, is_for_root
-from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.rpc_errors import Refusal
 
 ROOT: Final = "root"
 BYTES_MAX: Final = 1 << 20
@@ -169,16 +169,16 @@ class Accounts:
         if not self.enabled:
             return None
         if principal is None:
-            return refusals.USER_EMPTY
+            return rpc_errors.USER_EMPTY
         user = self.users.get(principal.user)
         if user is None:
             return (
-                refusals.USER_NOT_FOUND
+                rpc_errors.USER_NOT_FOUND
                 if is_for_root(request)
-                else refusals.PERMISSION_DENIED
+                else rpc_errors.PERMISSION_DENIED
             )
         if not self.is_current(principal):
-            return refusals.AUTH_OLD_REVISION
+            return rpc_errors.AUTH_OLD_REVISION
         lease_keys = LeaseKeys(leases, user.name, user.created)
         rights = self.rights_of(user)
         if allows(rights, request, lease_keys) and (
@@ -187,8 +187,8 @@ class Accounts:
         ):
             return None
         if lease_keys.is_too_much:
-            return refusals.TOO_MANY_OPS
-        return refusals.PERMISSION_DENIED
+            return rpc_errors.TOO_MANY_OPS
+        return rpc_errors.PERMISSION_DENIED
 
     def _may_overrule_owner(self, rights: Rights, lease: Lease | None) -> bool:
         """
@@ -266,9 +266,9 @@ class Accounts:
         if self.enabled:
             return None
         if root is None:
-            return refusals.ROOT_USER_NOT_EXIST
+            return rpc_errors.ROOT_USER_NOT_EXIST
         if ROOT not in root.roles:
-            return refusals.ROOT_ROLE_NOT_EXIST
+            return rpc_errors.ROOT_ROLE_NOT_EXIST
         self.enabled = True
         self.stamp = object()
         return None
@@ -283,11 +283,11 @@ class Accounts:
     def _add_user(self, request: pb.AuthUserAddRequest) -> Refusal | None:
         name = request.name
         if not name:
-            return refusals.USER_EMPTY
+            return rpc_errors.USER_EMPTY
         if name in self.users:
-            return refusals.USER_ALREADY_EXIST
+            return rpc_errors.USER_ALREADY_EXIST
         if self.size >= BYTES_MAX:
-            return refusals.ACCOUNTS_FULL
+            return rpc_errors.ACCOUNTS_FULL
         self._changed()
         now = self.revision
         self.put_user(User(name, request.hashedPassword, (), since=now, created=now))
@@ -295,10 +295,10 @@ class Accounts:
 
     def _delete_user(self, request: pb.AuthUserDeleteRequest) -> Refusal | None:
         if self.enabled and request.name == ROOT:
-            return refusals.INVALID_AUTH_MGMT
+            return rpc_errors.INVALID_AUTH_MGMT
         user = self.users.pop(request.name, None)
         if user is None:
-            return refusals.USER_NOT_FOUND
+            return rpc_errors.USER_NOT_FOUND
         self._count(user.encode(), -1)
         self._changed()
         return None
@@ -309,7 +309,7 @@ class Accounts:
         """Change a password; a user who was made without one never has any, as in etcd."""
         user = self.users.get(request.name)
         if user is None:
-            return refusals.USER_NOT_FOUND
+            return rpc_errors.USER_NOT_FOUND
         password_hash = request.hashedPassword if user.password_hash else ""
         self._changed()
         self.put_user(user._replace(password_hash=password_hash, since=self.revision))
@@ -318,36 +318,36 @@ class Accounts:
     def _grant_role(self, request: pb.AuthUserGrantRoleRequest) -> Refusal | None:
         user, role = self.users.get(request.user), request.role
         if user is None:
-            return refusals.USER_NOT_FOUND
+            return rpc_errors.USER_NOT_FOUND
         if role != ROOT and role not in self.roles:
-            return refusals.ROLE_NOT_FOUND
+            return rpc_errors.ROLE_NOT_FOUND
         if role in user.roles:
             return None
         if self.size >= BYTES_MAX:
-            return refusals.ACCOUNTS_FULL
+            return rpc_errors.ACCOUNTS_FULL
         self.put_user(user._replace(roles=tuple(sorted((*user.roles, role)))))
         self._changed()
         return None
 
     def _revoke_role(self, request: pb.AuthUserRevokeRoleRequest) -> Refusal | None:
         if self.enabled and request.name == request.role == ROOT:
-            return refusals.INVALID_AUTH_MGMT
+            return rpc_errors.INVALID_AUTH_MGMT
         user = self.users.get(request.name)
         if user is None:
-            return refusals.USER_NOT_FOUND
+            return rpc_errors.USER_NOT_FOUND
         if request.role not in user.roles:
-            return refusals.ROLE_NOT_GRANTED
+            return rpc_errors.ROLE_NOT_GRANTED
         self.put_user(_without(user, request.role))
         self._changed()
         return None
 
     def _add_role(self, request: pb.AuthRoleAddRequest) -> Refusal | None:
         if not request.name:
-            return refusals.ROLE_EMPTY
+            return rpc_errors.ROLE_EMPTY
         if request.name in self.roles:
-            return refusals.ROLE_ALREADY_EXIST
+            return rpc_errors.ROLE_ALREADY_EXIST
         if self.size >= BYTES_MAX:
-            return refusals.ACCOUNTS_FULL
+            return rpc_errors.ACCOUNTS_FULL
         self.put_role(request.name)
         self._changed()
         return None
@@ -360,10 +360,10 @@ class Accounts:
         """
         name = request.role
         if self.enabled and name == ROOT:
-            return refusals.INVALID_AUTH_MGMT
+            return rpc_errors.INVALID_AUTH_MGMT
         grants = self.roles.get(name)
         if grants is None:
-            return refusals.ROLE_NOT_FOUND
+            return rpc_errors.ROLE_NOT_FOUND
         others: dict[str, User] = {}
         for at, user in enumerate(self.users.values(), 1):
             if name in user.roles:
@@ -386,7 +386,7 @@ class Accounts:
         self, request: pb.AuthRoleGrantPermissionRequest
     ) -> Refusal | None:
         if not request.HasField("perm"):
-            return refusals.PERMISSION_NOT_GIVEN
+            return rpc_errors.PERMISSION_NOT_GIVEN
         permission = request.perm
         key, range_end, kind = permission.key, permission.range_end, permission.permType
         if (
@@ -394,12 +394,12 @@ class Accounts:
             or (range_end and range_end != FROM_KEY and range_end <= key)
             or kind not in {_READ, _WRITE, _READWRITE}
         ):
-            return refusals.INVALID_AUTH_MGMT
+            return rpc_errors.INVALID_AUTH_MGMT
         role = request.name
         if role not in self.roles:
-            return refusals.ROLE_NOT_FOUND
+            return rpc_errors.ROLE_NOT_FOUND
         if self.size >= BYTES_MAX:
-            return refusals.ACCOUNTS_FULL
+            return rpc_errors.ACCOUNTS_FULL
         self.put_permission(role, (key, range_end), kind)
         self._changed()
         return None
@@ -409,10 +409,10 @@ class Accounts:
     ) -> Refusal | None:
         grants = self.roles.get(request.role)
         if grants is None:
-            return refusals.ROLE_NOT_FOUND
+            return rpc_errors.ROLE_NOT_FOUND
         place = request.key, request.range_end
         if place not in grants:
-            return refusals.PERMISSION_NOT_GRANTED
+            return rpc_errors.PERMISSION_NOT_GRANTED
         left = grants.copy()
         self._count(_encode_permission(request.role, place, left.pop(place)), -1)
         self.roles[request.role] = left

@@ -7,11 +7,11 @@ from zlib import crc32
 
 from google_crc32c import extend
 
-from kvd.store.mvcc.hold import Hold
+from kvd.store.mvcc.backend_items import logged, stored_items
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, batches
+from kvd.store.mvcc.revision_pins import Hold
 from kvd.store.mvcc.store import Store
-from kvd.store.mvcc.stored import logged, stored_items
 from kvd.store.state_machine import Checking
 
 

@@ -6,12 +6,12 @@ from collections.abc import Generator, Mapping
 from typing import Final
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.records import encode_record, lease_of
-from kvd.store.mvcc.refusals import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Refusal, Status
 from kvd.store.mvcc.store import KEY_BYTES, Store
 
 # All members must agree on these limits: changing one needs a new feature level.
@@ -34,7 +34,7 @@ def check_import(kvs: list[KeyValue]) -> Refusal | None:
         return BAD_KEY_COUNT
     for kv in kvs:
         if not kv.key:
-            return refusals.EMPTY_KEY
+            return rpc_errors.EMPTY_KEY
         if not (
             0 < kv.create_revision <= kv.mod_revision <= REVISION_MAX
             and 0 < kv.version <= REVISION_MAX

@@ -8,10 +8,10 @@ from itertools import islice
 from typing import Final
 
 from kvd.errors import StorageError, WatchersFailed
-from kvd.store.mvcc import checksums, refusals, snapshot
+from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, Principal
+from kvd.store.mvcc.backend_items import Item, stored_items
 from kvd.store.mvcc.change_log import NOTED_MAX, ChangeMap, PastRevision, each_item
-from kvd.store.mvcc.hold import Hold
 from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease, Owner, lease_checksum
@@ -32,14 +32,14 @@ from kvd.store.mvcc.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvd.store.mvcc.plain_puts import PlainPut, puts_of_entry
+from kvd.store.mvcc.put_fast_path import PlainPut, puts_of_entry
 from kvd.store.mvcc.ranges import Found, find, find_now, size_of
 from kvd.store.mvcc.records import key_of, mod_revision_of
-from kvd.store.mvcc.refusals import Refusal, Refused, Status
 from kvd.store.mvcc.results import Deleted, Done, OperationResult, Put, TxnResult, View
+from kvd.store.mvcc.revision_pins import Hold
+from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
 from kvd.store.mvcc.snapshot import State
 from kvd.store.mvcc.store import FIRST_REVISION, FORGOTTEN_MAX, Store, Unheard
-from kvd.store.mvcc.stored import Item, stored_items
 from kvd.store.mvcc.transaction import STEP_KEYS, Transaction, comparison_holds
 from kvd.store.mvcc.watchers import (
     FAILED,
@@ -118,7 +118,7 @@ class V3:
 
     The body of a request is a ``kvdpb.Request``. ``apply`` answers a
     :class:`~kvd.store.mvcc.results.Done` or a
-    :class:`~kvd.store.mvcc.refusals.Refusal`.
+    :class:`~kvd.store.mvcc.rpc_errors.Refusal`.
 
     :param untaken_bytes_max: see :data:`UNTAKEN_BYTES_MAX`.
     :param matches_max: see :data:`kvd.store.mvcc.watchers.MATCHES_MAX`.
@@ -206,7 +206,7 @@ class V3:
         if kind == "txn":
             weight = _weight(self._store, request.txn)
             if weight > _WEIGHT_FREE + _WALKS_MAX * len(self._store.live):
-                return refusals.TOO_MANY_OPS
+                return rpc_errors.TOO_MANY_OPS
             return self._begin(self._txn(request.txn), weight, len(body))
         if kind == "delete_range":
             deletion = request.delete_range
@@ -219,7 +219,7 @@ class V3:
         if kind == "lease_revoke":
             lease = self.leases.get(request.lease_revoke.ID)
             if lease is None:
-                return refusals.LEASE_NOT_FOUND
+                return rpc_errors.LEASE_NOT_FOUND
             revoking = self._revoke(
                 request.lease_revoke.ID, lease, expired=request.requester.is_member
             )
@@ -259,7 +259,7 @@ class V3:
         """Carry out a request as :meth:`_put` or :meth:`_txn` would, if it has only such puts."""
         for _, _, lease in puts:
             if lease and lease not in self.leases:
-                return refusals.LEASE_NOT_FOUND
+                return rpc_errors.LEASE_NOT_FOUND
         transaction = Transaction(self._store, self.leases)
         live = self._store.live
         for key, value, lease in puts:
@@ -292,10 +292,10 @@ class V3:
     def _compact(self, request: CompactionRequest) -> Done | Refusal:
         store, revision = self._store, request.revision
         if revision > store.revision:
-            return refusals.FUTURE_REV
+            return rpc_errors.FUTURE_REV
         compacted = store.compacted_revision
         if revision < 0 or (compacted and revision <= compacted):
-            return refusals.COMPACTED
+            return rpc_errors.COMPACTED
         store.compacted_revision = revision
         return Done(store.revision)
 
@@ -304,7 +304,7 @@ class V3:
         if refusal is not None:
             return refusal
         if any(kv.lease and kv.lease not in self.leases for kv in kvs):
-            return refusals.LEASE_NOT_FOUND
+            return rpc_errors.LEASE_NOT_FOUND
         revision = max([self._store.revision + 1] + [kv.mod_revision for kv in kvs])
         yield from self._discard_history(revision, kvs)
         return Done(revision)
@@ -328,7 +328,7 @@ class V3:
 
     def _grant(self, request: LeaseGrantRequest, user: str) -> Done | Refusal:
         if request.ID in self.leases:
-            return refusals.LEASE_EXIST
+            return rpc_errors.LEASE_EXIST
         # Members of release 1.0 know no owners, and must reach the same decisions.
         owner: Owner | None = None
         if self._feature_level >= _LEASE_OWNERS_LEVEL:
@@ -373,7 +373,7 @@ class V3:
         changed: list[tuple[int, int]] = []
         if alarm.action == alarm.ACTIVATE and alarm.alarm:
             if len(self._alarms) >= ALARMS_MAX and key not in self._alarms:
-                return refusals.TOO_MANY_REQUESTS
+                return rpc_errors.TOO_MANY_REQUESTS
             self._alarms[key] = None
             changed = [key]
         elif alarm.action == alarm.DEACTIVATE and key in self._alarms:
@@ -419,7 +419,7 @@ class V3:
         self, request: IssueTokenRequest, index: int, time_ns: int
     ) -> Done | Refusal:
         if not self.accounts.enabled:
-            return refusals.AUTH_NOT_ENABLED
+            return rpc_errors.AUTH_NOT_ENABLED
         token = f"{request.secret}.{index}"
         if self.token_issued is not None:
             principal = Principal(request.user, self.accounts.revision)
@@ -438,13 +438,13 @@ class V3:
             return None
         kinds = {alarm for _, alarm in self._alarms}
         if CORRUPT in kinds:
-            return refusals.CORRUPT
+            return rpc_errors.CORRUPT
         if (
             NO_SPACE in kinds
             and kind in _ALARMED_BY_PUTS
             and (kind != "txn" or any(puts_in(request.txn)))
         ):
-            return refusals.NO_SPACE
+            return rpc_errors.NO_SPACE
         return None
 
     # -- other machines, time --
@@ -691,7 +691,7 @@ class V3:
         """
         Hold the changes of this moment, as etcd has them on its disk.
 
-        :returns: a function that goes through them; see :func:`kvd.store.mvcc.stored.stored_items`.
+        :returns: a function that goes through them; see :func:`kvd.store.mvcc.backend_items.stored_items`.
         """
         store = self._store
         compacted = store.compacted_revision

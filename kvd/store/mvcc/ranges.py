@@ -2,7 +2,7 @@
 Evaluates ranges: which records an interval had at a revision, how many, in which order.
 
 A short range of the newest state is evaluated at once; any other in steps, between which
-the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.hold.Hold`).
+the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.revision_pins.Hold`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from typing import Final
 
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc.change_log import ChangeMap, each_change
-from kvd.store.mvcc.hold import Hold
 from kvd.store.mvcc.intervals import Interval, contains, interval
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import (
@@ -27,6 +26,7 @@ from kvd.store.mvcc.records import (
     value_of,
 )
 from kvd.store.mvcc.results import View
+from kvd.store.mvcc.revision_pins import Hold
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 512

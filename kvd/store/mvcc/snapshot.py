@@ -31,7 +31,6 @@ import attrs
 from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, each_change
-from kvd.store.mvcc.hold import Hold
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, Owner, lease_checksum
 from kvd.store.mvcc.messages import DecodeError
@@ -43,6 +42,7 @@ from kvd.store.mvcc.records import (
     mod_revision_of,
     stamps,
 )
+from kvd.store.mvcc.revision_pins import Hold
 from kvd.store.mvcc.store import KEY_BYTES, Store
 from kvd.store.state_machine import ChunkReader
 

@@ -22,7 +22,7 @@ from typing import Final, TypeAlias, cast
 
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import (
     ChangeLog,
     ChangeMap,
@@ -30,9 +30,9 @@ from kvd.store.mvcc.change_log import (
     PastRevision,
     each_item,
 )
-from kvd.store.mvcc.hold import Hold, Holds
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
-from kvd.store.mvcc.refusals import Refusal
+from kvd.store.mvcc.revision_pins import Hold, Holds
+from kvd.store.mvcc.rpc_errors import Refusal
 from kvd.store.state_machine import Missed
 
 FIRST_REVISION: Final = 1
@@ -145,8 +145,8 @@ class Store:
     def refusal_at(self, revision: int) -> Refusal | None:
         """Find what forbids to read a revision; 0 and less stand for the newest."""
         if revision > self.revision:
-            return refusals.FUTURE_REV
-        return refusals.COMPACTED if 0 < revision < self.compacted_revision else None
+            return rpc_errors.FUTURE_REV
+        return rpc_errors.COMPACTED if 0 < revision < self.compacted_revision else None
 
     def history(self, key: bytes, most: int) -> list[tuple[int, bytes | None]]:
         """

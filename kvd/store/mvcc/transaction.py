@@ -19,7 +19,7 @@ from typing import Final, cast
 
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import NOTED_MAX, ChangeMap, PastRevision
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import Lease
@@ -31,7 +31,7 @@ from kvd.store.mvcc.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvd.store.mvcc.plain_puts import Comparison
+from kvd.store.mvcc.put_fast_path import Comparison
 from kvd.store.mvcc.ranges import STEP_BYTES
 from kvd.store.mvcc.records import (
     deletion,
@@ -42,7 +42,6 @@ from kvd.store.mvcc.records import (
     value_of,
     value_view,
 )
-from kvd.store.mvcc.refusals import Refusal
 from kvd.store.mvcc.results import (
     Deleted,
     OperationResult,
@@ -51,6 +50,7 @@ from kvd.store.mvcc.results import (
     TxnResult,
     View,
 )
+from kvd.store.mvcc.rpc_errors import Refusal
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 256
@@ -167,11 +167,11 @@ class Transaction:
     def check_put(self, put: PutRequest) -> Refusal | None:
         """Find what refuses a put."""
         if put.lease and put.lease not in self._leases:
-            return refusals.LEASE_NOT_FOUND
+            return rpc_errors.LEASE_NOT_FOUND
         if (put.ignore_value or put.ignore_lease) and self._store.live.get(
             put.key
         ) is None:
-            return refusals.KEY_NOT_FOUND
+            return rpc_errors.KEY_NOT_FOUND
         return None
 
     # -- gather -------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, SETTING, frame, window_update
-from kvd.store.mvcc.refusals import COMPACTED, Refused
+from kvd.store.mvcc.rpc_errors import COMPACTED, Refused
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 

@@ -13,7 +13,7 @@ from kvd.frontend.grpc.requests import (
     shape_of,
 )
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import TOO_MANY_OPS, Refused
+from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Refused
 
 TXN = pb.METHODS["/etcdserverpb.KV/Txn"]
 RANGE = pb.METHODS["/etcdserverpb.KV/Range"]

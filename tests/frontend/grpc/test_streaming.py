@@ -8,7 +8,7 @@ from kvd.frontend.grpc.messages import MISSING_REQUEST, MULTIPLE_REQUESTS
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import NO_LEADER, Refused
+from kvd.store.mvcc.rpc_errors import NO_LEADER, Refused
 from tests.frontend.grpc.calls import (
     OBSERVE,
     PUT,

@@ -10,7 +10,7 @@ from kvd.frontend.v3.calls import ChunkedMessage, PendingResponse, Rpc
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import COMPACTED, Refusal, Refused
+from kvd.store.mvcc.rpc_errors import COMPACTED, Refusal, Refused
 from tests.client_port import Port
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, framed, messages, refusal
 from tests.net.http2.wire import read_frames

@@ -7,8 +7,8 @@ from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.interfaces import Applied
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import Request
-from kvd.store.mvcc.refusals import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
 from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
 
 
 class FakeMachine:

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.v3.calls import Rpc
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import EMPTY_KEY, LEASE_NOT_FOUND, Refused
+from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, Refused
 
 
 class SmallStore:

@@ -19,7 +19,7 @@ from kvd.store.mvcc.messages import (
     LeaseRevokeRequest,
     Request,
 )
-from kvd.store.mvcc.refusals import Status
+from kvd.store.mvcc.rpc_errors import Status
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS, Port
 from tests.frontend.v2.accounts import basic, guard

@@ -21,9 +21,9 @@ from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.watches import Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.frontend.v3.asked import Asked
 
 READ, WRITE, READWRITE = 0, 1, 2
@@ -117,7 +117,7 @@ def cluster():
 
 
 def test_while_nobody_needs_one_there_is_no_token(bare):
-    assert bare.sign_in("ann") == refusals.AUTH_NOT_ENABLED
+    assert bare.sign_in("ann") == rpc_errors.AUTH_NOT_ENABLED
     status = bare.ask("AuthStatus", pb.AuthStatusRequest())
     assert (status.enabled, status.authRevision) == (False, 1)
     assert bare.ask("AuthDisable", pb.AuthDisableRequest()).header.revision == 1
@@ -145,14 +145,14 @@ def test_a_right_password_gets_a_token(cluster):
     assert secret.isalpha()
     assert index.isdecimal()
     for user, password in (("ann", "no"), ("who", "no")):
-        assert cluster.sign_in(user, password) == refusals.AUTH_FAILED
+        assert cluster.sign_in(user, password) == rpc_errors.AUTH_FAILED
 
 
 def test_a_user_without_a_password_gets_none(bare):
     options = pb.UserAddOptions(no_password=True)
     bare.ask("UserAdd", pb.AuthUserAddRequest(name="nop", options=options))
     cluster = bare.made()
-    assert cluster.sign_in("nop", "x") == refusals.NO_PASSWORD_USER
+    assert cluster.sign_in("nop", "x") == rpc_errors.NO_PASSWORD_USER
 
 
 def test_an_empty_password_is_one(bare):
@@ -177,7 +177,7 @@ def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
     assert cluster.sign_in("ann").token
     assert not changes
     changes += ["root"] * _TOKEN_ATTEMPTS_MAX
-    assert cluster.sign_in("root") == refusals.AUTH_OLD_REVISION
+    assert cluster.sign_in("root") == rpc_errors.AUTH_OLD_REVISION
 
 
 def test_users_and_roles_are_shown(cluster):
@@ -188,9 +188,9 @@ def test_users_and_roles_are_shown(cluster):
     shown = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="web")).perm
     assert [(each.key, each.range_end) for each in shown] == [(b"/w/", b"/w0")]
     unknown = cluster.ask("UserGet", pb.AuthUserGetRequest(name="x"))
-    assert unknown == refusals.USER_NOT_FOUND
+    assert unknown == rpc_errors.USER_NOT_FOUND
     unknown = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="x"))
-    assert unknown == refusals.ROLE_NOT_FOUND
+    assert unknown == rpc_errors.ROLE_NOT_FOUND
     cluster.ask("RoleAdd", pb.AuthRoleAddRequest(name="root"))
     (everything,) = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="root")).perm
     assert (everything.permType, everything.range_end) == (READWRITE, b"\0")
@@ -206,12 +206,12 @@ def test_a_user_is_known_by_a_token_or_else_by_a_certificate(cluster):
         (None, {"token": token}, None),
         (None, {"authorization": token}, None),
         (None, {"authorization": b"Bearer " + token}, None),
-        (None, {"authorization": b"Basic eDp5"}, refusals.INVALID_AUTH_TOKEN),
-        (None, {"token": b"no." + token}, refusals.INVALID_AUTH_TOKEN),
-        (certified, {"token": b"no"}, refusals.INVALID_AUTH_TOKEN),
+        (None, {"authorization": b"Basic eDp5"}, rpc_errors.INVALID_AUTH_TOKEN),
+        (None, {"token": b"no." + token}, rpc_errors.INVALID_AUTH_TOKEN),
+        (certified, {"token": b"no"}, rpc_errors.INVALID_AUTH_TOKEN),
         (certified, {}, None),
-        (Client("", ("who",)), {}, refusals.PERMISSION_DENIED),
-        (None, {}, refusals.USER_EMPTY),
+        (Client("", ("who",)), {}, rpc_errors.PERMISSION_DENIED),
+        (None, {}, rpc_errors.USER_EMPTY),
     ):
         cluster.caller = Caller(client or Client(), metadata)
         answer = cluster.put(b"/w/1")
@@ -221,15 +221,15 @@ def test_a_user_is_known_by_a_token_or_else_by_a_certificate(cluster):
 def test_any_name_is_enough_to_see_whether_a_member_is_healthy(cluster):
     """From 3.5 on ``etcdctl endpoint health`` asks for the alarms, too."""
     cluster.caller = Caller(Client("", ("no user",)))
-    assert cluster.get(b"health") == refusals.PERMISSION_DENIED  # healthy, to etcdctl
+    assert cluster.get(b"health") == rpc_errors.PERMISSION_DENIED  # healthy, to etcdctl
     assert cluster.ask("Alarm", pb.AlarmRequest()).header.revision
     activate = pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
-    assert cluster.ask("Alarm", activate) == refusals.USER_NOT_FOUND
+    assert cluster.ask("Alarm", activate) == rpc_errors.USER_NOT_FOUND
     cluster.become("ann")
     assert cluster.ask("Alarm", pb.AlarmRequest()).header.revision
-    assert cluster.ask("Alarm", activate) == refusals.PERMISSION_DENIED
+    assert cluster.ask("Alarm", activate) == rpc_errors.PERMISSION_DENIED
     cluster.become("")
-    assert cluster.ask("Alarm", pb.AlarmRequest()) == refusals.USER_EMPTY
+    assert cluster.ask("Alarm", pb.AlarmRequest()) == rpc_errors.USER_EMPTY
 
 
 def test_rights_are_those_of_the_user(cluster):
@@ -246,7 +246,7 @@ def test_rights_are_those_of_the_user(cluster):
         cluster.ask("HashKV", pb.HashKVRequest()),
         cluster.ask("UserList", pb.AuthUserListRequest()),
     ):
-        assert answer == refusals.PERMISSION_DENIED
+        assert answer == rpc_errors.PERMISSION_DENIED
 
 
 def test_all_calls_need_a_user_but_for_a_few(cluster):
@@ -279,7 +279,7 @@ def test_what_is_refused_fills_no_store_and_no_log(cluster):
     cluster.quota.bytes_max = cluster.v3.size + 1000
     outcome = cluster.begin("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
     cluster.member.turn()
-    assert outcome == [refusals.PERMISSION_DENIED]
+    assert outcome == [rpc_errors.PERMISSION_DENIED]
     assert not cluster.member.proposals
     assert cluster.put(b"/w/1").header.revision
 
@@ -301,7 +301,7 @@ def test_a_right_password_is_compared_once(cluster):
         assert cluster.sign_in("ann").token
     assert len(checks) == 1
     for _ in range(2):
-        assert cluster.sign_in("ann", "no") == refusals.AUTH_FAILED
+        assert cluster.sign_in("ann", "no") == rpc_errors.AUTH_FAILED
     assert len(checks) == 3
     for user in ("root", "ann", "root"):
         assert cluster.sign_in(user).token
@@ -314,7 +314,7 @@ def test_a_password_is_checked_by_the_newest_state(cluster):
     delete = pb.AuthUserDeleteRequest(name="ann")
     cluster.v3.accounts.change("user_delete", delete)
     cluster.member.turn()
-    assert outcome == [refusals.AUTH_FAILED]
+    assert outcome == [rpc_errors.AUTH_FAILED]
 
 
 def test_users_are_shown_with_the_rights_of_the_moment(cluster):
@@ -323,16 +323,16 @@ def test_users_are_shown_with_the_rights_of_the_moment(cluster):
     change = pb.AuthUserChangePasswordRequest(name="root", hashedPassword="new")
     cluster.v3.accounts.change("user_change_password", change)
     cluster.member.turn()
-    assert outcome == [refusals.AUTH_OLD_REVISION]
+    assert outcome == [rpc_errors.AUTH_OLD_REVISION]
 
 
 def test_a_lock_is_taken_with_the_rights_of_its_caller(cluster):
     cluster.become("ann")
     refusal = cluster.ask("Lock", pb.LockRequest(name=b"/x", lease=5))
-    assert refusal.text == refusals.PERMISSION_DENIED.text
+    assert refusal.text == rpc_errors.PERMISSION_DENIED.text
     cluster.become("")
     refusal = cluster.ask("Lock", pb.LockRequest(name=b"/w/l", lease=5))
-    assert refusal.text == refusals.USER_EMPTY.text
+    assert refusal.text == rpc_errors.USER_EMPTY.text
 
 
 def test_a_refusal_comes_from_the_newest_state(cluster):
@@ -365,14 +365,14 @@ def test_a_read_has_the_rights_of_the_moment_at_which_it_reads(cluster):
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
     cluster.member.turn()
-    assert outcome == [refusals.PERMISSION_DENIED]
+    assert outcome == [rpc_errors.PERMISSION_DENIED]
 
 
 def test_without_a_majority_a_call_that_would_be_refused_says_so(cluster):
     outcome = cluster.begin("HashKV", pb.HashKVRequest())
     (confirming,) = cluster.member.reads
     confirming.errback(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
-    assert outcome == [refusals.NO_LEADER]
+    assert outcome == [rpc_errors.NO_LEADER]
 
 
 def test_tokens_are_ignored_while_nobody_needs_them(bare):
@@ -507,7 +507,7 @@ def test_a_stream_outlives_its_token(cluster):
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
     cluster.clock.advance(301)
-    assert cluster.get(b"/w/1") == refusals.INVALID_AUTH_TOKEN
+    assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
     assert stream.received(watch(cluster, b"/w/2")) is None
     assert outlet.responses[1].created
 
@@ -520,7 +520,7 @@ def test_a_range_stream_has_the_rights_of_the_moment_at_which_it_reads(cluster):
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
     cluster.member.turn()
-    assert outlet.ended == [refusals.PERMISSION_DENIED]
+    assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
 def test_a_token_that_comes_late_opens_a_stream(cluster):
@@ -543,7 +543,7 @@ def test_other_streams_end_with_their_refusal(cluster):
     stream = cluster.authorization.protect({path: rpc})[path].open(Caller(), outlet)
     stream.received(pb.LeaseKeepAliveRequest(ID=7))
     cluster.member.turn()
-    assert outlet.ended == [refusals.USER_EMPTY]
+    assert outlet.ended == [rpc_errors.USER_EMPTY]
     assert (stopped, received) == ([True], [])
 
 
@@ -564,7 +564,7 @@ def test_a_token_lives_for_some_time_after_its_last_use(cluster):
         cluster.clock.advance(299)
         assert cluster.get(b"/w/1").header.revision
     cluster.clock.advance(301)
-    assert cluster.get(b"/w/1") == refusals.INVALID_AUTH_TOKEN
+    assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 
 def read_token(cluster, *, seconds_ago):
@@ -623,7 +623,7 @@ def test_a_new_password_ends_all_tokens_of_the_user(cluster):
     cluster.become("ann")
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     cluster.v3.accounts.change("user_change_password", change)
-    assert cluster.get(b"/w/1") == refusals.INVALID_AUTH_TOKEN
+    assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 
 def test_tokens_have_a_limit(cluster, monkeypatch):
@@ -647,9 +647,9 @@ def test_old_tokens_take_no_room(cluster):
 @pytest.mark.parametrize(
     ("user", "operations", "refusal"),
     [
-        ("", 2, refusals.DUPLICATE_KEY),
-        ("", 100, refusals.USER_EMPTY),
-        ("ann", 100, refusals.DUPLICATE_KEY),
+        ("", 2, rpc_errors.DUPLICATE_KEY),
+        ("", 100, rpc_errors.USER_EMPTY),
+        ("ann", 100, rpc_errors.DUPLICATE_KEY),
     ],
 )
 def test_a_large_transaction_is_not_validated_for_an_anonymous_client(

@@ -6,7 +6,7 @@ from twisted.internet.task import Clock
 from kvd.frontend.v3.availability import CLOSE_BATCH_MAX, Availability
 from kvd.frontend.v3.calls import Caller, Rpc
 from kvd.store.mvcc.messages import METHODS, PutRequest, RangeRequest
-from kvd.store.mvcc.refusals import (
+from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_CAPABLE,
     NOT_SUPPORTED_FOR_LEARNER,

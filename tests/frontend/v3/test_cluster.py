@@ -12,7 +12,7 @@ from kvd.store.membership.codec import encode_level, encode_publish, encode_reco
 from kvd.store.membership.feature_level import STAYING_LEARNERS
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from tests.client_port import NOW_NS
 from tests.frontend.v3.asked import Asked
 
@@ -69,37 +69,37 @@ def test_a_member_moves_and_leaves(asked):
     left = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
     assert [member.ID for member in left.members] == [1]
     again = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
-    assert again == refusals.MEMBER_NOT_FOUND
+    assert again == rpc_errors.MEMBER_NOT_FOUND
 
 
 @pytest.mark.parametrize(
     ("method", "request_", "refusal"),
     [
-        ("MemberAdd", pb.MemberAddRequest(), refusals.MEMBER_BAD_URLS),
+        ("MemberAdd", pb.MemberAddRequest(), rpc_errors.MEMBER_BAD_URLS),
         (
             "MemberAdd",
             pb.MemberAddRequest(peerURLs=["http://a"]),
-            refusals.MEMBER_BAD_URLS,
+            rpc_errors.MEMBER_BAD_URLS,
         ),
         (
             "MemberAdd",
             pb.MemberAddRequest(peerURLs=["http://a:1"]),
-            refusals.PEER_URL_EXIST,
+            rpc_errors.PEER_URL_EXIST,
         ),
         (
             "MemberUpdate",
             pb.MemberUpdateRequest(ID=5, peerURLs=["http://b:1"]),
-            refusals.MEMBER_NOT_FOUND,
+            rpc_errors.MEMBER_NOT_FOUND,
         ),
-        ("MemberUpdate", pb.MemberUpdateRequest(ID=1), refusals.MEMBER_BAD_URLS),
-        ("MemberRemove", pb.MemberRemoveRequest(), refusals.MEMBER_NOT_FOUND),
+        ("MemberUpdate", pb.MemberUpdateRequest(ID=1), rpc_errors.MEMBER_BAD_URLS),
+        ("MemberRemove", pb.MemberRemoveRequest(), rpc_errors.MEMBER_NOT_FOUND),
         (
             "MemberRemove",
             pb.MemberRemoveRequest(ID=1),
-            refusals.MEMBER_NOT_ENOUGH_STARTED,
+            rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
         ),
-        ("MemberPromote", pb.MemberPromoteRequest(ID=5), refusals.MEMBER_NOT_FOUND),
-        ("MemberPromote", pb.MemberPromoteRequest(ID=1), refusals.MEMBER_NOT_LEARNER),
+        ("MemberPromote", pb.MemberPromoteRequest(ID=5), rpc_errors.MEMBER_NOT_FOUND),
+        ("MemberPromote", pb.MemberPromoteRequest(ID=1), rpc_errors.MEMBER_NOT_LEARNER),
     ],
 )
 def test_a_change_that_cannot_be_is_refused(asked, method, request_, refusal):
@@ -109,7 +109,7 @@ def test_a_change_that_cannot_be_is_refused(asked, method, request_, refusal):
 def test_a_change_that_the_leader_does_not_take_is_refused(asked):
     asked.member.refusal = ReconfigurationRejected(ChangeRefusal.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
-    assert asked.ask("MemberAdd", request) == refusals.UNHEALTHY
+    assert asked.ask("MemberAdd", request) == rpc_errors.UNHEALTHY
 
 
 def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
@@ -122,15 +122,15 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
     assert f"etcdctl member promote {added.ID:x}" in formatEvent(events[-1])
     assert asked.member.cluster.member(added.ID).stays_learner
     second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
-    assert asked.ask("MemberAdd", second) == refusals.TOO_MANY_LEARNERS
+    assert asked.ask("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
     asked.member.refusal = ReconfigurationRejected(ChangeRefusal.NOT_CAUGHT_UP.value)
-    assert asked.ask("MemberPromote", promotion) == refusals.LEARNER_NOT_READY
+    assert asked.ask("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
     asked.member.refusal = None
     assert not any(m.isLearner for m in asked.ask("MemberPromote", promotion).members)
 
 
 def test_no_member_is_to_stay_a_learner_while_others_do_not_know_such(asked):
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
-    assert asked.ask("MemberAdd", request) == refusals.NOT_CAPABLE
+    assert asked.ask("MemberAdd", request) == rpc_errors.NOT_CAPABLE
     assert len(asked.member.cluster.members()) == 1

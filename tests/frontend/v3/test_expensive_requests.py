@@ -21,10 +21,10 @@ from kvd.frontend.v3 import gateway
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller, Rpc
 from kvd.server.v3_api import V3Api
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import METHODS, PutRequest, Request, TxnRequest
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
@@ -196,7 +196,7 @@ def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
     tmp_path, operation
 ):
     def refuse(_caller, _request):
-        raise Refused(refusals.TOO_MANY_OPS)
+        raise Refused(rpc_errors.TOO_MANY_OPS)
 
     lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
     (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, unary=refuse)}).values()

@@ -15,7 +15,7 @@ from kvd.frontend.v3.gateway import PREFIXES
 from kvd.net.http.calls import Call, CallRequest
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import (
+from kvd.store.mvcc.rpc_errors import (
     COMPACTED,
     LEASE_EXIST,
     LEASE_NOT_FOUND,

@@ -14,9 +14,9 @@ from kvd.frontend.v3.key_validation import (
     check_txn,
 )
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains, interval
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.turns import TURN_MAX_LINES, lines_of
 
 
@@ -50,39 +50,39 @@ def inner(success=(), failure=(), compare=()):
 @pytest.mark.parametrize(
     ("check", "request_", "reason"),
     [
-        (check_range, pb.RangeRequest(), refusals.EMPTY_KEY),
-        (check_range, pb.RangeRequest(sort_order=9), refusals.EMPTY_KEY),
+        (check_range, pb.RangeRequest(), rpc_errors.EMPTY_KEY),
+        (check_range, pb.RangeRequest(sort_order=9), rpc_errors.EMPTY_KEY),
         (
             check_range,
             pb.RangeRequest(key=b"a", sort_order=3),
-            refusals.INVALID_SORT_OPTION,
+            rpc_errors.INVALID_SORT_OPTION,
         ),
         (
             check_range,
             pb.RangeRequest(key=b"a", sort_target=5),
-            refusals.INVALID_SORT_OPTION,
+            rpc_errors.INVALID_SORT_OPTION,
         ),
         (
             check_range,
             pb.RangeRequest(key=b"a", sort_target=-1),
-            refusals.INVALID_SORT_OPTION,
+            rpc_errors.INVALID_SORT_OPTION,
         ),
         (check_range, pb.RangeRequest(key=b"a", sort_order=2, sort_target=4), None),
-        (check_put, pb.PutRequest(value=b"1", ignore_value=True), refusals.EMPTY_KEY),
+        (check_put, pb.PutRequest(value=b"1", ignore_value=True), rpc_errors.EMPTY_KEY),
         (
             check_put,
             pb.PutRequest(
                 key=b"a", value=b"1", ignore_value=True, lease=1, ignore_lease=True
             ),
-            refusals.VALUE_PROVIDED,
+            rpc_errors.VALUE_PROVIDED,
         ),
         (
             check_put,
             pb.PutRequest(key=b"a", lease=1, ignore_lease=True),
-            refusals.LEASE_PROVIDED,
+            rpc_errors.LEASE_PROVIDED,
         ),
         (check_put, pb.PutRequest(key=b"a", ignore_value=True, lease=1), None),
-        (check_delete, pb.DeleteRangeRequest(range_end=b"\0"), refusals.EMPTY_KEY),
+        (check_delete, pb.DeleteRangeRequest(range_end=b"\0"), rpc_errors.EMPTY_KEY),
         (check_delete, pb.DeleteRangeRequest(key=b"b", range_end=b"a"), None),
     ],
 )
@@ -97,20 +97,20 @@ def compare(**more):
 @pytest.mark.parametrize(
     ("lists", "reason"),
     [
-        ({"compare": [compare(key=b"")] * 5}, refusals.TOO_MANY_OPS),
-        ({"compare": [compare(key=b"")], "success": [get(b"")]}, refusals.EMPTY_KEY),
-        ({"success": [put(b"a"), put(b"a"), get(b"")]}, refusals.EMPTY_KEY),
-        ({"success": [pb.RequestOp(), get(b"")]}, refusals.KEY_NOT_FOUND),
-        ({"failure": [delete(b"")]}, refusals.EMPTY_KEY),
+        ({"compare": [compare(key=b"")] * 5}, rpc_errors.TOO_MANY_OPS),
+        ({"compare": [compare(key=b"")], "success": [get(b"")]}, rpc_errors.EMPTY_KEY),
+        ({"success": [put(b"a"), put(b"a"), get(b"")]}, rpc_errors.EMPTY_KEY),
+        ({"success": [pb.RequestOp(), get(b"")]}, rpc_errors.KEY_NOT_FOUND),
+        ({"failure": [delete(b"")]}, rpc_errors.EMPTY_KEY),
         ({"success": [inner([get(b"a")] * 3)]}, None),
-        ({"success": [inner([get(b"a")] * 4)]}, refusals.TOO_MANY_OPS),
+        ({"success": [inner([get(b"a")] * 4)]}, rpc_errors.TOO_MANY_OPS),
         (
             {"success": [inner([inner([inner([inner()])])])]},
             None,
         ),
         (
             {"success": [inner([inner([inner([inner([get(b"a")])])])])]},
-            refusals.TOO_MANY_OPS,
+            rpc_errors.TOO_MANY_OPS,
         ),
     ],
 )
@@ -122,13 +122,13 @@ def test_transactions_are_checked_in_the_order_of_etcd(lists, reason):
 def test_an_unknown_comparison_is_refused(unknown):
     txn = pb.TxnRequest(compare=[compare(**unknown)])
     found = refusal(check_txn, txn, operations_max=4)
-    assert found.status == refusals.Status.INVALID_ARGUMENT
+    assert found.status == rpc_errors.Status.INVALID_ARGUMENT
 
 
 def test_lists_in_lists_have_a_common_limit():
     txn = pb.TxnRequest(success=[inner([get(b"a")] * 70) for _ in range(58)])
     assert ALL_OPERATIONS_MAX < 70 * 58 + 58
-    assert refusal(check_txn, txn, operations_max=128) is refusals.TOO_MANY_OPS
+    assert refusal(check_txn, txn, operations_max=128) is rpc_errors.TOO_MANY_OPS
 
 
 def in_pairs(operations):
@@ -231,7 +231,7 @@ def test_a_transaction_that_could_put_a_key_and_change_it_again_is_refused():
         listed = [drawn(random) for _ in range(random.randrange(1, 5))]
         reason = refusal(check_txn, pb.TxnRequest(failure=listed), operations_max=128)
         is_changed_twice = any(changes_twice(way) for way in runs(listed))
-        expected = refusals.DUPLICATE_KEY if is_changed_twice else None
+        expected = rpc_errors.DUPLICATE_KEY if is_changed_twice else None
         assert reason is expected, f"seed {seed}"
         found[expected] = found.get(expected, 0) + 1
     assert min(found.values()) > 250

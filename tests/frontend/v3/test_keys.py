@@ -17,8 +17,8 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import ranges, refusals, transaction
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc import ranges, rpc_errors, transaction
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.frontend.v3.asked import Asked
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -124,10 +124,10 @@ def test_a_transaction_that_only_reads_is_no_entry_of_the_log(asked):
 def test_t38_a_transaction_that_only_reads_is_refused_like_others(asked):
     read = pb.RangeRequest(key=b"a", revision=99, serializable=True)
     txn = pb.TxnRequest(success=[operation(range=read)])
-    assert asked.begin("Txn", txn) == [refusals.FUTURE_REV]
+    assert asked.begin("Txn", txn) == [rpc_errors.FUTURE_REV]
     read.serializable = False
     answer = asked.ask("Txn", pb.TxnRequest(success=[operation(range=read)]))
-    assert answer is refusals.FUTURE_REV
+    assert answer is rpc_errors.FUTURE_REV
 
 
 @pytest.mark.usefixtures("_small_steps")
@@ -201,7 +201,7 @@ def test_lists_in_lists_are_counted_together(asked, monkeypatch):
     monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 36)
     assert len(asked.ask("Txn", txn).responses) == 4
     monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 35)
-    assert asked.begin("Txn", txn) == [refusals.TOO_MANY_OPS]
+    assert asked.begin("Txn", txn) == [rpc_errors.TOO_MANY_OPS]
 
 
 def test_every_member_can_read_how_deep_transactions_are():
@@ -211,7 +211,7 @@ def test_every_member_can_read_how_deep_transactions_are():
     asked = serving(operations_max=128)
     assert asked.ask("Txn", txn).succeeded
     deeper = pb.TxnRequest(success=[operation(txn=txn)])
-    assert asked.begin("Txn", deeper) == [refusals.TOO_MANY_OPS]
+    assert asked.begin("Txn", deeper) == [rpc_errors.TOO_MANY_OPS]
 
 
 def ask_for_everything(asked, times):
@@ -256,7 +256,7 @@ def test_a_transaction_that_asks_for_everything_very_often_is_refused(
     assert len(ask_for_everything(asked, 5)) == size
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
     refusal = ask_for_everything(asked, 5).value.refusal
-    assert refusal.status == refusals.Status.RESOURCE_EXHAUSTED
+    assert refusal.status == rpc_errors.Status.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.usefixtures("_small_steps")
@@ -290,7 +290,7 @@ def test_a_physical_compaction_is_answered_when_all_is_forgotten(asked):
 
 
 def test_a_request_that_is_too_large_is_refused_before_the_log(asked):
-    assert put(asked, b"a", b"x" * 1000) is refusals.REQUEST_TOO_LARGE
+    assert put(asked, b"a", b"x" * 1000) is rpc_errors.REQUEST_TOO_LARGE
     assert not asked.member.proposals
 
 
@@ -324,11 +324,11 @@ def test_what_the_member_cannot_do_is_told_in_the_words_of_v3(asked):
         asked.begin("Range", pb.RangeRequest(key=b"a")),
     ]
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    assert [each for (each,) in outcomes] == [refusals.TIMEOUT] * 2
+    assert [each for (each,) in outcomes] == [rpc_errors.TIMEOUT] * 2
     asked.member.refusal = Unavailable(
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
     )
-    assert put(asked, b"a") is refusals.TOO_MANY_REQUESTS
+    assert put(asked, b"a") is rpc_errors.TOO_MANY_REQUESTS
 
 
 @pytest.mark.usefixtures("_small_steps")
@@ -342,7 +342,7 @@ def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
     asked.member.turn()
     assert asked.clock.getDelayedCalls()
     response.cancel()
-    assert outcomes == [refusals.CANCELED]
+    assert outcomes == [rpc_errors.CANCELED]
     asked.clock.advance(0)
     del response
     gc.collect()  # an error that nobody has handled is logged now
@@ -449,7 +449,7 @@ def test_a_long_transaction_that_is_too_large_leaves_its_turn(asked, greedy):
     greedy("b")
     asked.clock.advance(0)
     assert len(asked.member.proposals) == 1
-    assert failures[0].value.refusal == refusals.REQUEST_TOO_LARGE
+    assert failures[0].value.refusal == rpc_errors.REQUEST_TOO_LARGE
 
 
 def test_a_long_transaction_that_fails_leaves_its_turn(asked, greedy):
@@ -467,8 +467,8 @@ def test_a_write_whose_response_is_too_large_is_reported_as_applied(asked, monke
     read = operation(range=pb.RangeRequest(key=b"a"))
     write = operation(put=pb.PutRequest(key=b"b"))
     error = asked.ask("Txn", pb.TxnRequest(success=[write, read]))
-    assert error.status == refusals.Status.UNKNOWN
+    assert error.status == rpc_errors.Status.UNKNOWN
     assert "was applied at revision 3" in error.text
     no_change = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
     error = asked.ask("Txn", pb.TxnRequest(success=[no_change, read]))
-    assert error.status == refusals.Status.RESOURCE_EXHAUSTED
+    assert error.status == rpc_errors.Status.RESOURCE_EXHAUSTED

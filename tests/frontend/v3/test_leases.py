@@ -10,7 +10,7 @@ from kvd.frontend.v3.calls import Caller, ChunkedMessage
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.lease_batcher import IDS_MAX, LeaseRequestBatcher, decode_numbers
 from kvd.frontend.v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import (
     LeaseGrantRequest,
@@ -22,7 +22,7 @@ from kvd.store.mvcc.messages import (
     LeaseTimeToLiveResponse,
 )
 from kvd.store.mvcc.records import varint_size
-from kvd.store.mvcc.refusals import Refused, Status
+from kvd.store.mvcc.rpc_errors import Refused, Status
 from tests.frontend.v3.lease_fakes import FakeMember
 from tests.service_context import service_context
 
@@ -76,7 +76,7 @@ class Service:
 
     def check_lease(self):
         if self.is_full:
-            raise Refused(refusals.NO_SPACE)
+            raise Refused(rpc_errors.NO_SPACE)
 
     def authorize(self, caller, _request):
         if self.refusal is not None:
@@ -126,7 +126,7 @@ def service():
 def test_no_lease_is_granted_for_which_there_is_no_room():
     service = Service()
     service.is_full = True
-    assert service.grant(60) == refusals.NO_SPACE
+    assert service.grant(60) == rpc_errors.NO_SPACE
     service.is_full = False
     assert service.grant(60).TTL == 60
 
@@ -152,10 +152,10 @@ def test_a_short_time_is_raised_to_the_minimum(service, ttl):
 
 def test_grants_that_are_refused(service):
     assert service.grant(9_000_000_000, 7).TTL == 9_000_000_000
-    assert service.grant(9_000_000_001, 8) is refusals.LEASE_TTL_TOO_LARGE
-    assert service.grant(60, 7) is refusals.LEASE_EXIST
+    assert service.grant(9_000_000_001, 8) is rpc_errors.LEASE_TTL_TOO_LARGE
+    assert service.grant(60, 7) is rpc_errors.LEASE_EXIST
     service.member.quorum = False
-    assert service.grant(60, 8) is refusals.TIMEOUT
+    assert service.grant(60, 8) is rpc_errors.TIMEOUT
 
 
 def test_a_negative_id_is_accepted(service):
@@ -170,7 +170,7 @@ def test_a_revoke_ends_a_lease_once(service):
     response = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
     assert response.header.revision == 2
     again = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
-    assert again is refusals.LEASE_NOT_FOUND
+    assert again is rpc_errors.LEASE_NOT_FOUND
 
 
 # -- keep-alives ---------------------------------------------------------------------
@@ -238,7 +238,7 @@ def test_one_whose_keys_do_not_go_ends_the_stream(service):
     service.member.run(2.5)
     _, outlet = keep_alive(service, 7)
     service.member.run(7.5)
-    assert outlet.ends == [refusals.TIMEOUT]
+    assert outlet.ends == [rpc_errors.TIMEOUT]
 
 
 def test_what_waited_for_others_promises_no_time_that_has_passed(service):
@@ -275,10 +275,10 @@ def test_without_an_answer_of_the_leader_the_stream_ends_with_the_reason(service
     no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
     service.member.ask_leader = lambda *_: fail(no_leader)
     stream, outlet = keep_alive(service, 7, 8)
-    assert outlet.ends == [refusals.NO_LEADER]
+    assert outlet.ends == [rpc_errors.NO_LEADER]
     stream.resume()
     stream.half_closed()
-    assert outlet.ends == [refusals.NO_LEADER]
+    assert outlet.ends == [rpc_errors.NO_LEADER]
 
 
 def test_a_fault_of_ours_is_logged_and_ends_the_stream(service, logged_failures):
@@ -380,21 +380,21 @@ def test_leases_are_listed_soonest_first(service):
 
 def test_the_keys_of_a_lease_are_for_those_who_may_read_them(service):
     service.grant(60, 7)
-    service.refusal = refusals.PERMISSION_DENIED
+    service.refusal = rpc_errors.PERMISSION_DENIED
     asked = LeaseTimeToLiveRequest(ID=7, keys=True)
-    assert service.call("LeaseTimeToLive", asked) is refusals.PERMISSION_DENIED
+    assert service.call("LeaseTimeToLive", asked) is rpc_errors.PERMISSION_DENIED
 
 
 def test_leases_are_listed_for_those_who_may_read_all_their_keys(service):
     def check_leases(principal):
         assert principal == ANN
         yield
-        raise Refused(refusals.PERMISSION_DENIED)
+        raise Refused(rpc_errors.PERMISSION_DENIED)
 
     service.caller.principal = ANN
     service.machine.check_leases = check_leases
     request = LeaseLeasesRequest()
-    assert service.call("LeaseLeases", request) is refusals.PERMISSION_DENIED
+    assert service.call("LeaseLeases", request) is rpc_errors.PERMISSION_DENIED
 
 
 def test_a_long_list_comes_in_pieces(service):
@@ -471,7 +471,7 @@ def test_sizes_are_those_of_protobuf():
 
 def test_repeated_keep_alive_failures_are_logged_at_a_bounded_rate(service, log_lines):
     for _ in range(50):
-        service.leases.keep_alive_failed(refusals.TIMEOUT)
+        service.leases.keep_alive_failed(rpc_errors.TIMEOUT)
     assert len(log_lines) == 1
     assert log_lines[0].startswith("warn 2 lease keep-alives failed")
     service.member.run(WARNING_SECONDS + 1)

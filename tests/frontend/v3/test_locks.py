@@ -10,7 +10,7 @@ from kvd.frontend.v3.elections import Elections
 from kvd.frontend.v3.locks import Locks
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import (
+from kvd.store.mvcc.rpc_errors import (
     ELECTION_NO_KEY,
     ELECTION_NO_LEADER,
     ELECTION_NOT_LEADER,

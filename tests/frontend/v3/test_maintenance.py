@@ -9,9 +9,9 @@ from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.health import Health
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.net.http.exchange import Client
-from kvd.store.mvcc import machine, refusals
+from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.refusals import Refused, Status
+from kvd.store.mvcc.rpc_errors import Refused, Status
 from tests.frontend.v3.asked import Asked
 
 NOSPACE, CORRUPT = 1, 2
@@ -57,7 +57,7 @@ def test_a_client_cannot_raise_alarms_without_end(asked, monkeypatch):
     monkeypatch.setattr(machine, "ALARMS_MAX", 2)
     alarm(asked, 1, 1, NOSPACE)
     alarm(asked, 1, 2, NOSPACE)
-    assert alarm(asked, 1, 3, NOSPACE) == refusals.TOO_MANY_REQUESTS
+    assert alarm(asked, 1, 3, NOSPACE) == rpc_errors.TOO_MANY_REQUESTS
     assert alarm(asked, 1, 2, NOSPACE) == [(2, NOSPACE)], "it is there already"
     alarm(asked, 2, 1, NOSPACE)
     assert alarm(asked, 1, 3, NOSPACE) == [(3, NOSPACE)]
@@ -65,7 +65,7 @@ def test_a_client_cannot_raise_alarms_without_end(asked, monkeypatch):
 
 def test_an_unknown_action_does_no_harm(asked):
     """It ends the process of etcd 3.4.23."""
-    assert alarm(asked, 7, 5, NOSPACE) == refusals.UNKNOWN_METHOD
+    assert alarm(asked, 7, 5, NOSPACE) == rpc_errors.UNKNOWN_METHOD
     assert alarm(asked, 1, 5, 7).status == Status.INVALID_ARGUMENT
     assert alarm(asked) == []
 
@@ -102,7 +102,7 @@ def test_hashes_tell_revisions_apart(asked):
     assert newest.hash_revision == newest.header.revision == 3
     assert asked.ask("Hash", pb.HashRequest()).hash == newest.hash
     future = asked.ask("HashKV", pb.HashKVRequest(revision=9))
-    assert future == refusals.FUTURE_REV
+    assert future == rpc_errors.FUTURE_REV
 
 
 def test_hashes_are_computed_in_the_turns_of_their_clients(asked):
@@ -145,10 +145,10 @@ def test_only_the_leader_hands_over_and_only_to_voters(asked):
     assert move(member.member_id) == pb.MoveLeaderResponse()
     assert not handed
     assert move(0x1F) == pb.MoveLeaderResponse()
-    assert move(0x1F) == refusals.TRANSFER_TIMEOUT
-    assert move(5) == refusals.BAD_LEADER_TRANSFEREE
+    assert move(0x1F) == rpc_errors.TRANSFER_TIMEOUT
+    assert move(5) == rpc_errors.BAD_LEADER_TRANSFEREE
     member.is_leader = False
-    assert move(0x1F) == refusals.NOT_LEADER
+    assert move(0x1F) == rpc_errors.NOT_LEADER
 
 
 def test_a_downgrade_is_never_possible(asked):
@@ -157,10 +157,10 @@ def test_a_downgrade_is_never_possible(asked):
         for action in range(4)
     ]
     assert answers == [
-        refusals.INVALID_DOWNGRADE_TARGET_VERSION,
-        refusals.INVALID_DOWNGRADE_TARGET_VERSION,
-        refusals.NO_INFLIGHT_DOWNGRADE,
-        refusals.UNKNOWN_METHOD,
+        rpc_errors.INVALID_DOWNGRADE_TARGET_VERSION,
+        rpc_errors.INVALID_DOWNGRADE_TARGET_VERSION,
+        rpc_errors.NO_INFLIGHT_DOWNGRADE,
+        rpc_errors.UNKNOWN_METHOD,
     ]
 
 

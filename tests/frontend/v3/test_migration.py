@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.importing import BAD_REVISIONS
 from tests.frontend.v3.test_audit import Audited, base64, put
 
@@ -34,7 +34,7 @@ def test_an_import_counts_against_the_quota(member):
     for _ in range(10):  # neither reservations nor replaced values add up
         assert "header" in import_key(member)
     response = import_key(member, value=base64("x" * 2000))
-    assert response["message"] == refusals.NO_SPACE.text
+    assert response["message"] == rpc_errors.NO_SPACE.text
 
 
 def test_a_user_who_may_write_all_keys_may_not_import(member):
@@ -47,6 +47,6 @@ def test_a_user_who_may_write_all_keys_may_not_import(member):
     member.ask("auth/enable", {})
     member.become("ann")
     assert "header" in member.ask("kv/put", put("a"))
-    assert import_key(member)["message"] == refusals.PERMISSION_DENIED.text
+    assert import_key(member)["message"] == rpc_errors.PERMISSION_DENIED.text
     member.become("root")
     assert "header" in import_key(member)

@@ -12,11 +12,11 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.frontend.v3.quota import Quota
-from kvd.store.bbolt.saving import database_of
+from kvd.store.bbolt.export import database_of
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Status
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Status
 from tests.frontend.v3.asked import Asked
 
 QUOTA_BYTES = 10 << 20
@@ -70,7 +70,7 @@ def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
     store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
-    assert outcome == [refusals.COMPACTED]
+    assert outcome == [rpc_errors.COMPACTED]
     assert store.history_bytes() == 0
     assert not store.clock.getDelayedCalls()
 
@@ -83,7 +83,7 @@ def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
     store.clock.pump([CHECK_SECONDS, GRACE_SECONDS - 1])
     assert not outcome
     store.clock.advance(1)
-    assert outcome == [refusals.COMPACTED]
+    assert outcome == [rpc_errors.COMPACTED]
     assert store.history_bytes() == 0
 
 
@@ -133,7 +133,7 @@ def test_a_read_behind_a_long_queue_of_slices_is_aborted(store, method):
     store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
-    assert outcome == [refusals.COMPACTED]
+    assert outcome == [rpc_errors.COMPACTED]
     queued.pop()()
     assert store.history_bytes() == 0
 

@@ -8,7 +8,7 @@ from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, undelivered_bytes_max
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
 from tests.frontend.v3.asked import Asked
@@ -29,20 +29,20 @@ def asked_with(quota_bytes):
 def refused(asked, method, request):
     try:
         return asked.ask(method, request)
-    except refusals.Refused as error:
+    except rpc_errors.Refused as error:
         return error.refusal
 
 
 def test_the_alarm_is_raised_whoever_may_write():
     asked = asked_with(100)
-    assert refused(asked, "Put", PUT) == refusals.NO_SPACE
+    assert refused(asked, "Put", PUT) == rpc_errors.NO_SPACE
     ((_, _, body),) = asked.member.proposals
     assert pb.Request.FromString(body).requester.is_member
 
 
 def test_a_store_that_is_full_takes_no_puts_until_the_alarm_is_disarmed():
     asked = asked_with(3000)
-    while (answer := refused(asked, "Put", PUT)) != refusals.NO_SPACE:
+    while (answer := refused(asked, "Put", PUT)) != rpc_errors.NO_SPACE:
         assert isinstance(answer, pb.PutResponse)
     asked.member.turn()
     alarm = (asked.member.member_id, 1)
@@ -52,14 +52,14 @@ def test_a_store_that_is_full_takes_no_puts_until_the_alarm_is_disarmed():
     txn = pb.TxnRequest(success=[pb.RequestOp(request_put=PUT)])
     grant = pb.LeaseGrantRequest(TTL=60)
     for method, request in (("Put", PUT), ("Txn", txn)):
-        assert refused(asked, method, request) == refusals.NO_SPACE
+        assert refused(asked, method, request) == rpc_errors.NO_SPACE
     # What makes room goes on.
     assert refused(asked, "DeleteRange", pb.DeleteRangeRequest(key=b"a")).deleted == 1
     asked.v3.publish()
     compaction = pb.CompactionRequest(revision=asked.v3.revision, physical=True)
     refused(asked, "Compact", compaction)
     assert asked.v3.size < size
-    assert refused(asked, "Put", pb.PutRequest(key=b"b")) == refusals.NO_SPACE
+    assert refused(asked, "Put", pb.PutRequest(key=b"b")) == rpc_errors.NO_SPACE
     disarm = pb.AlarmRequest(action=2, memberID=alarm[0], alarm=alarm[1])
     asked.member.propose("v3", pb.Request(alarm=disarm).SerializeToString())
     asked.member.turn()
@@ -78,7 +78,7 @@ def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
     asked = asked_with(quota)
     size, live_size = asked.v3.size, asked.v3.live_size
     granted = 0
-    with pytest.raises(refusals.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
         while True:
             asked.check_lease()
             granted += 1
@@ -94,9 +94,9 @@ def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
 
 def test_a_lease_finds_no_room_where_keys_have_taken_it():
     asked = asked_with(3000)
-    while refused(asked, "Put", pb.PutRequest(key=b"a")) != refusals.NO_SPACE:
+    while refused(asked, "Put", pb.PutRequest(key=b"a")) != rpc_errors.NO_SPACE:
         pass
-    with pytest.raises(refusals.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
         asked.check_lease()
 
 
@@ -122,7 +122,7 @@ def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
         answer = put(Caller(), PUT).deferred()
         answer.addErrback(lambda failure: failure.trap(CancelledError))
         answer.cancel()
-    with pytest.raises(refusals.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
         put(Caller(), PUT)
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
@@ -142,7 +142,7 @@ def test_puts_that_leave_a_long_value_do_not_pass_the_quota_together(method):
         asked.member.turn()
         asked.clock.advance(0)
     assert 80_000 < asked.v3.size < 100_000
-    assert [refusals.NO_SPACE] in answers
+    assert [rpc_errors.NO_SPACE] in answers
     assert all(answers)
 
 
@@ -155,13 +155,13 @@ def test_puts_that_wait_for_each_other_do_not_add_up_their_times():
     asked.clock.advance(8.9)
     assert answers == [[], [], []]
     asked.clock.advance(0.1)
-    assert answers == [[], [refusals.TIMEOUT], [refusals.TIMEOUT]]
+    assert answers == [[], [rpc_errors.TIMEOUT], [rpc_errors.TIMEOUT]]
 
 
 def test_what_is_under_way_is_refused_its_room_but_raises_no_alarm():
     asked = asked_with(3000)
     answers = [asked.begin("Put", PUT) for _ in range(30)]
-    assert [refusals.NO_SPACE] in answers
+    assert [rpc_errors.NO_SPACE] in answers
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     asked.member.turn()
     assert asked.v3.alarms == []

@@ -6,8 +6,8 @@ from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.frontend.v3.asked import Asked
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -101,9 +101,9 @@ def test_the_chunks_show_one_revision_whatever_is_written_meanwhile(asked):
 @pytest.mark.parametrize(
     ("request_", "refusal"),
     [
-        ({"sort_target": pb.RangeRequest.MOD}, refusals.STREAM_SORT),
-        ({"sort_order": pb.RangeRequest.DESCEND}, refusals.STREAM_SORT),
-        ({"min_mod_revision": 5}, refusals.STREAM_FILTER),
+        ({"sort_target": pb.RangeRequest.MOD}, rpc_errors.STREAM_SORT),
+        ({"sort_order": pb.RangeRequest.DESCEND}, rpc_errors.STREAM_SORT),
+        ({"min_mod_revision": 5}, rpc_errors.STREAM_FILTER),
     ],
 )
 def test_what_cannot_be_streamed_is_refused(asked, request_, refusal):
@@ -116,7 +116,7 @@ def test_a_revision_that_is_yet_to_come_ends_the_call(asked):
     outlet = Outlet()
     stream(asked, outlet, revision=1000)
     run(asked)
-    assert (outlet.chunks, outlet.ends) == ([], [refusals.FUTURE_REV])
+    assert (outlet.chunks, outlet.ends) == ([], [rpc_errors.FUTURE_REV])
 
 
 def test_a_cancelled_call_sends_nothing_more(asked):

@@ -10,7 +10,7 @@ from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 
 NOW = 1_700_000_000
 ANN = Principal("ann", 7)

@@ -12,13 +12,13 @@ from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.bbolt.bolt_file import BoltFile
-from kvd.store.bbolt.saving import database_of
+from kvd.store.bbolt.export import database_of
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.rpc_errors import Refused
 from tests.frontend.v3.asked import Asked
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 
@@ -105,7 +105,7 @@ def asked():
 def apply(asked, **request):
     body = pb.Request(**request).SerializeToString()
     value = asked.v3.apply(index=1, time_ns=0, body=body)
-    assert not isinstance(value, refusals.Refusal)
+    assert not isinstance(value, rpc_errors.Refusal)
 
 
 def put(asked, key, value=b"", lease=0):
@@ -207,7 +207,7 @@ def test_copies_at_one_time_are_limited(asked):
     calls = [begin(asked)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
     with pytest.raises(Refused) as refused:
         begin(asked)
-    assert refused.value.refusal == refusals.TOO_MANY_REQUESTS
+    assert refused.value.refusal == rpc_errors.TOO_MANY_REQUESTS
     calls[0].stop()
     calls[0].stop()
     finish(asked, begin(asked)[0])
@@ -251,6 +251,6 @@ def test_a_bug_of_ours_ends_the_call(asked, monkeypatch, logged_failures):
             patch.setattr(BoltFile, method, lambda _self: (1 / 0 for _ in "a"))
             outlet, _ = begin(asked)
             asked.clock.pump([0] * 100)
-            assert outlet.ended == [refusals.INTERNAL_ERROR]
+            assert outlet.ended == [rpc_errors.INTERNAL_ERROR]
     assert len(logged_failures) == 2
     logged_failures.clear()

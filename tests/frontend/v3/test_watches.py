@@ -12,7 +12,7 @@ from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chu
 from kvd.frontend.v3.watches import PROGRESS_SECONDS, SHORT_PREVIOUS, Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.snapshot import encode_history
@@ -69,7 +69,7 @@ class Watching:
     def apply(self, **request):
         body = pb.Request(**request).SerializeToString()
         value = self.v3.apply(index=1, time_ns=0, body=body)
-        assert not isinstance(value, refusals.Refusal)
+        assert not isinstance(value, rpc_errors.Refusal)
         if isinstance(value, Applying):
             for _ in value.steps:
                 pass
@@ -180,7 +180,7 @@ def test_t18_a_refused_watcher_has_no_id_to_cancel(watching):
     watching.watch(b"b", b"a")
     watching.cancel(-1)
     watching.put(b"a")
-    reason = f"canceled {refusals.WATCH_EMPTY_RANGE}"
+    reason = f"canceled {rpc_errors.WATCH_EMPTY_RANGE}"
     assert watching.heard() == [(0, "created"), (-1, reason), (0, "+a2")]
 
 
@@ -638,7 +638,7 @@ def test_a_bug_of_ours_costs_a_client_its_call_only(watching, logged_failures):
     watching.outlet.told = None
     watching.put(b"a")
     assert watching.heard(other) == [(0, "+a2")]
-    assert watching.outlet.ended[0].status == refusals.Status.INTERNAL
+    assert watching.outlet.ended[0].status == rpc_errors.Status.INTERNAL
     assert watching.service.watcher_count == 1
     logged_failures.clear()
 
@@ -667,7 +667,9 @@ def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
         watching.watch(start_revision=2)
         watching.watch(start_revision=2)
         watching.turn()
-    assert [each.status for each in watching.outlet.ended] == [refusals.Status.INTERNAL]
+    assert [each.status for each in watching.outlet.ended] == [
+        rpc_errors.Status.INTERNAL
+    ]
     assert watching.service.watcher_count == 0
     (failure,) = logged_failures
     assert failure.check(WatchersFailed)

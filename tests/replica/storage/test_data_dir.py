@@ -15,7 +15,7 @@ from kvd.replica.storage.data_dir import (
     refused,
 )
 from kvd.replica.storage.folder import Folder, decode_folder, encode_folder
-from kvd.store.membership.folders import Founders
+from kvd.store.membership.directory_ids import Founders
 from tests.replica.storage.fakes import IDENTITY, FakeDisk, Machine, entries, state
 
 IDS = st.integers(0, 2**64 - 1)

@@ -15,9 +15,9 @@ from kvd.errors import InsufficientDiskSpace, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
+from kvd.store.membership.cluster_info import ClusterFacts
 from kvd.store.membership.codec import encode_publish, encode_record
-from kvd.store.membership.facts import ClusterFacts
-from kvd.store.membership.folders import FolderIds, Founders
+from kvd.store.membership.directory_ids import FolderIds, Founders
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 

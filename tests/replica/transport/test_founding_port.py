@@ -12,7 +12,7 @@ from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.member_query import ask_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerIdentity
-from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
 from tests.replica.transport.network import FEATURE_LEVEL, World, folder_of
 from tests.replica.transport.test_hello import Raw
 

@@ -12,7 +12,7 @@ from kvd.replica.transport.commands import FACTS_BYTES_MAX, PIECE_BYTES_MAX, Mem
 from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
-from kvd.store.membership.facts import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterFacts
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
 from tests.replica.transport.test_hello import Raw

@@ -17,7 +17,7 @@ from kvd.server.bootstrap.agreement import (
     RETRY_SECONDS,
     BootstrapAgreement,
 )
-from kvd.store.membership.folders import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
 
 SILENT = PeerError("no response within 3 seconds")
 LOST = DataLost("member 1 has already been bootstrapped")

@@ -39,8 +39,8 @@ from kvd.replica.transport.commands import Purpose, Refusal
 from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
+from kvd.store.membership.cluster_info import decode_facts
 from kvd.store.membership.codec import encode_level, encode_publish, encode_record
-from kvd.store.membership.facts import decode_facts
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of

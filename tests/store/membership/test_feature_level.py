@@ -6,13 +6,13 @@ import pytest
 
 from kvd.errors import UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.cluster_info import ClusterFacts, decode_facts, encode_facts
 from kvd.store.membership.codec import (
     encode_level,
     encode_publish,
     encode_record,
     level_from_json,
 )
-from kvd.store.membership.facts import ClusterFacts, decode_facts, encode_facts
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import at_once

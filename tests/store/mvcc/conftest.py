@@ -8,8 +8,8 @@ import pytest
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.refusals import Refusal
 from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.rpc_errors import Refusal
 from kvd.store.mvcc.watchers import MATCHES_MAX
 from kvd.store.state_machine import Applying, at_once
 

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from kvd.base.sorted_map import SortedMap
 from kvd.errors import StorageError
 from kvd.store.membership.feature_level import IMPORTS, V3_USERS
-from kvd.store.mvcc import accounts, permissions, refusals
+from kvd.store.mvcc import accounts, permissions, rpc_errors
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Principal, member_request
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.permissions import Ranges
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from kvd.store.state_machine import Applying, at_once
 
 from .conftest import Subject, finished
@@ -149,9 +149,9 @@ def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
 
 def test_authentication_needs_root_with_the_role_root(subject):
     enable = {"auth_enable": pb.AuthEnableRequest()}
-    assert subject.ask(**enable) is refusals.ROOT_USER_NOT_EXIST
+    assert subject.ask(**enable) is rpc_errors.ROOT_USER_NOT_EXIST
     subject.add_user("root")
-    assert subject.ask(**enable) is refusals.ROOT_ROLE_NOT_EXIST
+    assert subject.ask(**enable) is rpc_errors.ROOT_ROLE_NOT_EXIST
     subject.grant_role("root", "root")
     revision = subject.v3.accounts.revision
     assert subject.ask(**enable).revision
@@ -168,7 +168,7 @@ def test_turning_it_off_ends_all_proofs(guarded):
     assert guarded.ask(**disable).revision, "it is off already"
     assert guarded.v3.accounts.revision == revision == before.revision + 1
     assert guarded.ask(auth_enable=pb.AuthEnableRequest()).revision
-    assert guarded.put(b"a") is refusals.AUTH_OLD_REVISION
+    assert guarded.put(b"a") is rpc_errors.AUTH_OLD_REVISION
     guarded.become("root")
     assert guarded.put(b"a").revision
 
@@ -177,11 +177,13 @@ def test_users_are_added_changed_and_deleted(guarded):
     users = guarded.v3.accounts.users
     add, delete = pb.AuthUserAddRequest, pb.AuthUserDeleteRequest
     change = pb.AuthUserChangePasswordRequest
-    assert guarded.ask(user_add=add()) is refusals.USER_EMPTY
-    assert guarded.ask(user_add=add(name="ann")) is refusals.USER_ALREADY_EXIST
-    assert guarded.ask(user_delete=delete(name="x")) is refusals.USER_NOT_FOUND
-    assert guarded.ask(user_delete=delete(name="root")) is refusals.INVALID_AUTH_MGMT
-    assert guarded.ask(user_change_password=change(name="x")) is refusals.USER_NOT_FOUND
+    assert guarded.ask(user_add=add()) is rpc_errors.USER_EMPTY
+    assert guarded.ask(user_add=add(name="ann")) is rpc_errors.USER_ALREADY_EXIST
+    assert guarded.ask(user_delete=delete(name="x")) is rpc_errors.USER_NOT_FOUND
+    assert guarded.ask(user_delete=delete(name="root")) is rpc_errors.INVALID_AUTH_MGMT
+    assert (
+        guarded.ask(user_change_password=change(name="x")) is rpc_errors.USER_NOT_FOUND
+    )
     request = change(name="ann", hashedPassword="new")
     assert guarded.ask(user_change_password=request).revision
     assert users["ann"].password_hash == "new"
@@ -201,17 +203,17 @@ def test_a_user_without_a_password_never_gets_one(guarded):
 def test_roles_are_granted_and_revoked(guarded):
     accounts_ = guarded.v3.accounts
     revoke = pb.AuthUserRevokeRoleRequest
-    assert guarded.grant_role("x", "web") is refusals.USER_NOT_FOUND
-    assert guarded.grant_role("ann", "x") is refusals.ROLE_NOT_FOUND
+    assert guarded.grant_role("x", "web") is rpc_errors.USER_NOT_FOUND
+    assert guarded.grant_role("ann", "x") is rpc_errors.ROLE_NOT_FOUND
     revision = accounts_.revision
     assert guarded.grant_role("ann", "web").revision
     assert accounts_.revision == revision, "she has it already"
     assert guarded.grant_role("ann", "root").revision
     assert accounts_.users["ann"].roles == ("root", "web")
     for name, role, refusal in (
-        ("root", "root", refusals.INVALID_AUTH_MGMT),
-        ("x", "web", refusals.USER_NOT_FOUND),
-        ("bob", "web", refusals.ROLE_NOT_GRANTED),
+        ("root", "root", rpc_errors.INVALID_AUTH_MGMT),
+        ("x", "web", rpc_errors.USER_NOT_FOUND),
+        ("bob", "web", rpc_errors.ROLE_NOT_GRANTED),
     ):
         assert guarded.ask(user_revoke_role=revoke(name=name, role=role)) is refusal
     assert guarded.ask(user_revoke_role=revoke(name="ann", role="root")).revision
@@ -221,8 +223,8 @@ def test_roles_are_granted_and_revoked(guarded):
 def test_a_role_goes_from_its_users(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_STEP_ITEMS", 1)
     delete = pb.AuthRoleDeleteRequest
-    assert guarded.ask(role_delete=delete(role="x")) is refusals.ROLE_NOT_FOUND
-    assert guarded.ask(role_delete=delete(role="root")) is refusals.INVALID_AUTH_MGMT
+    assert guarded.ask(role_delete=delete(role="x")) is rpc_errors.ROLE_NOT_FOUND
+    assert guarded.ask(role_delete=delete(role="root")) is rpc_errors.INVALID_AUTH_MGMT
     steps = guarded.v3.accounts.delete_role(delete(role="web"))
     next(steps)
     assert guarded.v3.accounts.users["ann"].roles == ("web",), "all at once"
@@ -244,17 +246,17 @@ def test_a_role_of_many_users_is_deleted_in_steps(guarded):
 def test_permissions_are_granted_and_revoked(guarded):
     grant, roles = guarded.grant_permission, guarded.v3.accounts.roles
     without = pb.AuthRoleGrantPermissionRequest(name="web")
-    assert guarded.ask(role_grant_permission=without) is refusals.PERMISSION_NOT_GIVEN
-    assert grant("x", b"a") is refusals.ROLE_NOT_FOUND
+    assert guarded.ask(role_grant_permission=without) is rpc_errors.PERMISSION_NOT_GIVEN
+    assert grant("x", b"a") is rpc_errors.ROLE_NOT_FOUND
     for useless in ((b"",), (b"b", b"a"), (b"b", b"b"), (b"b", b"", 3)):
-        assert grant("web", *useless) is refusals.INVALID_AUTH_MGMT
+        assert grant("web", *useless) is rpc_errors.INVALID_AUTH_MGMT
     assert grant("web", b"a", b"\0", READ).revision
     assert grant("web", b"a", b"\0", WRITE).revision, "in the place of the other"
     assert roles["web"][b"a", b"\0"] == WRITE
     revoke = pb.AuthRoleRevokePermissionRequest
     for role, end, refusal in (
-        ("x", b"\0", refusals.ROLE_NOT_FOUND),
-        ("web", b"", refusals.PERMISSION_NOT_GRANTED),
+        ("x", b"\0", rpc_errors.ROLE_NOT_FOUND),
+        ("web", b"", rpc_errors.PERMISSION_NOT_GRANTED),
     ):
         request = revoke(role=role, key=b"a", range_end=end)
         assert guarded.ask(role_revoke_permission=request) is refusal
@@ -266,15 +268,15 @@ def test_permissions_are_granted_and_revoked(guarded):
 def test_a_role_has_a_name_of_its_own(subject):
     subject.add_role("web")
     add = pb.AuthRoleAddRequest
-    assert subject.ask(role_add=add(name="web")) is refusals.ROLE_ALREADY_EXIST
-    assert subject.ask(role_add=add()) is refusals.ROLE_EMPTY
+    assert subject.ask(role_add=add(name="web")) is rpc_errors.ROLE_ALREADY_EXIST
+    assert subject.ask(role_add=add()) is rpc_errors.ROLE_EMPTY
 
 
 def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
     guarded.add_role("other")
     monkeypatch.setattr(accounts, "BYTES_MAX", guarded.v3.accounts.size + 1)
     guarded.add_role("last")
-    full = refusals.ACCOUNTS_FULL
+    full = rpc_errors.ACCOUNTS_FULL
     assert guarded.ask(role_add=pb.AuthRoleAddRequest(name="x")) is full
     assert guarded.ask(user_add=pb.AuthUserAddRequest(name="x")) is full
     assert guarded.grant_permission("last", b"a") is full
@@ -290,8 +292,8 @@ def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
 
 def test_who_is_nobody_may_do_nothing(guarded):
     guarded.become(None)
-    assert guarded.put(b"/w/1") is refusals.USER_EMPTY
-    assert guarded.compact(1) is refusals.USER_EMPTY
+    assert guarded.put(b"/w/1") is rpc_errors.USER_EMPTY
+    assert guarded.compact(1) is rpc_errors.USER_EMPTY
 
 
 def test_while_it_is_off_everybody_may_do_everything(guarded):
@@ -383,7 +385,7 @@ def test_rights_of_a_user_and_of_root(guarded, request_, allowed):
         guarded.put(key + b"%d" % lease, lease=lease)
     guarded.become("ann")
     refusal = guarded.v3.refusal_of(guarded.by, request_)
-    assert refusal is (None if allowed else refusals.PERMISSION_DENIED)
+    assert refusal is (None if allowed else rpc_errors.PERMISSION_DENIED)
     guarded.become("root")
     assert guarded.v3.refusal_of(guarded.by, request_) is None
 
@@ -422,7 +424,7 @@ def test_leases_with_keys_all_over_the_store_have_a_limit(guarded, monkeypatch):
     assert guarded.txn(success=puts).revision
     guarded.grant_permission("web", b"/t/", b"", WRITE)
     guarded.become("ann")
-    assert guarded.txn(success=puts) is refusals.TOO_MANY_OPS
+    assert guarded.txn(success=puts) is rpc_errors.TOO_MANY_OPS
 
 
 def test_rights_count_where_a_request_is_applied(guarded):
@@ -434,7 +436,7 @@ def test_rights_count_where_a_request_is_applied(guarded):
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     guarded.ask(user_revoke_role=revoke)
     guarded.by = ann
-    assert guarded.put(b"/w/1") is refusals.PERMISSION_DENIED
+    assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
 
 
 def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
@@ -444,16 +446,16 @@ def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     guarded.ask(user_change_password=change)
     root, guarded.by = guarded.by, ann
-    assert guarded.put(b"/w/1") is refusals.AUTH_OLD_REVISION
+    assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
     guarded.by = root
     guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     guarded.by = ann
-    assert guarded.put(b"/w/1") is refusals.PERMISSION_DENIED
-    assert guarded.compact(1) is refusals.USER_NOT_FOUND
+    assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
+    assert guarded.compact(1) is rpc_errors.USER_NOT_FOUND
     guarded.by = root
     guarded.add_user("ann", "web")
     guarded.by = ann
-    assert guarded.put(b"/w/1") is refusals.AUTH_OLD_REVISION
+    assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
 
 
 def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
@@ -489,7 +491,7 @@ def test_tokens_are_told_to_who_keeps_them(guarded):
     assert kept == [(token, guarded.by, 0)]
     guarded.become("root")
     guarded.ask(auth_disable=pb.AuthDisableRequest())
-    assert guarded.ask(**issue) is refusals.AUTH_NOT_ENABLED
+    assert guarded.ask(**issue) is rpc_errors.AUTH_NOT_ENABLED
 
 
 # -- snapshots, other releases ----------------------------------------------------------------

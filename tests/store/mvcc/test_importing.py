@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import PastRevision
 from kvd.store.mvcc.importing import (
     BAD_KEY_COUNT,
@@ -78,9 +78,9 @@ def test_every_import_raises_the_revision(subject):
 def test_older_revisions_are_compacted(subject):
     subject.put(b"a")
     import_keys(subject, kv(b"b"))
-    with pytest.raises(refusals.Refused) as raised:
+    with pytest.raises(rpc_errors.Refused) as raised:
         everything(subject, revision=6)
-    assert raised.value.refusal == refusals.COMPACTED
+    assert raised.value.refusal == rpc_errors.COMPACTED
     assert subject.v3.first_watched_revision == 8
 
 
@@ -111,8 +111,8 @@ def test_keys_move_between_leases(subject):
     [
         ([], BAD_KEY_COUNT),
         ([kv(b"a")] * (KEYS_MAX + 1), BAD_KEY_COUNT),
-        ([kv(b"a"), kv(b"")], refusals.EMPTY_KEY),
-        ([kv(b"a"), kv(b"b", lease=9)], refusals.LEASE_NOT_FOUND),
+        ([kv(b"a"), kv(b"")], rpc_errors.EMPTY_KEY),
+        ([kv(b"a"), kv(b"b", lease=9)], rpc_errors.LEASE_NOT_FOUND),
         ([kv(b"a", created=0)], BAD_REVISIONS),
         ([kv(b"a", created=8)], BAD_REVISIONS),
         ([kv(b"a", modified=REVISION_MAX + 1)], BAD_REVISIONS),
@@ -126,7 +126,7 @@ def test_an_invalid_import_changes_nothing(subject, kvs, error):
 
 
 @pytest.mark.parametrize(
-    ("alarm", "error"), [(NO_SPACE, refusals.NO_SPACE), (CORRUPT, refusals.CORRUPT)]
+    ("alarm", "error"), [(NO_SPACE, rpc_errors.NO_SPACE), (CORRUPT, rpc_errors.CORRUPT)]
 )
 def test_an_alarm_rejects_imports(subject, alarm, error):
     subject.ask(alarm=pb.AlarmRequest(action=1, memberID=1, alarm=alarm))

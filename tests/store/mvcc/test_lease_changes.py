@@ -1,6 +1,6 @@
 """The machine's notes of leases that come and go, for the clock that counts their time."""
 
-from kvd.store.mvcc.refusals import LEASE_EXIST, LEASE_NOT_FOUND
+from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND
 
 
 def test_changes_of_leases_are_noted_while_they_are_wanted(subject):

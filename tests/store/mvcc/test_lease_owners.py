@@ -7,7 +7,7 @@ import pytest
 from kvd.errors import StorageError
 from kvd.store.membership.feature_level import LEASE_OWNERS
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc import refusals
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import Done
 from kvd.store.state_machine import at_once
@@ -76,13 +76,13 @@ def test_the_owners_put_and_revocation_are_applied():
 )
 def test_the_owner_gains_no_access_to_another_users_key(request_):
     subject = hijacked()
-    assert subject.v3.refusal_of(subject.by, request_) == refusals.PERMISSION_DENIED
+    assert subject.v3.refusal_of(subject.by, request_) == rpc_errors.PERMISSION_DENIED
 
 
 def test_a_user_with_other_permissions_cannot_revoke_the_lease():
     for subject in (cluster(), hijacked()):
         subject.become("bob")
-        assert subject.revoke(LEASE) == refusals.PERMISSION_DENIED
+        assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_others_still_revoke_a_lease_where_no_owner_needs_protection(owner, user
     subject = cluster(owner=owner)
     subject.become(user)
     assert isinstance(subject.revoke(LEASE), Done)
-    assert subject.revoke(LEASE) == refusals.LEASE_NOT_FOUND
+    assert subject.revoke(LEASE) == rpc_errors.LEASE_NOT_FOUND
 
 
 @pytest.mark.parametrize("is_added_again", [False, True])
@@ -103,7 +103,7 @@ def test_ownership_ends_with_the_user(is_added_again):
     if is_added_again:
         subject.add_user("ann", "ann")
         subject.become("ann")
-        assert subject.revoke(LEASE) == refusals.PERMISSION_DENIED
+        assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
     subject.become("bob")
     assert isinstance(subject.revoke(LEASE), Done)
 
@@ -120,7 +120,7 @@ def test_a_lease_granted_without_authentication_has_no_owner():
 def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
     subject = hijacked(LEASE_OWNERS - 1)
     subject.v3.raised(LEASE_OWNERS)
-    assert subject.v3.refusal_of(subject.by, request_) == refusals.PERMISSION_DENIED
+    assert subject.v3.refusal_of(subject.by, request_) == rpc_errors.PERMISSION_DENIED
 
 
 def test_a_mixed_cluster_has_the_snapshots_and_checksums_of_release_1_0():

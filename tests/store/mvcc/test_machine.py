@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvd.errors import StorageError
-from kvd.store.mvcc import machine, refusals, snapshot
+from kvd.store.mvcc import machine, rpc_errors, snapshot
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import deletion, encode_record
-from kvd.store.mvcc.refusals import Refused
+from kvd.store.mvcc.rpc_errors import Refused
 from kvd.store.state_machine import at_once
 
 from .conftest import Subject, finished
@@ -24,18 +24,18 @@ def raised(subject, kind, action="ACTIVATE", member=5):
 
 @pytest.mark.parametrize("body", [b"\xff", b"", pb.Request().SerializeToString()])
 def test_what_cannot_be_read_is_refused_and_stops_nobody(subject, body):
-    assert subject.apply(body).status == refusals.Status.INTERNAL
+    assert subject.apply(body).status == rpc_errors.Status.INTERNAL
 
 
 def test_compactions_go_forward_only(subject):
     for _ in range(5):
         subject.put(b"a")
     assert subject.compact(0).revision == 6
-    assert subject.compact(-1) is refusals.COMPACTED
-    assert subject.compact(7) is refusals.FUTURE_REV
+    assert subject.compact(-1) is rpc_errors.COMPACTED
+    assert subject.compact(7) is rpc_errors.FUTURE_REV
     assert subject.compact(4).revision == 6
     for revision in (0, 3, 4):
-        assert subject.compact(revision) is refusals.COMPACTED
+        assert subject.compact(revision) is rpc_errors.COMPACTED
     assert subject.compact(6).revision == 6
 
 
@@ -52,7 +52,7 @@ def test_no_space_forbids_what_puts_and_nothing_else(subject):
         subject.txn(failure=[deletion, put]),
         subject.txn(success=[deletion, inner]),
     ):
-        assert refused is refusals.NO_SPACE
+        assert refused is rpc_errors.NO_SPACE
     assert subject.txn(success=[deletion]).revision == 2
     assert subject.delete(b"a").revision == 3
     assert subject.revoke(7).revision == 3
@@ -65,7 +65,7 @@ def test_a_corrupt_cluster_takes_no_changes(subject):
     subject.grant(7)
     raised(subject, CORRUPT)
     for refused in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
-        assert refused is refusals.CORRUPT
+        assert refused is rpc_errors.CORRUPT
     checkpoints = [pb.LeaseCheckpoint(ID=each, remaining_TTL=5) for each in (6, 7)]
     request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
     assert subject.ask(lease_checkpoint=request).revision == 1
@@ -219,7 +219,7 @@ def test_checksums_of_revisions_that_are_not_there_are_refused(subject):
     for _ in range(4):
         subject.put(b"a")
     subject.compact(3)
-    for revision, refusal in ((2, refusals.COMPACTED), (6, refusals.FUTURE_REV)):
+    for revision, refusal in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
         with pytest.raises(Refused) as refused:
             subject.v3.hash_kv(revision)
         assert refused.value.refusal is refusal
@@ -267,7 +267,7 @@ def test_a_transaction_that_only_reads_needs_no_log_unless_it_is_long(
     txn = pb.TxnRequest(compare=[compare], failure=[read])
     done = subject.v3.read_txn(txn)
     assert (done.revision, done.value.succeeded) == (3, True)
-    assert subject.v3.read_txn(pb.TxnRequest(success=[read])) is refusals.FUTURE_REV
+    assert subject.v3.read_txn(pb.TxnRequest(success=[read])) is rpc_errors.FUTURE_REV
     monkeypatch.setattr(machine, "STEP_KEYS", 3)
     assert subject.v3.read_txn(txn) is None
 
@@ -330,7 +330,7 @@ def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     monkeypatch.setattr(machine, "ALARMS_MAX", 1)
     raised(subject, NOSPACE)
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=6, alarm=NOSPACE)
-    assert subject.ask(alarm=alarm) is refusals.TOO_MANY_REQUESTS
+    assert subject.ask(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
 
 
 def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monkeypatch):

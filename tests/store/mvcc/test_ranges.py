@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, transaction
-from kvd.store.mvcc.refusals import COMPACTED, FUTURE_REV, Refused
 from kvd.store.mvcc.results import View
+from kvd.store.mvcc.rpc_errors import COMPACTED, FUTURE_REV, Refused
 
 from .conftest import Subject, finished
 

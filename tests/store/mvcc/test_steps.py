@@ -6,12 +6,12 @@ import pytest
 
 from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc import (
+    backend_items,
     checksums,
     machine,
     ranges,
-    refusals,
+    rpc_errors,
     snapshot,
-    stored,
     transaction,
 )
 from kvd.store.mvcc import messages as pb
@@ -31,8 +31,8 @@ def _two_at_a_time(monkeypatch):
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     monkeypatch.setattr(ranges, "_STEP_CHANGES", 2)
     monkeypatch.setattr(snapshot, "_STEP_ITEMS", 2)
-    for module in (checksums, stored):
-        monkeypatch.setattr(module, "STEP_BYTES", 2 * stored.RECORD_BYTES)
+    for module in (checksums, backend_items):
+        monkeypatch.setattr(module, "STEP_BYTES", 2 * backend_items.RECORD_BYTES)
 
 
 @pytest.fixture
@@ -153,7 +153,7 @@ def test_a_transaction_looks_at_everything_some_times_at_most(subject, monkeypat
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VERSION, version=1)
     assert subject.txn(compare=[compare] * 7).value.succeeded
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(**EVERYTHING))
-    assert subject.txn([compare] * 7, [deletion], [deletion]) is refusals.TOO_MANY_OPS
+    assert subject.txn([compare] * 7, [deletion], [deletion]) is rpc_errors.TOO_MANY_OPS
     assert subject.range(**EVERYTHING)[1].count == KEYS
 
 

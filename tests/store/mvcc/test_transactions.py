@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvd.store.mvcc import machine, refusals, transaction
+from kvd.store.mvcc import machine, rpc_errors, transaction
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.results import Deleted, Put
@@ -163,11 +163,11 @@ def test_a_key_keeps_its_value_or_its_lease_where_asked(subject):
 @pytest.mark.parametrize(
     ("operation", "refusal"),
     [
-        (put(b"b", lease=4711), refusals.LEASE_NOT_FOUND),
-        (put(b"b", ignore_value=True), refusals.KEY_NOT_FOUND),
-        (put(b"b", ignore_lease=True), refusals.KEY_NOT_FOUND),
-        (get(b"a", revision=2), refusals.COMPACTED),
-        (get(b"a", revision=5), refusals.FUTURE_REV),
+        (put(b"b", lease=4711), rpc_errors.LEASE_NOT_FOUND),
+        (put(b"b", ignore_value=True), rpc_errors.KEY_NOT_FOUND),
+        (put(b"b", ignore_lease=True), rpc_errors.KEY_NOT_FOUND),
+        (get(b"a", revision=2), rpc_errors.COMPACTED),
+        (get(b"a", revision=5), rpc_errors.FUTURE_REV),
     ],
 )
 def test_t08_t09_a_transaction_is_refused_whole_or_not_at_all(
@@ -203,7 +203,7 @@ def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
             each.txn(success=[put(b"x"), get(b"a", revision=revision)])
             for each in members
         ]
-        expected = refusals.COMPACTED if revision < 7 else None
+        expected = rpc_errors.COMPACTED if revision < 7 else None
         for answer, member in zip(answers, members, strict=True):
             if expected:
                 assert answer is expected
@@ -271,7 +271,7 @@ def test_deletions_may_overlap(subject):
 
 
 def test_a_put_for_a_lease_that_does_not_exist_is_refused(subject):
-    assert subject.put(b"a", lease=7) is refusals.LEASE_NOT_FOUND
+    assert subject.put(b"a", lease=7) is rpc_errors.LEASE_NOT_FOUND
     assert subject.v3.revision == 1
 
 
@@ -280,7 +280,7 @@ def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
     subject.put(b"a")
     assert subject.txn(success=[delete]).value.has_changes
     assert not subject.txn(success=[delete]).value.has_changes
-    assert refusals.after_write(0, refusals.COMPACTED) is refusals.COMPACTED
-    error = refusals.after_write(3, refusals.COMPACTED)
-    assert error.status == refusals.Status.UNKNOWN
+    assert rpc_errors.after_write(0, rpc_errors.COMPACTED) is rpc_errors.COMPACTED
+    error = rpc_errors.after_write(3, rpc_errors.COMPACTED)
+    assert error.status == rpc_errors.Status.UNKNOWN
     assert "applied at revision 3" in error.text

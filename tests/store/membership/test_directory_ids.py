@@ -6,9 +6,9 @@ import attrs
 import pytest
 
 from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.store.membership.cluster_info import ClusterFacts, decode_facts, encode_facts
 from kvd.store.membership.codec import encode_publish
-from kvd.store.membership.facts import ClusterFacts, decode_facts, encode_facts
-from kvd.store.membership.folders import UNKNOWN, FolderIds, Founders
+from kvd.store.membership.directory_ids import UNKNOWN, FolderIds, Founders
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import at_once
 from tests.store.membership.test_cluster import cluster, record, tell

@@ -9,11 +9,11 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 from kvd.store.mvcc.change_log import each_change
-from kvd.store.mvcc.hold import Hold
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, batches
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.mvcc.revision_pins import Hold
 from kvd.store.mvcc.store import Store
 
 ITEM_NAME: Final = struct.Struct(">QcQ")

@@ -1,4 +1,4 @@
-"""Makes a v3 store of a database of etcd's: the other way of :mod:`kvd.store.bbolt.saving`."""
+"""Makes a v3 store of a database of etcd's: the other way of :mod:`kvd.store.bbolt.export`."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Final
 
 from kvd.errors import StorageError
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.saving import COMPACTIONS
+from kvd.store.bbolt.export import COMPACTIONS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Accounts, User
+from kvd.store.mvcc.backend_items import ITEM_NAME
 from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.records import deletion, is_deletion, key_of, lease_of
 from kvd.store.mvcc.snapshot import encode_history
-from kvd.store.mvcc.stored import ITEM_NAME
 
 _DELETED: Final = b"t"
 REVISION_MAX: Final = 1 << 62

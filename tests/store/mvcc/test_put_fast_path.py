@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.plain_puts import (
+from kvd.store.mvcc.put_fast_path import (
     PUTS_MAX,
     Comparison,
     PlainPuts,
