@@ -24,7 +24,7 @@ from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
 from kvd.raft.messages import ConfigChange, Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
-from kvd.replica.node.interfaces import Applied, MemberStatus
+from kvd.replica.node.interfaces import AppliedResult, MemberStatus
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.server.http_api import HttpApi
 from kvd.store.membership.machine import ClusterMachine
@@ -86,7 +86,7 @@ class FakeMember:
         self.proposals.append((waiting, machine, body))
         return waiting
 
-    def propose_for(
+    def propose_with_listener(
         self, listener, machine: str, body: bytes, observer=None
     ) -> Deferred:
         if self.refusal is not None:
@@ -138,12 +138,12 @@ class FakeMember:
             if isinstance(value, Applying):
                 value = at_once(value.steps)
             self.v2.internal_writes(self.machines["auth"].take_writes())
-            answers.append((waiting, Applied(self.commit_index, 2, value)))
+            answers.append((waiting, AppliedResult(self.commit_index, 2, value)))
         changes, self.changes = self.changes, []
         for waiting, change in changes:
             self.commit_index += 1
             changed = self.cluster.change(change)
-            answers.append((waiting, Applied(self.commit_index, 2, changed)))
+            answers.append((waiting, AppliedResult(self.commit_index, 2, changed)))
         self.applied_index = self.commit_index
         for waiting, applied in answers:
             if observer := self.observers.pop(waiting, None):

@@ -1109,7 +1109,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
 def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
     house.start()
     house.run()
-    house.service._parts.node._state_differs("the state at log index 7 is wrong")
+    house.service._parts.node._on_corrupt_state("the state at log index 7 is wrong")
     house.run(0.1)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     line = house.line(

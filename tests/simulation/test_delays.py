@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
 from kvd.replica.node.node import Node
 from kvd.store.v2.commands import Op
@@ -119,7 +119,7 @@ def test_writes_that_queue_at_a_paused_member_succeed(role, seconds):
     world.run(seconds)
     resume()
     world.until(lambda: all(results))
-    assert [type(result) for (result,) in results] == [Applied] * 3
+    assert [type(result) for (result,) in results] == [AppliedResult] * 3
 
 
 def test_a_write_forwarded_to_a_paused_leader_reaches_its_successor():
@@ -128,7 +128,7 @@ def test_a_write_forwarded_to_a_paused_leader_reaches_its_successor():
     results = world.begin(world.others(leader)[0], Op.SET, "/key", "value")
     world.run(2)
     resume()
-    assert isinstance(world.until(lambda: results)[0], Applied)
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
 
 
 def test_a_follower_that_lost_its_leader_holds_writes_for_the_next_one():
@@ -137,7 +137,7 @@ def test_a_follower_that_lost_its_leader_holds_writes_for_the_next_one():
     world.isolate(leader.member_id)
     follower.process.after(0, follower.node.unreachable, leader.member_id)
     results = world.begin(follower, Op.SET, "/key", "value")
-    assert isinstance(world.until(lambda: results)[0], Applied)
+    assert isinstance(world.until(lambda: results)[0], AppliedResult)
 
 
 def test_writes_succeed_although_the_leader_is_paused_again_and_again():

@@ -12,7 +12,7 @@ import pytest
 
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.raft.quorum import majority
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Op
@@ -65,7 +65,7 @@ class Leaving:
             change = ConfigChange(ChangeKind.ADD_LEARNER, victim, record)
 
         def answered(outcome):
-            done = isinstance(outcome, Applied)
+            done = isinstance(outcome, AppliedResult)
             if done and isinstance(outcome.value, MemberRecord) and then is not None:
                 self.world.timeline.after(0, then)
 
@@ -86,7 +86,7 @@ class Leaving:
             if leader is not None:
                 answers = world.begin(leader, Op.SET, "/k", "after")
                 world.run(1.0)
-                if answers and isinstance(answers[0], Applied):
+                if answers and isinstance(answers[0], AppliedResult):
                     return True
         return False
 

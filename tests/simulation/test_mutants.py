@@ -41,11 +41,15 @@ from kvd.raft.progress import Progress
 from kvd.raft.state import State
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node import driver
-from kvd.replica.node.disk_room import PROPOSALS, DiskRoom, LeastFree
-from kvd.replica.node.linearizable_reads import Reads
-from kvd.replica.node.membership import Membership
+from kvd.replica.node.disk_room import (
+    REQUIRED_SPACE_BY_PROPOSAL,
+    DiskSpaceGuard,
+    RequiredSpace,
+)
+from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.node import Node
-from kvd.replica.node.proposals import Proposals
+from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.storage import segments, snapshots
 from kvd.replica.transport.listener import PeerListener
 from kvd.server.bootstrap.agreement import BootstrapAgreement
@@ -179,10 +183,10 @@ class Wrapped:
 
 def test_r02_a_vote_that_is_not_persisted():
     class Forgetful(Wrapped):
-        def save_for(self, saved, hard_state, entries, snapshot):
+        def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
                 hard_state = hard_state._replace(vote=NOBODY)
-            self._real.save_for(saved, hard_state, entries, snapshot)
+            self._real.save_with_callback(saved, hard_state, entries, snapshot)
 
     expect(
         "restart forgot HardState",
@@ -193,10 +197,10 @@ def test_r02_a_vote_that_is_not_persisted():
 
 def test_r03_a_term_that_is_not_persisted():
     class Forgetful(Wrapped):
-        def save_for(self, saved, hard_state, entries, snapshot):
+        def save_with_callback(self, saved, hard_state, entries, snapshot):
             if not entries and snapshot is None:
                 hard_state = None
-            self._real.save_for(saved, hard_state, entries, snapshot)
+            self._real.save_with_callback(saved, hard_state, entries, snapshot)
 
     expect(
         "restart forgot HardState|term is higher than the current term",
@@ -207,9 +211,9 @@ def test_r03_a_term_that_is_not_persisted():
 
 def test_t05_a_reply_before_the_sync():
     class Unordered(Wrapped):
-        def save_for(self, saved, hard_state, entries, snapshot):
+        def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
-            self._real.save_for(lambda _: None, hard_state, entries, snapshot)
+            self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
 
     expect(
         "restart forgot",
@@ -312,10 +316,10 @@ def test_s11_a_log_trimmed_before_the_snapshot_is_durable():
 
 def test_s17_a_hard_state_that_comes_after_its_entries():
     class Split(Wrapped):
-        def save_for(self, saved, hard_state, entries, snapshot):
-            self._real.save_for(saved, None, entries, snapshot)
+        def save_with_callback(self, saved, hard_state, entries, snapshot):
+            self._real.save_with_callback(saved, None, entries, snapshot)
             if hard_state is not None:
-                self._real.save_for(lambda _: None, hard_state, (), None)
+                self._real.save_with_callback(lambda _: None, hard_state, (), None)
 
     expect(
         "restart forgot|term is higher than the current",
@@ -604,12 +608,12 @@ def test_r27_an_unknown_outcome_that_is_called_a_failure():
 
 def test_a_request_that_is_held_for_ever(monkeypatch):
     """Planted: a request forwarded to a leader that hands over is held without end."""
-    true = Proposals.hold
+    true = ProposalTracker.hold
 
     def hold(self, message, *, now):
         true(self, message, now=math.inf)
 
-    monkeypatch.setattr(Proposals, "hold", hold)
+    monkeypatch.setattr(ProposalTracker, "hold", hold)
     expect(
         "took effect over a write that was asked for",
         faults=("while_holding", "partition"),
@@ -726,7 +730,7 @@ def goes_without_asking(monkeypatch):
     def hasty(self):
         self._leave("its own log says so")
 
-    monkeypatch.setattr(Membership, "_begin_leaving", hasty)
+    monkeypatch.setattr(MembershipTracker, "_start_leaving", hasty)
 
 
 def test_m05_a_removed_member_that_goes_without_asking(monkeypatch):
@@ -795,7 +799,7 @@ def test_m15_a_learner_that_votes_before_it_has_caught_up(monkeypatch):
 
 
 def test_m02_a_refusal_that_does_not_reach_its_client(monkeypatch):
-    monkeypatch.setattr(Node, "_change_refused", lambda self, message: None)
+    monkeypatch.setattr(Node, "_on_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
 
@@ -843,7 +847,7 @@ def test_a_new_member_that_applies_what_it_knows_whatever_the_others_do():
     class Hasty(Applier):
         def _follow_feature_level(self):
             super()._follow_feature_level()
-            self._machines = self._known
+            self._machines = self._all_machines
 
     expect(
         "another outcome|section 'ledger' is unknown",
@@ -1029,13 +1033,13 @@ def ring_keeps_its_leader():
 
 
 def test_r24_a_read_that_does_not_wait_for_apply(monkeypatch):
-    true = Reads.confirm
+    true = LinearizableReads.confirm
 
     def confirm(self, context, index):
         true(self, context, index)
         self.release(1 << 62, has_time=lambda: True)
 
-    monkeypatch.setattr(Reads, "confirm", confirm)
+    monkeypatch.setattr(LinearizableReads, "confirm", confirm)
     expect(
         "stale read|had been answered|linearizable",
         faults=("delay", "slow_disk", "reorder"),
@@ -1085,7 +1089,9 @@ def test_a_leader_with_a_full_disk_that_drops_what_members_say_of_themselves(
     monkeypatch,
 ):
     """Those that are started anew never serve then, as long as all disks are full."""
-    monkeypatch.setattr(DiskRoom, "take_entry", lambda self, *_: not self.is_low)
+    monkeypatch.setattr(
+        DiskSpaceGuard, "try_reserve_entry", lambda self, *_: not self.is_low
+    )
     expect(
         "full disks: waited .* for members to serve that were started anew",
         faults=("kill",),
@@ -1104,7 +1110,7 @@ def test_a_leader_with_a_full_disk_that_drops_what_members_say_of_themselves(
     ],
 )
 def test_a_full_disk_that_stops_more_than_what_clients_add(monkeypatch, kind, sentence):
-    monkeypatch.setitem(PROPOSALS, kind, LeastFree.FLOOR)
+    monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FLOOR)
     expect(f"full disks: {sentence}", faults=("kill",), lasting=True, seeds=5)
 
 
@@ -1131,9 +1137,9 @@ def test_m06_a_removed_member_that_is_let_in_again(monkeypatch):
 
 def test_s14_a_single_member_that_answers_before_it_saves():
     class Hasty(Wrapped):
-        def save_for(self, saved, hard_state, entries, snapshot):
+        def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
-            self._real.save_for(lambda _: None, hard_state, entries, snapshot)
+            self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
 
     with pytest.raises(AssertionError):
         single_node(parts=Parts(persistence=Hasty))

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.errors import Unavailable
 from kvd.raft.messages import Role
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Op
 
 from .world import World
@@ -62,7 +62,7 @@ def test_a_follower_without_room_for_the_leaders_snapshot_goes_on_without_it():
     world.heal()
     world.run(10.0)
     assert late.machine.run is late, "no failure, no restart"
-    assert late.persistence.lacks_room
+    assert late.persistence.is_out_of_space
     assert not late.node.status().out_of_space
     assert late.node.status().leader == leader.member_id
     assert world.value(late, "/seen") == "by all"
@@ -124,7 +124,7 @@ def test_what_goes_on_below_the_floor_does_not_fill_the_disk():
             )
         )
         world.until(lambda got=answers: got)
-        assert isinstance(answers[0], Applied)
+        assert isinstance(answers[0], AppliedResult)
     floor = world.cluster.sizes.disk_floor_bytes
     assert floor / 2 < 400 * 100, "it would have been full"
     for machine in machines:

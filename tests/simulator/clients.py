@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import RequestError, Unavailable
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from kvd.testing.clock import Timer
@@ -259,7 +259,7 @@ class SimulatedClient:
         except RequestError as refusal:
             return Outcome(refusal.code, refusal.index)
 
-    def _applied(self, asked: _Asked, applied: Applied) -> Outcome:
+    def _applied(self, asked: _Asked, applied: AppliedResult) -> Outcome:
         self._cluster.invariants.acknowledged(applied.index, applied.term)
         value = applied.value
         if isinstance(value, Event) and asked.operation.name == "post":

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.python.failure import Failure
 
 from kvd.errors import RequestError, Unavailable
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.state_machine import InternalWrite, Restoring, Section
 from tests.simulator.invariants import Violated
@@ -96,7 +96,7 @@ class LedgerClient(RandomClient):
             self._applied, self._failed, callbackArgs=(line,), errbackArgs=(line,)
         )
 
-    def _applied(self, applied: Applied, line: str) -> None:
+    def _applied(self, applied: AppliedResult, line: str) -> None:
         if isinstance(applied.value, RequestError):
             self._never.add(line)  # an old member does not know what it passes on
             self._cluster.counts["ledger_refused"] += 1

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import WatchersFailed
 from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
-from kvd.replica.apply.applier import Applier, Outcome
+from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import Persistence, SnapshotReader, SnapshotWriter
 from kvd.store.state_machine import Applying, Restoring
@@ -30,11 +30,11 @@ class ObservedApplier:
         self.takes = inner.takes
         self.checksums = inner.checksums
 
-    def apply(self, entry: Entry) -> Outcome:
+    def apply(self, entry: Entry) -> ApplyResult:
         outcome = self._inner.apply(entry)
         if isinstance(outcome.value, Applying):
             steps = self._apply_in_steps(entry, outcome.request, outcome.value)
-            return Outcome(outcome.request, Applying(steps))
+            return ApplyResult(outcome.request, Applying(steps))
         self._applied(entry, outcome)
         return outcome
 
@@ -43,10 +43,10 @@ class ObservedApplier:
     ) -> Generator[None, None, object]:
         self._run.owner.happened("long_request")
         value = yield from applying.steps
-        self._applied(entry, Outcome(request, value))
+        self._applied(entry, ApplyResult(request, value))
         return value
 
-    def apply_change(self, entry: Entry, change: ConfigChange) -> Outcome:
+    def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
         outcome = self._inner.apply_change(entry, change)
         self._run.invariants.configured(entry.index, self._run.membership())
         self._applied(entry, outcome)
@@ -59,7 +59,7 @@ class ObservedApplier:
         except WatchersFailed as failed:
             raise failed.__cause__ or failed from None
 
-    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+    def _applied(self, entry: Entry, outcome: ApplyResult) -> None:
         before, self.index = self.index, entry.index
         run = self._run
         if run.invariants.applies(run.member_id, entry, before, outcome.value):
@@ -103,7 +103,7 @@ class ObservedPersistence:
     def __getattr__(self, name: str) -> object:
         return getattr(self._inner, name)
 
-    def save_for(
+    def save_with_callback(
         self,
         saved: Callable[[Failure | None], None],
         hard_state: HardState | None,
@@ -118,7 +118,7 @@ class ObservedPersistence:
             saved(failure)
 
         run.invariants.saving(run.member_id, hard_state, entries, snapshot)
-        self._inner.save_for(judged, hard_state, entries, snapshot)
+        self._inner.save_with_callback(judged, hard_state, entries, snapshot)
 
     def save(
         self,
@@ -127,7 +127,7 @@ class ObservedPersistence:
         snapshot: SnapshotMeta | None,
     ) -> Deferred[None]:
         saved: Deferred[None] = Deferred()
-        self.save_for(saved.callback, hard_state, entries, snapshot)
+        self.save_with_callback(saved.callback, hard_state, entries, snapshot)
         return saved
 
     def open_snapshot(self) -> Deferred[SnapshotReader]:

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord, RefusedChange
 from tests.simulator.cluster import JudgedCluster
@@ -227,7 +227,7 @@ class Operator:
         change = ConfigChange(ChangeKind.REMOVE, dead.member_id)
         self._insist(f"remove dead {dead.member_id}", change, self._replaced)
 
-    def _replaced(self, _: Applied) -> None:
+    def _replaced(self, _: AppliedResult) -> None:
         runs = self._cluster.serving()
         if runs and not self.stopped:
             self._add(self._random.choice(runs))
@@ -238,7 +238,7 @@ class Operator:
         def known(_: object) -> None:
             self._removals -= 1
 
-        def applied(outcome: Applied) -> None:
+        def applied(outcome: AppliedResult) -> None:
             known(outcome)
             if isinstance(outcome.value, MemberRecord) and self._random.random() < 0.5:
                 seconds = WIPE_SECONDS_MAX * self._random.random()
@@ -303,7 +303,7 @@ class Operator:
         machine.addresses.add(url)
         maybe_at = self._maybe_at[member_id]
 
-        def moved(outcome: Applied) -> None:
+        def moved(outcome: AppliedResult) -> None:
             if isinstance(outcome.value, MemberRecord):
                 machine.addresses = {url} | maybe_at
             else:
@@ -323,7 +323,7 @@ class Operator:
     # -- asking ---------------------------------------------------------------
 
     def _insist(
-        self, what: str, change: ConfigChange, done: Callable[[Applied], None]
+        self, what: str, change: ConfigChange, done: Callable[[AppliedResult], None]
     ) -> None:
         """Repeat a request, at any member, until it is applied or refused for good."""
         self.unfinished.add(what)
@@ -347,7 +347,7 @@ class Operator:
                 ended=again,
             )
 
-        def applied(outcome: Applied) -> None:
+        def applied(outcome: AppliedResult) -> None:
             self.unfinished.discard(what)
             done(outcome)
 
@@ -359,7 +359,7 @@ class Operator:
         change: ConfigChange,
         name: str,
         *,
-        applied: Callable[[Applied], None] = lambda _: None,
+        applied: Callable[[AppliedResult], None] = lambda _: None,
         refused: Callable[[object], None] = lambda _: None,
         unknown: Callable[[object], None] = lambda _: None,
         ended: Callable[[object], None] | None = None,
@@ -376,10 +376,10 @@ class Operator:
                 tell()
 
         def begin() -> None:
-            answer: Deferred[Applied] = run.node.reconfigure(change)
+            answer: Deferred[AppliedResult] = run.node.reconfigure(change)
             answer.addCallbacks(succeeded, failed)
 
-        def succeeded(outcome: Applied) -> None:
+        def succeeded(outcome: AppliedResult) -> None:
             self._cluster.invariants.acknowledged(outcome.index, outcome.term)
             if not isinstance(outcome.value, RefusedChange):
                 self._cluster.counts[name] += 1

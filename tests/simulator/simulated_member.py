@@ -248,7 +248,7 @@ class Run:
             [attrs.evolve(each, feature_level=NEWEST) for each in members]
         )
         saved: Deferred[Failure | None] = Deferred()
-        persistence.save_for(saved.callback, hard_state, entries, None)
+        persistence.save_with_callback(saved.callback, hard_state, entries, None)
         await saved
         return identity, InitialLog(
             hard_state=hard_state, snapshot=None, entries=entries
@@ -281,7 +281,7 @@ class Run:
         self.transport.owner = self
         context = NodeContext(
             settings=NodeSettings(
-                snapshot_piece_bytes=0,  # so that entries are applied between any two chunks
+                snapshot_write_bytes=0,  # so that entries are applied between any two chunks
                 member_id=self.member_id,
                 cluster_id=identity.cluster_id,
                 folder_id=self.folder_id,

@@ -18,12 +18,12 @@ def world():
         return succeed(body * 2)
 
     for member_id in (1, 2, 3):
-        world.member(member_id).node.answer_as_leader("double", answer)
+        world.member(member_id).node.register_leader_rpc("double", answer)
     return world
 
 
 def ask(world, run):
-    return world.ask(run, lambda run: run.node.ask_leader("double", b"x"))
+    return world.ask(run, lambda run: run.node.call_leader("double", b"x"))
 
 
 def test_a_follower_gets_the_leaders_answer(world):

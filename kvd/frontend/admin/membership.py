@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import invariant
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.replica.node.interfaces import Applied, ApplyObserver
+from kvd.replica.node.interfaces import AppliedResult, ApplyObserver
 from kvd.replica.node.node import Node
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import (
@@ -86,7 +86,7 @@ class Membership:
         return self._member.reconfigure(change, self._observer).addCallback(_value)
 
 
-def _value(applied: Applied) -> Changed:
+def _value(applied: AppliedResult) -> Changed:
     value = applied.value
     known = isinstance(value, MemberRecord | RefusedChange)
     invariant(known, "a membership change returned neither a member nor a rejection")

@@ -204,9 +204,10 @@ class MemberCollector(Collector):
             kvd_storage_jobs=storage.busyness.jobs,
             kvd_storage_job_seconds=storage.busyness.job_seconds,
             kvd_save_seconds=self.node.driver.saving_seconds,
-            kvd_disk_free_bytes=self.node.room.free_bytes,
+            kvd_disk_free_bytes=self.node.disk_space.free_bytes,
             kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
-            kvd_snapshot_out_of_space=snapshots.lacks_room or storage.lacks_room,
+            kvd_snapshot_out_of_space=snapshots.is_out_of_space
+            or storage.is_out_of_space,
         )
         if snapshots.newest is not None:
             yield Sample("kvd_snapshot_index", snapshots.newest.index)

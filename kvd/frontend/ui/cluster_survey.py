@@ -88,8 +88,8 @@ class ClusterSurvey:
 
     def start(self) -> None:
         """Begin to answer other members."""
-        self._member.node.answer_members(REPORT, self._answer_report)
-        self._member.node.answer_members(SAMPLES, self._answer_samples)
+        self._member.node.register_peer_rpc(REPORT, self._answer_report)
+        self._member.node.register_peer_rpc(SAMPLES, self._answer_samples)
 
     async def look(self, window: Window) -> Mapping[int, SurveyAnswer]:
         """
@@ -164,7 +164,7 @@ class ClusterSurvey:
             self._unanswered.discard(member_id)
             return result
 
-        asked = self._member.node.ask_member(member_id, kind, body)
+        asked = self._member.node.call_peer(member_id, kind, body)
         asked.addBoth(answered).chainDeferred(answer)
         return answer.addTimeout(ANSWER_SECONDS, self._member.clock)
 

@@ -40,7 +40,7 @@ class OwnReport:
         status = self._member.node.status()
         metrics: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {
             ("kvd_out_of_space", ()): status.out_of_space,
-            ("kvd_disk_free_bytes", ()): self._member.node.room.free_bytes or 0,
+            ("kvd_disk_free_bytes", ()): self._member.node.disk_space.free_bytes or 0,
         }
         for each in status.raft.progress:
             to = (("To", f"{each.member_id:x}"),)

@@ -127,7 +127,7 @@ class FigureSampler:
         if out_of_space != self._out_of_space:
             self._out_of_space = out_of_space
             incident = Incident.NO_ROOM if out_of_space else Incident.ROOM
-            self._note(incident, self._node.room.free_bytes or 0)
+            self._note(incident, self._node.disk_space.free_bytes or 0)
 
     def _note_votes(self, status: MemberStatus) -> None:
         asks = status.raft.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}

@@ -29,7 +29,7 @@ from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.net.http.slices import SliceQueue
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.accounts import GUEST, ROOT, PutRole, PutUser, Refused, Role, User
 from kvd.store.v2.auth import Done
 from kvd.store.v2.auth_codec import (
@@ -272,7 +272,7 @@ class AuthApi:
         return isinstance(change, PutRole) and (change.creates or bool(change.grant))
 
     def _on_applied(
-        self, applied: Applied, by: Principal, change: Change
+        self, applied: AppliedResult, by: Principal, change: Change
     ) -> AnyResponse | Deferred[AnyResponse]:
         value = applied.value
         if isinstance(change, Switch) and isinstance(value, Done):

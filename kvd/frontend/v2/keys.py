@@ -33,7 +33,7 @@ from kvd.net.http.exchange import (
 )
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.slices import SliceQueue
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.auth import INSUFFICIENT
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from kvd.store.v2.events import Event
@@ -144,7 +144,7 @@ class Keys:
             return self._error_response(method, error)
         write = _PendingWrite(self, parsed)
         try:
-            proposal = self._member.propose_for(
+            proposal = self._member.propose_with_listener(
                 write, "v2", body, request.apply_observer()
             )
         except (RequestError, Unavailable) as error:
@@ -276,7 +276,7 @@ class Keys:
         return encode_command(command)
 
     def applied(
-        self, applied: Applied, parsed: _KeysRequest
+        self, applied: AppliedResult, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
         """Answer a write that was applied."""
         event = applied.value
@@ -357,7 +357,7 @@ class _PendingWrite:
         self._keys: Final = keys
         self._parsed: Final = parsed
 
-    def applied(self, applied: Applied) -> None:
+    def applied(self, applied: AppliedResult) -> None:
         """See ``ProposalListener``."""
         try:
             answer = self._keys.applied(applied, self._parsed)

@@ -15,7 +15,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted, rfc3339_nano
 from kvd.net.http.resources import default_errors, endpoint
-from kvd.replica.node.raft_traffic import Latency, Rate
+from kvd.replica.node.raft_traffic import AppendRate, LatencyStats
 
 _SECOND_NS = 1_000_000_000
 _COUNTERS = (
@@ -99,7 +99,7 @@ class StatsApi:
 
     app.handle_errors(default_errors)
 
-    def _append_stats_json(self, direction: str, rate: Rate) -> str:
+    def _append_stats_json(self, direction: str, rate: AppendRate) -> str:
         """Count and, unless 0, the rates of appends in one direction."""
         packets, size = rate.rates(now=self._member.clock.seconds())
         shown = [f'"{direction}AppendRequestCnt":{rate.count}']
@@ -116,7 +116,7 @@ def _format_local_time(time_ns: int) -> str:
     return rfc3339_nano(time_ns, offset_seconds=offset_seconds)
 
 
-def _latency(latency: Latency) -> dict[str, dict[str, float]]:
+def _latency(latency: LatencyStats) -> dict[str, dict[str, float]]:
     return {
         "latency": {
             "current": latency.current,

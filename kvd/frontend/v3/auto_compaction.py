@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from kvd.base.timers import Timers
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.messages import CompactionRequest, Request
 
@@ -94,7 +94,7 @@ class AutoCompaction:
             translate_failure, "compacting"
         )
 
-    def _on_compacted(self, _: Applied, revision: int) -> None:
+    def _on_compacted(self, _: AppliedResult, revision: int) -> None:
         """Remember what is compacted, by us or by others."""
         self._compacted = revision
         self._log.info(

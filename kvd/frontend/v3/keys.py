@@ -47,7 +47,7 @@ from kvd.frontend.v3.pinned_reads import PinnedReads
 from kvd.frontend.v3.quota import Quota, plain_puts_cost, put_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
 from kvd.net.http.slices import run_in_slices
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import operations_of, puts_in
@@ -271,7 +271,9 @@ class Keys:
         if len(body) > self._request_bytes_max:
             raise Refused(rpc_errors.REQUEST_TOO_LARGE)
         try:
-            self._member.propose_for(proposal, "v3", body, caller.apply_observer())
+            self._member.propose_with_listener(
+                proposal, "v3", body, caller.apply_observer()
+            )
         except (RequestError, Unavailable) as error:
             raise _as_rpc_error(error) from None
         self._quota.reserve(proposal.cost)
@@ -518,7 +520,7 @@ class _Proposal(PendingResponse):
         self._notes: Final = audit_record
         self._rendering: Deferred[Encoded] | None = None  # of a long response
 
-    def applied(self, applied: Applied) -> None:
+    def applied(self, applied: AppliedResult) -> None:
         """See ``ProposalListener``."""
         listener = self._release()
         if listener is None:

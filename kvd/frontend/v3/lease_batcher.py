@@ -52,7 +52,7 @@ class LeaseRequestBatcher:
     What comes in one turn, or while a question is under way, travels together: a client
     keeps all its leases alive at once.
 
-    :param kind: kind of the questions, see ``Node.ask_leader``.
+    :param kind: kind of the questions, see ``Node.call_leader``.
     :ivar sent_at: clock time at which the last question was sent.
     """
 
@@ -73,7 +73,7 @@ class LeaseRequestBatcher:
         async def respond(body: bytes) -> bytes:
             return encode_numbers(await handler(decode_numbers(body)))
 
-        self._member.answer_as_leader(
+        self._member.register_leader_rpc(
             self._kind, lambda body: Deferred.fromCoroutine(respond(body))
         )
 
@@ -86,7 +86,7 @@ class LeaseRequestBatcher:
         """
         Ask for the number of one lease.
 
-        :raises Unavailable: see ``Node.ask_leader``.
+        :raises Unavailable: see ``Node.call_leader``.
         """
         if len(self._waiting) >= WAITING_MAX:
             too_many = UnavailableReason.TOO_MANY_REQUESTS
@@ -103,7 +103,7 @@ class LeaseRequestBatcher:
         batch = [waiting.popleft() for _ in range(min(len(waiting), IDS_MAX))]
         body = encode_numbers([lease_id for lease_id, _ in batch])
         self.sent_at = self._clock.seconds()
-        asked = self._member.ask_leader(self._kind, body)
+        asked = self._member.call_leader(self._kind, body)
         asked.addCallback(_decode_results, len(batch)).addBoth(self._on_response, batch)
 
     def _on_response(

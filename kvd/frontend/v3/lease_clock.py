@@ -25,7 +25,7 @@ from kvd.frontend.v3.lease_transfer import (
     fetch_seconds_left,
 )
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.leases import Lease
@@ -126,7 +126,7 @@ class LeaseClock:
         """Begin to count whenever this member leads."""
         self._ticked_at = self._clock.seconds()
         self._member.on_leader_changed(self._on_leader_changed)
-        self._member.answer_members(TRANSFER_KIND, self._serve_final_deadlines)
+        self._member.register_peer_rpc(TRANSFER_KIND, self._serve_final_deadlines)
         self._on_leader_changed(self._member.leader_id)
         self._start_ticking()
 
@@ -206,7 +206,7 @@ class LeaseClock:
 
     def _apply_changes(
         self, lease_ids: Sequence[int], index: int
-    ) -> Deferred[Applied] | Deferred[int] | None:
+    ) -> Deferred[AppliedResult] | Deferred[int] | None:
         """
         Clear the checkpoints of leases, and wait for their entries up to ``index``.
 

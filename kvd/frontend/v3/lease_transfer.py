@@ -77,9 +77,7 @@ async def fetch_seconds_left(
     :raises PeerError: it is unreachable, runs kvd 1.0, or did not transfer leadership.
     """
     request = encode_numbers([term, *lease_ids])
-    left = decode_numbers(
-        await member.ask_member(former_leader, TRANSFER_KIND, request)
-    )
+    left = decode_numbers(await member.call_peer(former_leader, TRANSFER_KIND, request))
     if len(left) != len(lease_ids):
         raise PeerError(f"received {len(left)} deadlines for {len(lease_ids)} leases")
     return {

@@ -93,7 +93,7 @@ class Leases:
         """
         Ask the leader for the whole seconds that a lease has left; ``UNKNOWN``: there is none.
 
-        :raises Unavailable: see ``Node.ask_leader``.
+        :raises Unavailable: see ``Node.call_leader``.
         """
         return self._ttl_queries.ask(lease_id)
 

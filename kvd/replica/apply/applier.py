@@ -25,7 +25,7 @@ from kvd.store.state_machine import (
 _UNKNOWN_MACHINE = 300
 
 
-class Outcome(ValueClass):
+class ApplyResult(ValueClass):
     """
     The result of an applied entry.
 
@@ -59,66 +59,66 @@ class Applier:
     ) -> None:
         """:param machines: all machines in the order of their sections, ``cluster`` or not."""
         self.applied_index = 0
-        self.checksums = checksums.Checksums()
+        self.checksums = checksums.ChecksumReports()
         self._cluster = cluster
-        self._known: dict[str, StateMachine] = {cluster.name: cluster}
+        self._all_machines: dict[str, StateMachine] = {cluster.name: cluster}
         for machine in machines:
-            known = self._known.setdefault(machine.name, machine)
+            known = self._all_machines.setdefault(machine.name, machine)
             invariant(known is machine, f"two state machines are named {machine.name}")
         self._bookkeepers = {
             name: machine
-            for name, machine in self._known.items()
+            for name, machine in self._all_machines.items()
             if is_bookkeeper(machine)
         }
         self._growing = {
             name: machine
-            for name, machine in self._known.items()
+            for name, machine in self._all_machines.items()
             if is_growing(machine)
         }
         self._feature_level = 0
         self._machines: dict[str, StateMachine] = {}  # those of the feature level
-        self._follow_feature_level()
+        self._sync_feature_level()
 
-    def apply(self, entry: Entry) -> Outcome:
+    def apply(self, entry: Entry) -> ApplyResult:
         """Apply a NORMAL entry or a NOOP."""
         index, _, kind, data = entry
-        self._check_next(index)
+        self._check_next_index(index)
         invariant(
             kind != EntryKind.CHANGE,
             "a membership change must be applied with apply_change()",
         )
-        outcome = Outcome(None, None)
+        outcome = ApplyResult(None, None)
         if kind == EntryKind.NORMAL:
-            outcome = self._request(index, data)
+            outcome = self._apply_request(index, data)
         self.applied_index = index
         return outcome
 
-    def apply_change(self, entry: Entry, change: ConfigChange) -> Outcome:
+    def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
         """Apply a membership change; the answer is a MemberRecord or a RefusedChange."""
-        self._check_next(entry.index)
+        self._check_next_index(entry.index)
         invariant(
             entry.kind == EntryKind.CHANGE,
             "apply_change() accepts only membership changes",
         )
         value = self._cluster.change(change)
-        self._account(self._cluster)
+        self._report_internal_writes(self._cluster)
         self.applied_index = entry.index
-        return Outcome(None, value)
+        return ApplyResult(None, value)
 
-    def takes(self, name: str, body: bytes) -> bool:
+    def is_supported(self, name: str, body: bytes) -> bool:
         """
         True if a request may be put into the log at the cluster's feature level.
 
         A request to an unknown machine may, too: it is refused when it is applied.
         """
         if name not in self._machines:
-            return name not in self._known
+            return name not in self._all_machines
         growing = self._growing.get(name)
         return (
             growing is None or growing.needs_feature_level(body) <= self._feature_level
         )
 
-    def _follow_feature_level(self) -> None:
+    def _sync_feature_level(self) -> None:
         """
         Adjust the machines to the cluster's feature level, which may have changed.
         """
@@ -127,17 +127,17 @@ class Applier:
             self._feature_level = level
             self._machines = {
                 name: machine
-                for name, machine in self._known.items()
+                for name, machine in self._all_machines.items()
                 if machine.since_feature_level <= level
             }
             for growing in self._growing.values():
                 growing.raised(level)
 
-    def _request(self, index: int, data: bytes) -> Outcome:
+    def _apply_request(self, index: int, data: bytes) -> ApplyResult:
         try:
             request = decode_request(data)
-        except RequestError as refusal:
-            return Outcome(None, refusal)
+        except RequestError as error:
+            return ApplyResult(None, error)
         name, request_id, body = request.machine, request.request_id, request.body
         machine = self._machines.get(name)
         if machine is None:
@@ -148,34 +148,34 @@ class Applier:
                     body=body,
                     machines=self._machines.values(),
                 )
-                return Outcome(request_id, None)
+                return ApplyResult(request_id, None)
             if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
                 steps = revision_bump.apply_bump(body, list(self._machines.values()))
-                return Outcome(request_id, Applying(steps))
+                return ApplyResult(request_id, Applying(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
-            return Outcome(request_id, unknown)
+            return ApplyResult(request_id, unknown)
         growing = self._growing.get(name)
         if growing and growing.needs_feature_level(body) > self._feature_level:
             unknown = RequestError(
                 _UNKNOWN_MACHINE,
                 f"the cluster's feature level is too low for this {name!r} request",
             )
-            return Outcome(request_id, unknown)
+            return ApplyResult(request_id, unknown)
         value = machine.apply(index=index, time_ns=request.time_ns, body=body)
         bookkeeper = self._bookkeepers.get(name)
         if bookkeeper is not None:
-            self._account(bookkeeper)
-            self._follow_feature_level()
-        return Outcome(request_id, value)
+            self._report_internal_writes(bookkeeper)
+            self._sync_feature_level()
+        return ApplyResult(request_id, value)
 
-    def _check_next(self, index: int) -> None:
+    def _check_next_index(self, index: int) -> None:
         if index != self.applied_index + 1:
             raise InvariantViolated(
                 f"cannot apply Raft entry {index} after entry {self.applied_index}: "
                 "an entry was skipped or applied twice"
             )
 
-    def _account(self, bookkeeper: Bookkeeper) -> None:
+    def _report_internal_writes(self, bookkeeper: Bookkeeper) -> None:
         writes = bookkeeper.take_writes()
         if writes:
             for machine in self._machines.values():
@@ -218,7 +218,7 @@ class Applier:
         :raises UpgradeRequired: it takes a newer release to read it.
         """
         reader = SectionReader(chunks)
-        missing = set(self._known)
+        missing = set(self._all_machines)
         replacing: list[Callable[[], None]] = []
         for section in reader.sections():
             if section.name not in missing:
@@ -226,13 +226,13 @@ class Applier:
                     f"snapshot section {section.name!r} is unknown or repeated"
                 )
             missing.remove(section.name)
-            machine = self._known[section.name]
+            machine = self._all_machines[section.name]
             replace = yield from machine.restoring(
                 version=section.version, chunks=section.chunks
             )
             replacing.append(replace)
         for name in sorted(missing):
-            machine = self._known[name]
+            machine = self._all_machines[name]
             if machine.required:
                 raise StorageError(f"the snapshot is missing section {name!r}")
             replacing.append((yield from machine.restoring(version=0, chunks=())))
@@ -241,7 +241,7 @@ class Applier:
             for replace in replacing:
                 replace()
             self.applied_index = reader.applied_index
-            self._follow_feature_level()
+            self._sync_feature_level()
             self.checksums.forget()
 
         return replace_all

@@ -24,41 +24,41 @@ NAME: Final = "checksums"
 CHECKSUM_BYTES: Final = 16
 # The version of these messages, and of the way in which the checksum is computed.
 _VERSION: Final = 1
-_QUESTION, _ANSWER = 1, 2
-_ANSWERED = struct.Struct(f">BBQ{CHECKSUM_BYTES}s")
+_KIND_REQUEST, _KIND_REPORT = 1, 2
+_REPORT = struct.Struct(f">BBQ{CHECKSUM_BYTES}s")
 
-QUESTION: Final = bytes((_VERSION, _QUESTION))
+CHECK_REQUEST: Final = bytes((_VERSION, _KIND_REQUEST))
 
 
-def encode_answer(question: int, checksum: bytes) -> bytes:
+def encode_checksum_report(request_index: int, checksum: bytes) -> bytes:
     """
     Encode a member's checksum as the answer to a question.
 
-    :param question: log index of the question.
+    :param request_index: log index of the question.
     """
-    return _ANSWERED.pack(_VERSION, _ANSWER, question, checksum)
+    return _REPORT.pack(_VERSION, _KIND_REPORT, request_index, checksum)
 
 
-class Checksums:
+class ChecksumReports:
     """
     The newest question in the log, and the members' answers to it.
 
-    :ivar after: questions up to this index were asked before this process started.
-    :ivar question: log index of the newest question; 0: there was none.
+    :ivar ignore_through: questions up to this index were asked before this process started.
+    :ivar request_index: log index of the newest question; 0: there was none.
     :ivar checking: the computation of our own checksum, until the node takes it.
-    :ivar answers: checksums by member id.
+    :ivar by_member: checksums by member id.
     :ivar doubted: true if our state was found wrong at the question before.
     """
 
     def __init__(self) -> None:
-        self.after = 0
-        self.forget()
+        self.ignore_through = 0
+        self.reset()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Forget question and answers, because a snapshot has replaced the state."""
-        self.question = 0
+        self.request_index = 0
         self.checking: Checking | None = None
-        self.answers: dict[int, bytes] = {}
+        self.by_member: dict[int, bytes] = {}
         self.doubted = False
 
     def apply(
@@ -74,31 +74,35 @@ class Checksums:
 
         :param member_id: the member that has proposed the entry.
         """
-        if body == QUESTION:
-            if index > self.after:
-                self.question = index
-                self.checking = _checking(machines)
-                self.answers = {}
-        elif len(body) == _ANSWERED.size:
-            version, kind, question, checksum = _ANSWERED.unpack(body)
-            if (version, kind, question) == (_VERSION, _ANSWER, self.question):
-                self.answers[member_id] = checksum
+        if body == CHECK_REQUEST:
+            if index > self.ignore_through:
+                self.request_index = index
+                self.checking = _checksum_machines(machines)
+                self.by_member = {}
+        elif len(body) == _REPORT.size:
+            version, kind, request_index, checksum = _REPORT.unpack(body)
+            if (version, kind, request_index) == (
+                _VERSION,
+                _KIND_REPORT,
+                self.request_index,
+            ):
+                self.by_member[member_id] = checksum
 
 
-def _checking(machines: Iterable[StateMachine]) -> Checking:
+def _checksum_machines(machines: Iterable[StateMachine]) -> Checking:
     """Compute the checksum of all machines as they are at this moment."""
     parts = {
         machine.name: (
             machine.checking()
             if is_checked(machine)
-            else _of_section(machine.snapshot())
+            else _checksum_section(machine.snapshot())
         )
         for machine in machines
     }
-    return _joined(parts)
+    return _combine_checksums(parts)
 
 
-def _joined(parts: dict[str, Checking]) -> Checking:
+def _combine_checksums(parts: dict[str, Checking]) -> Checking:
     total = hashlib.sha256()
     for name in sorted(parts):
         checksum = yield from parts.pop(name)
@@ -106,7 +110,7 @@ def _joined(parts: dict[str, Checking]) -> Checking:
     return total.digest()[:CHECKSUM_BYTES]
 
 
-def _of_section(section: Section) -> Checking:
+def _checksum_section(section: Section) -> Checking:
     """Compute the checksum of a machine whose snapshot is the same bytes on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:

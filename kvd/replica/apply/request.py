@@ -24,7 +24,7 @@ from kvd.errors import ErrorCode, RequestError, invariant
 from kvd.raft.messages import ConfigChange, Entry, EntryKind
 
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct(">BQQqB")
+_HEADER: Final = struct.Struct(">BQQqB")
 _ID: Final = struct.Struct(">QQ")
 
 
@@ -64,14 +64,14 @@ class Request(ValueClass):
 def encode_request(request: Request) -> bytes:
     request_id = request.request_id
     name = request.machine.encode("ascii")
-    head = _HEAD.pack(
+    header = _HEADER.pack(
         _VERSION,
         request_id.member_id,
         request_id.sequence,
         request.time_ns,
         len(name),
     )
-    return b"".join((head, name, request.body))
+    return b"".join((header, name, request.body))
 
 
 def decode_request(data: bytes) -> Request:
@@ -81,13 +81,13 @@ def decode_request(data: bytes) -> Request:
     :raises RequestError: these bytes are no envelope of this version.
     """
     try:
-        version, member_id, sequence, time_ns, size = _HEAD.unpack_from(data)
+        version, member_id, sequence, time_ns, size = _HEADER.unpack_from(data)
     except struct.error:
-        raise _undecodable() from None
-    body_at = _HEAD.size + size
-    name = data[_HEAD.size : body_at]
+        raise _decode_error() from None
+    body_at = _HEADER.size + size
+    name = data[_HEADER.size : body_at]
     if version != _VERSION or len(name) != size or not name.isascii():
-        raise _undecodable()
+        raise _decode_error()
     return Request(
         name.decode("ascii"), RequestId(member_id, sequence), time_ns, data[body_at:]
     )
@@ -100,11 +100,11 @@ def peek_request_id(data: bytes) -> RequestId:
     :raises RequestError: these bytes are no envelope of this version.
     """
     try:
-        version, member_id, sequence, _, _ = _HEAD.unpack_from(data)
+        version, member_id, sequence, _, _ = _HEADER.unpack_from(data)
     except struct.error:
-        raise _undecodable() from None
+        raise _decode_error() from None
     if version != _VERSION:
-        raise _undecodable()
+        raise _decode_error()
     return RequestId(member_id, sequence)
 
 
@@ -121,7 +121,7 @@ def select_requests(
     """
     name = bytes([len(machine)]) + machine.encode("ascii")
     prefixes = tuple([name + bytes([first]) for first in first_bytes])
-    name_at = _HEAD.size - 1
+    name_at = _HEADER.size - 1
     body_at = name_at + len(name)
     return [
         (entry.index, entry.data[body_at:])
@@ -143,7 +143,7 @@ def untag_change(change: ConfigChange) -> tuple[RequestId, ConfigChange]:
     return request_id, attrs.evolve(change, context=change.context[_ID.size :])
 
 
-def _undecodable() -> RequestError:
+def _decode_error() -> RequestError:
     return RequestError(
         ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a request in the Raft log"
     )

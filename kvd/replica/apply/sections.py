@@ -48,9 +48,9 @@ def encode_sections(
 
     def frame(kind: int, payload: bytes) -> bytes:
         nonlocal crc
-        head = _FRAME.pack(kind, len(payload))
-        crc = crc32(payload, crc32(head, crc))
-        return b"".join((head, payload, _CRC.pack(crc)))
+        header = _FRAME.pack(kind, len(payload))
+        crc = crc32(payload, crc32(header, crc))
+        return b"".join((header, payload, _CRC.pack(crc)))
 
     yield frame(_HEAD_KIND, _HEAD.pack(_MAGIC, _FORMAT, applied_index))
     count = 0
@@ -84,7 +84,7 @@ class SectionReader:
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._source = ChunkReader(chunks)
         self._crc = 0
-        kind, payload = self._frame()
+        kind, payload = self._read_frame()
         if kind != _HEAD_KIND or len(payload) != _HEAD.size:
             raise StorageError("the data is not a kvd snapshot")
         magic, version, self.applied_index = _HEAD.unpack(payload)
@@ -95,7 +95,7 @@ class SectionReader:
         """Yield the sections in the order in which they were written, once."""
         count = 0
         while True:
-            kind, payload = self._frame()
+            kind, payload = self._read_frame()
             if kind != _BEGIN_KIND:
                 break
             count += 1
@@ -103,7 +103,7 @@ class SectionReader:
             if not name_bytes or not name_bytes.isascii():
                 raise StorageError("a snapshot section has a missing or invalid name")
             name = name_bytes.decode("ascii")
-            chunks = self._section(name)
+            chunks = self._read_section(name)
             yield StoredSection(name, _BEGIN.unpack_from(payload)[0], chunks)
             for _ in chunks:
                 raise StorageError(
@@ -116,10 +116,10 @@ class SectionReader:
                 "the snapshot has unexpected data after its final record"
             )
 
-    def _section(self, name: str) -> Iterator[bytes]:
+    def _read_section(self, name: str) -> Iterator[bytes]:
         size = 0
         while True:
-            kind, payload = self._frame()
+            kind, payload = self._read_frame()
             if kind != _DATA_KIND:
                 break
             size += len(payload)
@@ -127,13 +127,13 @@ class SectionReader:
         if kind != _END_KIND or payload != _END.pack(size):
             raise StorageError(f"snapshot section {name} is incomplete")
 
-    def _frame(self) -> tuple[int, bytes]:
-        head = self._source.take(_FRAME.size)
-        kind, size = _FRAME.unpack(head)
+    def _read_frame(self) -> tuple[int, bytes]:
+        header = self._source.take(_FRAME.size)
+        kind, size = _FRAME.unpack(header)
         if size > PAYLOAD_MAX:
             raise StorageError("a snapshot frame exceeds the maximum size")
         payload = self._source.take(size)
-        self._crc = crc32(payload, crc32(head, self._crc))
+        self._crc = crc32(payload, crc32(header, self._crc))
         if self._source.take(_CRC.size) != _CRC.pack(self._crc):
             raise StorageError("checksum mismatch in a snapshot frame")
         return kind, payload

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.raft.messages import Role
-from kvd.replica.apply.checksums import NAME, QUESTION, encode_answer
+from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.node.context import NodeContext
 from kvd.store.state_machine import Checking
 
@@ -22,11 +22,11 @@ _log: Final = Logger(__name__)
 STEP_PAUSE_SECONDS: Final = 0.005
 """Pause between two steps of a checksum, which so takes a small part of a processor."""
 
-QUIET_SECONDS: Final = 60.0
+REPORT_TIMEOUT_SECONDS: Final = 60.0
 """Time after the last answer at which a comparison ends without the missing ones."""
 
 
-class Comparison:
+class CorruptionCheck:
     """
     Requests checksums as the leader, answers as every member, and compares the answers.
 
@@ -40,8 +40,8 @@ class Comparison:
     that agree with each other, and not with us, twice.
 
     :param submit: puts a request into the log, as ``Node``.
-    :param differs: called if this member's state is wrong.
-    :param failed: called if no checksum can be made of the state.
+    :param on_corrupt: called if this member's state is wrong.
+    :param on_failure: called if no checksum can be made of the state.
     :ivar index: log index of the state that was compared last; 0: none yet.
     :ivar differing: true for each other member whose last checksum was not ours.
     """
@@ -51,27 +51,27 @@ class Comparison:
         context: NodeContext,
         *,
         submit: Callable[[str, bytes], None],
-        differs: Callable[[str], None],
-        failed: Callable[[Failure], None],
+        on_corrupt: Callable[[str], None],
+        on_failure: Callable[[Failure], None],
     ) -> None:
         self._raft = context.raft
         self._checksums = context.applier.checksums
         # Questions that the log holds already were judged before this start.
-        self._checksums.after = self._raft.status().last_index
+        self._checksums.ignore_through = self._raft.status().last_index
         self._clock = context.clock
         self._seconds = context.settings.state_check_seconds
         self._submit = submit
-        self._differs = differs
-        self._failed = failed
-        self._asked_at = self._clock.seconds()
-        self._question = 0
+        self._on_corrupt = on_corrupt
+        self._on_failure = on_failure
+        self._requested_at = self._clock.seconds()
+        self._request_index = 0
         self._step_call: IDelayedCall | None = None
-        self._own = b""
-        self._answers_seen = 0
-        self._answered_at = 0.0
+        self._own_checksum = b""
+        self._reports_seen = 0
+        self._last_report_at = 0.0
         self._majority = b""
         self._logged: set[int] = set()
-        self._over = False
+        self._finished = False
         self.index = 0
         self.differing: dict[int, bool] = {}
 
@@ -80,19 +80,19 @@ class Comparison:
         Called once a tick: begin a comparison if it is time, and read the answers in
         the log.
         """
-        sums, now = self._checksums, self._clock.seconds()
-        if sums.question != self._question:
-            self._begin(now)
-        if self._own and len(sums.answers) != self._answers_seen:
-            self._answers_seen, self._answered_at = len(sums.answers), now
-            self._compare()
-        elif self._answers_seen and now > self._answered_at + QUIET_SECONDS:
-            self._end()
-        due = self._seconds and now >= self._asked_at + self._seconds
+        checksums, now = self._checksums, self._clock.seconds()
+        if checksums.request_index != self._request_index:
+            self._start_check(now)
+        if self._own_checksum and len(checksums.by_member) != self._reports_seen:
+            self._reports_seen, self._last_report_at = len(checksums.by_member), now
+            self._compare_checksums()
+        elif self._reports_seen and now > self._last_report_at + REPORT_TIMEOUT_SECONDS:
+            self._finish_check()
+        due = self._seconds and now >= self._requested_at + self._seconds
         if due and self._raft.role is Role.LEADER:
-            self._asked_at = now
+            self._requested_at = now
             if self._raft.status().progress:  # else there is no other member
-                self._submit(NAME, QUESTION)
+                self._submit(NAME, CHECK_REQUEST)
 
     def stop(self) -> None:
         """Stop working on a checksum."""
@@ -102,77 +102,83 @@ class Comparison:
 
     # -- our own checksum -------------------------------------------------------------
 
-    def _begin(self, now: float) -> None:
+    def _start_check(self, now: float) -> None:
         """
         Begin with a new question, or forget one that a leader's snapshot has voided.
         """
-        sums = self._checksums
+        checksums = self._checksums
         self.stop()
-        self._asked_at, self._question = now, sums.question
-        self._own, self._answers_seen, self._majority = b"", 0, b""
-        self._logged, self._over = set(), False
-        checking, sums.checking = sums.checking, None
+        self._requested_at, self._request_index = now, checksums.request_index
+        self._own_checksum, self._reports_seen, self._majority = b"", 0, b""
+        self._logged, self._finished = set(), False
+        checking, checksums.checking = checksums.checking, None
         if checking is not None:
             self._schedule_step(checking)
 
     def _schedule_step(self, checking: Checking) -> None:
-        step = partial(self._step, checking)
+        step = partial(self._compute_checksum_step, checking)
         self._step_call = self._clock.callLater(STEP_PAUSE_SECONDS, step)
 
-    def _step(self, checking: Checking) -> None:
+    def _compute_checksum_step(self, checking: Checking) -> None:
         self._step_call = None
         try:
             next(checking)
         except StopIteration as done:
-            self._own = done.value
-            self._submit(NAME, encode_answer(self._question, self._own))
+            self._own_checksum = done.value
+            self._submit(
+                NAME, encode_checksum_report(self._request_index, self._own_checksum)
+            )
         except Exception:  # noqa: BLE001 -- a state that cannot be walked through is none
-            self._failed(Failure())  # type: ignore[no-untyped-call]  # Twisted's
+            self._on_failure(Failure())  # type: ignore[no-untyped-call]  # Twisted's
         else:
             self._schedule_step(checking)
 
     # -- the result -------------------------------------------------------------------
 
-    def _compare(self) -> None:
+    def _compare_checksums(self) -> None:
         """Compare our own checksum with the answers so far."""
-        answers = self._checksums.answers
-        self.index = self._question
-        for member_id, checksum in answers.items():
+        reports = self._checksums.by_member
+        self.index = self._request_index
+        for member_id, checksum in reports.items():
             if member_id != self._raft.member_id:
-                self.differing[member_id] = checksum != self._own
+                self.differing[member_id] = checksum != self._own_checksum
         if self._majority:
             self._log_differing()
             return
         voters = self._raft.status().configuration.voters
-        votes = Counter(answers[voter] for voter in voters if voter in answers)
+        votes = Counter(reports[voter] for voter in voters if voter in reports)
         for checksum, count in votes.most_common(1):
             if count > len(voters) // 2:
                 self._majority = checksum
-                self._check_own(
+                self._verify_own_checksum(
                     f"{count} of {len(voters)} voting members agree on a different "
                     "checksum"
                 )
 
-    def _check_own(self, why: str) -> None:
-        if self._own == self._majority:
+    def _verify_own_checksum(self, why: str) -> None:
+        if self._own_checksum == self._majority:
             self._checksums.doubted = False
             self._log_differing()
             return
         why = f"this member's data at Raft index {self.index} is corrupt: {why}"
         if self._checksums.doubted:
-            self._differs(why)
+            self._on_corrupt(why)
             return
         self._checksums.doubted = True
         _log.error("{why}; repeating the corruption check to confirm", why=why)
-        self._asked_at = self._clock.seconds()
-        self._submit(NAME, QUESTION)
+        self._requested_at = self._clock.seconds()
+        self._submit(NAME, CHECK_REQUEST)
 
     def _log_differing(self) -> None:
-        if self._own != self._majority:
+        if self._own_checksum != self._majority:
             return
-        answers = self._checksums.answers
-        odd = {member for member, answer in answers.items() if answer != self._own}
-        for member_id in sorted(odd - self._logged):
+        reports = self._checksums.by_member
+        differing = {
+            member
+            for member, checksum in reports.items()
+            if checksum != self._own_checksum
+        }
+        for member_id in sorted(differing - self._logged):
             _log.error(
                 "the data of member {member_id:x} at Raft index {index} differs from "
                 "the majority's; if a second check confirms this, that member will "
@@ -180,15 +186,15 @@ class Comparison:
                 member_id=member_id,
                 index=self.index,
             )
-        self._logged |= odd
+        self._logged |= differing
 
-    def _end(self) -> None:
+    def _finish_check(self) -> None:
         """End the comparison; members that have not answered by now count as absent."""
-        answers = self._checksums.answers.values()
-        if not self._over and not self._majority and len(set(answers)) > 1:
+        reports = self._checksums.by_member.values()
+        if not self._finished and not self._majority and len(set(reports)) > 1:
             _log.error(
                 "the members' data differs at Raft index {index}, and no majority "
                 "agrees on one version (docs/recovery.rst, Inconsistent data)",
                 index=self.index,
             )
-        self._over = True
+        self._finished = True

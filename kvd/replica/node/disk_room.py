@@ -11,7 +11,7 @@ from kvd.errors import RequestError, Unavailable, UnavailableReason
 from kvd.raft.messages import EntryKind
 from kvd.replica.apply.checksums import NAME as CHECKSUMS
 from kvd.replica.apply.request import decode_request
-from kvd.replica.node.settings import least_free_bytes
+from kvd.replica.node.settings import required_free_bytes
 from kvd.store.membership.codec import load
 from kvd.store.mvcc.machine import puts_in
 from kvd.store.mvcc.messages import DecodeError, Request
@@ -26,7 +26,7 @@ _ENTRY_BYTES: Final = 200
 """Approximate size on the disk of a proposal without its body."""
 
 
-class LeastFree(Enum):
+class RequiredSpace(Enum):
     """The free space that a proposal needs; a value divides the reserve on the disk."""
 
     FLOOR = 1
@@ -45,10 +45,10 @@ class LeastFree(Enum):
     """No free space: members publish their own records, once in a start or an election."""
 
 
-_FLOOR, _HALF, _QUARTER = LeastFree.FLOOR, LeastFree.HALF, LeastFree.QUARTER
-_NOTHING: Final = LeastFree.NOTHING
+_FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER
+_NOTHING: Final = RequiredSpace.NOTHING
 
-PROPOSALS: Final[dict[tuple[str, str], LeastFree]] = {
+REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("cluster", "publish"): _NOTHING,
     ("cluster", "version"): _NOTHING,
     ("cluster", "level"): _NOTHING,
@@ -96,9 +96,9 @@ PROPOSALS: Final[dict[tuple[str, str], LeastFree]] = {
 """The free space that each kind of proposal needs, by state machine; others add data."""
 
 
-def _kind_of(machine: str, body: bytes) -> str:
+def _proposal_kind(machine: str, body: bytes) -> str:
     """
-    Find the kind of a proposal, as :data:`PROPOSALS` names it if it is known there.
+    Find the kind of a proposal, as :data:`REQUIRED_SPACE_BY_PROPOSAL` names it if it is known there.
 
     :raises RequestError: and DecodeError: the body cannot be read.
     """
@@ -126,15 +126,17 @@ def _kind_of(machine: str, body: bytes) -> str:
     return ""
 
 
-def least_free(machine: str, body: bytes) -> LeastFree:
+def required_space(machine: str, body: bytes) -> RequiredSpace:
     """Find the free space without which a proposal to a state machine is refused."""
     try:
-        return PROPOSALS.get((machine, _kind_of(machine, body)), LeastFree.FLOOR)
+        return REQUIRED_SPACE_BY_PROPOSAL.get(
+            (machine, _proposal_kind(machine, body)), RequiredSpace.FLOOR
+        )
     except (RequestError, DecodeError):
-        return LeastFree.FLOOR
+        return RequiredSpace.FLOOR
 
 
-class DiskRoom:
+class DiskSpaceGuard:
     """
     Keeps proposals from filling a member's disk.
 
@@ -146,11 +148,11 @@ class DiskRoom:
 
     def __init__(self, floor_bytes: int) -> None:
         self._floor_bytes = floor_bytes
-        self._left = 1 << 62
+        self._remaining_bytes = 1 << 62
         self.free_bytes: int | None = None
         self.is_low = False
 
-    def measured(self, free_bytes: int) -> None:
+    def record_free_space(self, free_bytes: int) -> None:
         """Note how much is free."""
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:
@@ -165,10 +167,10 @@ class DiskRoom:
                 "{free} bytes of disk space are free; accepting writes again",
                 free=free_bytes,
             )
-        self.free_bytes = self._left = free_bytes
+        self.free_bytes = self._remaining_bytes = free_bytes
         self.is_low = is_low
 
-    def fits(self, size: int) -> bool:
+    def has_space_for_snapshot(self, size: int) -> bool:
         """
         True if there is room for a snapshot of ``size`` bytes.
 
@@ -177,38 +179,38 @@ class DiskRoom:
         """
         least = self._floor_bytes
         if self.is_low:
-            least = least_free_bytes(least, LeastFree.QUARTER.value)
-        return self._left - size >= least
+            least = required_free_bytes(least, RequiredSpace.QUARTER.value)
+        return self._remaining_bytes - size >= least
 
-    def take(self, machine: str, body: bytes) -> None:
+    def reserve(self, machine: str, body: bytes) -> None:
         """
         Subtract the size of a proposal from the free space.
 
         :raises Unavailable: there is no room for it.
         """
-        if self._left < self._floor_bytes:
-            self._check(machine, body)
-        self._left -= len(body) + _ENTRY_BYTES
+        if self._remaining_bytes < self._floor_bytes:
+            self._check_space(machine, body)
+        self._remaining_bytes -= len(body) + _ENTRY_BYTES
 
-    def take_entry(self, kind: EntryKind, data: bytes) -> bool:
-        """Like :meth:`take`, for an encoded log entry; false if there is no room for it."""
-        if self._left < self._floor_bytes:
+    def try_reserve_entry(self, kind: EntryKind, data: bytes) -> bool:
+        """Like :meth:`reserve`, for an encoded log entry; false if there is no room for it."""
+        if self._remaining_bytes < self._floor_bytes:
             try:
                 if kind is EntryKind.CHANGE:
-                    self._check(MEMBERSHIP, data)
+                    self._check_space(MEMBERSHIP, data)
                 else:
                     request = decode_request(data)
-                    self._check(request.machine, request.body)
+                    self._check_space(request.machine, request.body)
             except (RequestError, Unavailable):
                 return False
-        self._left -= len(data)
+        self._remaining_bytes -= len(data)
         return True
 
-    def _check(self, machine: str, body: bytes) -> None:
-        least = least_free(machine, body)
-        if least is LeastFree.FLOOR:
+    def _check_space(self, machine: str, body: bytes) -> None:
+        least = required_space(machine, body)
+        if least is RequiredSpace.FLOOR:
             raise Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
-        if least is not LeastFree.NOTHING and self._left < (
-            least_free_bytes(self._floor_bytes, least.value)
+        if least is not RequiredSpace.NOTHING and self._remaining_bytes < (
+            required_free_bytes(self._floor_bytes, least.value)
         ):
             raise Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)

@@ -51,20 +51,20 @@ from kvd.raft.messages import (
     Ready,
     SnapshotMeta,
 )
-from kvd.replica.apply.applier import Outcome
+from kvd.replica.apply.applier import ApplyResult
 from kvd.replica.apply.request import RequestId, untag_change
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
-from kvd.replica.node.linearizable_reads import Reads
-from kvd.replica.node.proposals import Proposals
+from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
-from kvd.replica.node.snapshots import Snapshots
+from kvd.replica.node.snapshots import Snapshotter
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import Applying, Restoring
 
 _log: Final = Logger(__name__)
-TURNS_MAX: Final = 8
+READY_ROUNDS_MAX: Final = 8
 APPLY_SECONDS: Final = 0.01
 """Maximum time for applying entries in one turn; the next one goes on with them."""
 
@@ -74,10 +74,10 @@ READS_SECONDS: Final = 0.005
 WATCHERS_FIRST_SECONDS: Final = 1.0
 """Longest time for which committed entries wait until all watchers have their events."""
 
-UNTOLD_ENTRIES_MAX: Final = 500
+UNPUBLISHED_ENTRIES_MAX: Final = 500
 """Maximum number of applied entries, about, whose events some watchers still lack."""
 
-UNTOLD_BYTES_MAX: Final = 8 << 20
+UNPUBLISHED_BYTES_MAX: Final = 8 << 20
 """Maximum size of the applied entries whose events some watchers still lack."""
 
 COMPACTED_BYTES_MAX: Final = 16 << 20
@@ -99,7 +99,7 @@ class DriverCallbacks:
 class Driver:
     """
     Runs the core in turns of the event loop; everything that touches it goes through
-    :meth:`guarded`.
+    :meth:`run_guarded`.
 
     An exception out of the core, a machine or the disk may have left state half
     changed: the driver stops for good and calls ``callbacks.fatal``.
@@ -110,9 +110,9 @@ class Driver:
         context: NodeContext,
         *,
         traffic: RaftTraffic,
-        proposals: Proposals,
-        reads: Reads,
-        snapshots: Snapshots,
+        proposals: ProposalTracker,
+        reads: LinearizableReads,
+        snapshots: Snapshotter,
         callbacks: DriverCallbacks,
     ) -> None:
         self.raft: Final = context.raft
@@ -129,21 +129,23 @@ class Driver:
         self._snapshots = snapshots
         self._callbacks = callbacks
         self._is_woken = False  # a turn follows when the present source has been read
-        self._turn_call: IDelayedCall | None = None  # a turn for work that is left
+        self._iteration_call: IDelayedCall | None = None  # a turn for work that is left
         self._saving: Persist | None = None
-        self._save_ended: Deferred[None] | None = None  # when :meth:`stop` waits for it
+        self._save_finished: Deferred[None] | None = (
+            None  # when :meth:`stop` waits for it
+        )
         self._saving_since = 0.0
         self._restoring: Deferred[None] | None = None
         self._compact_to = 0  # log index up to which entries are yet to be freed
         self._leader = 0
         self._apply_until = 0.0  # when this turn stops applying entries
         # The entry that is being applied, when it takes several turns.
-        self._unfinished: Outcome | None = None
+        self._unfinished: ApplyResult | None = None
         self._is_publishing = False
-        self._told_index = 0  # watchers have all events up to this log index
+        self._published_index = 0  # watchers have all events up to this log index
         self._applied_all_at = 0.0  # when all committed entries were applied last
-        # Answers to changes that took a vote away; see answer_removals.
-        self._unestablished: list[tuple[RequestId, Applied]] = []
+        # Answers to changes that took a vote away; see acknowledge_removals.
+        self._unestablished: list[tuple[RequestId, AppliedResult]] = []
         self.saves = 0  # number of completed saves
         self.last_save_seconds = 0.0
         self.applied_term = 0
@@ -153,11 +155,11 @@ class Driver:
 
     def wake(self) -> None:
         """Schedule a turn after the present reading; several calls cause one turn."""
-        if not self._is_woken and self._turn_call is None and not self.stopped:
+        if not self._is_woken and self._iteration_call is None and not self.stopped:
             self._is_woken = True
-            self._after_reading.call(self._woken)
+            self._after_reading.call(self._on_wake)
 
-    def guarded(self, work: Callable[[], None]) -> None:
+    def run_guarded(self, work: Callable[[], None]) -> None:
         """Run a function that touches the core; an exception is fatal."""
         if self.stopped:
             return
@@ -187,12 +189,12 @@ class Driver:
     def stop(self) -> Deferred[None]:
         """Begin nothing new; fires when no save or restore is under way."""
         self.stopped = True
-        if self._turn_call is not None:
-            self._turn_call.cancel()
-            self._turn_call = None
-        if self._saving is not None and self._save_ended is None:
-            self._save_ended = Deferred()
-        pending = [d for d in (self._save_ended, self._restoring) if d is not None]
+        if self._iteration_call is not None:
+            self._iteration_call.cancel()
+            self._iteration_call = None
+        if self._saving is not None and self._save_finished is None:
+            self._save_finished = Deferred()
+        pending = [d for d in (self._save_finished, self._restoring) if d is not None]
         return completion_of(gatherResults([completion_of(d) for d in pending]))
 
     @property
@@ -209,74 +211,76 @@ class Driver:
 
     # -- a turn ---------------------------------------------------------------------
 
-    def _woken(self) -> None:
+    def _on_wake(self) -> None:
         self._is_woken = False
-        self.guarded(self._turn)
+        self.run_guarded(self._run_iteration)
 
-    def _go_on_later(self) -> None:
+    def _schedule_iteration(self) -> None:
         """Schedule a turn for the reactor's next iteration, so that other work comes first."""
-        if self._turn_call is None and not self.stopped:
-            self._turn_call = self._clock.callLater(0, self._scheduled_turn)
+        if self._iteration_call is None and not self.stopped:
+            self._iteration_call = self._clock.callLater(
+                0, self._run_scheduled_iteration
+            )
 
-    def _scheduled_turn(self) -> None:
-        self._turn_call = None
-        self.guarded(self._turn)
+    def _run_scheduled_iteration(self) -> None:
+        self._iteration_call = None
+        self.run_guarded(self._run_iteration)
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         if self._is_publishing:
-            self._publish()
+            self._notify_watchers()
         now = self._clock.seconds()
         self._apply_until = now + APPLY_SECONDS
         may_propose = self.leader_contact.check(now=now)
-        self._turn_core(may_propose)
+        self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
             # Requests that waited for a leader go before the callback.
-            self._turn_core(may_propose)
+            self._run_ready_loop(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
             self._applied_all_at = now
         if not self.stopped:
             if self._reads.has_confirmed:
-                self._answer_reads()
+                self._release_reads()
             if self._unestablished:
-                self.answer_removals(self.raft.established)
+                self.acknowledge_removals(self.raft.established)
             if self._compact_to:
-                self._compact_some()
+                self._compact_batch()
             self._maybe_snapshot()
 
-    def _answer_reads(self) -> None:
+    def _release_reads(self) -> None:
         seconds = self._clock.seconds
         until = seconds() + READS_SECONDS
         applied = self.raft.applied_index
         if self._reads.release(applied, has_time=lambda: seconds() < until):
-            self._go_on_later()
+            self._schedule_iteration()
 
-    def _turn_core(self, may_propose: bool) -> None:
+    def _run_ready_loop(self, may_propose: bool) -> None:
         raft = self.raft
-        for _ in range(TURNS_MAX):
+        for _ in range(READY_ROUNDS_MAX):
             if may_propose and self._proposals.has_outgoing:
                 batch = self._proposals.peek_batch()
                 if raft.propose(batch):
                     self._proposals.drop_batch(len(batch))
-            if self._reads.has_gathering:
-                self._reads.ask(now=self._clock.seconds())
+            if self._reads.has_queued:
+                self._reads.start_round(now=self._clock.seconds())
             if not raft.has_ready():
                 break
             ready = raft.ready()
-            self._do(ready)
+            self._handle_ready(ready)
             if self.stopped:
                 return
             if self._is_publishing:
                 break
             may_take_long = ready.committed or self._proposals.has_outgoing
             if may_take_long and self._clock.seconds() >= self._apply_until:
-                self._go_on_later()
+                self._schedule_iteration()
                 break
         else:
-            self._go_on_later()
+            self._schedule_iteration()
 
-    def _do(self, ready: Ready) -> None:
+    def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
             if notice.kind != "leader_changed":  # the node says it, once a turn
                 self._log_notice(notice)
@@ -289,7 +293,7 @@ class Driver:
                 self._transport.flush()
             self._save(ready.persist)
         if ready.restore is not None:
-            self._begin_restore(ready.restore)
+            self._start_restore(ready.restore)
         if ready.committed:
             self._apply(ready.committed)
         for context in ready.dropped_reads:
@@ -307,27 +311,27 @@ class Driver:
         )
         self._saving = persist
         self._saving_since = self._clock.seconds()
-        self._persistence.save_for(
-            self._saved, persist.hard_state, persist.entries, persist.snapshot
+        self._persistence.save_with_callback(
+            self._on_saved, persist.hard_state, persist.entries, persist.snapshot
         )
 
-    def _saved(self, failure: Failure | None) -> None:
+    def _on_saved(self, failure: Failure | None) -> None:
         self.saves += 1
         self.last_save_seconds = self.saving_seconds
         persist, self._saving = self._saving, None
-        ended, self._save_ended = self._save_ended, None
+        finished, self._save_finished = self._save_finished, None
         if failure is not None:
             self.failed(failure)
         elif persist is not None:
-            self.guarded(partial(self._after_save, persist))
-        if ended is not None:
-            ended.callback(None)
+            self.run_guarded(partial(self._after_save, persist))
+        if finished is not None:
+            finished.callback(None)
 
     def _after_save(self, persist: Persist) -> None:
         if persist.after:
             self._send(persist.after)
         self.raft.persisted(persist)
-        self._turn()
+        self._run_iteration()
 
     def failed(self, failure: Failure) -> None:
         """The errback form of :meth:`fail`."""
@@ -343,28 +347,28 @@ class Driver:
         if self._is_publishing and self._is_ahead_of_watchers():
             self.raft.applied(self.raft.applied_index)  # the core keeps the entries
             return
-        answers: list[tuple[RequestId, Applied]] = []
+        results: list[tuple[RequestId, AppliedResult]] = []
         membership_changed = False
         last: Entry | None = None
         for entry in committed:
             if entry.kind is EntryKind.CHANGE:
                 before = self.raft.configuration.voters
-                answer = self._apply_change(entry)
+                result = self._apply_change(entry)
                 # A member that lost its vote may be switched off as soon as this is
                 # answered.
                 waits = not before <= self.raft.configuration.voters
-                (self._unestablished if waits else answers).append(answer)
+                (self._unestablished if waits else results).append(result)
                 membership_changed = True
             else:
                 outcome = self._apply_entry(entry)
                 if outcome is None:
-                    self._go_on_later()
+                    self._schedule_iteration()
                     break
                 if outcome.request is not None:
-                    answers.append(
+                    results.append(
                         (
                             outcome.request,
-                            Applied(entry.index, entry.term, outcome.value),
+                            AppliedResult(entry.index, entry.term, outcome.value),
                         )
                     )
             last = entry
@@ -379,12 +383,12 @@ class Driver:
         if membership_changed:
             self._callbacks.membership_changed()
         resolve = self._proposals.resolve
-        for request_id, applied in answers:
+        for request_id, applied in results:
             resolve(request_id, applied)
         if not self._is_publishing:  # else this turn has given watchers their time
-            self._publish()
+            self._notify_watchers()
 
-    def _apply_entry(self, entry: Entry) -> Outcome | None:
+    def _apply_entry(self, entry: Entry) -> ApplyResult | None:
         """Apply an entry, or go on with it; None: it takes longer than this turn."""
         outcome, self._unfinished = self._unfinished, None
         if outcome is None:
@@ -399,9 +403,9 @@ class Driver:
                     self._unfinished = outcome
                     return None
         except StopIteration as done:
-            return Outcome(outcome.request, done.value)
+            return ApplyResult(outcome.request, done.value)
 
-    def _publish(self) -> None:
+    def _notify_watchers(self) -> None:
         """Send watchers their events; those for whom time is short get them next turn."""
         try:
             self._is_publishing = self._applier.publish()
@@ -413,9 +417,9 @@ class Driver:
             )
             self._is_publishing = True  # other watchers still wait
         if self._is_publishing:
-            self._go_on_later()
+            self._schedule_iteration()
         else:
-            self._told_index = self.raft.applied_index
+            self._published_index = self.raft.applied_index
 
     def _is_ahead_of_watchers(self) -> bool:
         """
@@ -426,14 +430,14 @@ class Driver:
         writes therefore go on, and watchers that fall too far behind lose events
         (``ALL_PENDING_MAX`` of the store).
         """
-        raft, told = self.raft, self._told_index
+        raft, published = self.raft, self._published_index
         return (
             self._clock.seconds() < self._applied_all_at + WATCHERS_FIRST_SECONDS
-            or raft.applied_index - told >= UNTOLD_ENTRIES_MAX
-            or raft.applied_bytes(told) >= UNTOLD_BYTES_MAX
+            or raft.applied_index - published >= UNPUBLISHED_ENTRIES_MAX
+            or raft.applied_bytes(published) >= UNPUBLISHED_BYTES_MAX
         )
 
-    def _apply_change(self, entry: Entry) -> tuple[RequestId, Applied]:
+    def _apply_change(self, entry: Entry) -> tuple[RequestId, AppliedResult]:
         tagged = decode_change(entry.data)
         request_id, change = untag_change(tagged)
         outcome = self._applier.apply_change(entry, change)
@@ -441,17 +445,17 @@ class Driver:
             self.raft.apply_change(change)
         else:
             self.raft.skip_change()
-        return request_id, Applied(entry.index, entry.term, outcome.value)
+        return request_id, AppliedResult(entry.index, entry.term, outcome.value)
 
-    def answer_removals(self, established: int) -> None:
+    def acknowledge_removals(self, established: int) -> None:
         """
         Answer the requests that removed a voter, once that member may be switched off.
 
         :param established: log index up to which a majority knows that removals are
             committed, and can do without the votes of the removed.
         """
-        answers, self._unestablished = self._unestablished, []
-        for request_id, applied in answers:
+        results, self._unestablished = self._unestablished, []
+        for request_id, applied in results:
             if applied.index <= established:
                 self._proposals.resolve(request_id, applied)
             else:
@@ -467,29 +471,33 @@ class Driver:
         ):
             members = self.raft.status().configuration
             meta = SnapshotMeta(self.raft.applied_index, self.applied_term, members)
-            self._snapshots.begin(meta, self._applier.snapshot())
+            self._snapshots.start_snapshot(meta, self._applier.snapshot())
 
     def snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
         """
         Let the core and the log forget entries that our own snapshot, now durable,
         covers.
         """
-        self.guarded(partial(self._forget, meta, before))
+        self.run_guarded(partial(self._compact_after_snapshot, meta, before))
 
-    def _forget(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
+    def _compact_after_snapshot(
+        self, meta: SnapshotMeta, before: SnapshotMeta | None
+    ) -> None:
         self.raft.snapshot_made(meta)
         first = meta.index
         members = self.raft.configuration
         if len(members.voters) + len(members.learners) > 1:  # some may be slow
-            light_from = self.raft.log.tail(meta.index, self._snapshots.catchup_bytes)
-            first = max(meta.index - self._catchup_entries, light_from)
+            size_limit_index = self.raft.log.tail(
+                meta.index, self._snapshots.catchup_bytes
+            )
+            first = max(meta.index - self._catchup_entries, size_limit_index)
         self._compact_to = first
-        self._compact_some()
+        self._compact_batch()
         # The log on disk reaches back to the snapshot before, in case the newest is damaged.
         if before is not None:
             self._persistence.compact(before.index).addErrback(self.failed)
 
-    def _compact_some(self) -> None:
+    def _compact_batch(self) -> None:
         """Free some entries in memory; the next turns, a tick apart at most, free the others."""
         log, last = self.raft.log, self._compact_to
         before = log.offset
@@ -500,7 +508,7 @@ class Driver:
         if log.offset > before:
             self._callbacks.log_compacted()
 
-    def _begin_restore(self, meta: SnapshotMeta) -> None:
+    def _start_restore(self, meta: SnapshotMeta) -> None:
         invariant(
             self._restoring is None,
             "started a snapshot restore while another was in progress",
@@ -518,8 +526,8 @@ class Driver:
             return
         self.raft.restored(meta)
         self._callbacks.membership_changed()
-        self._publish()
-        self._turn()
+        self._notify_watchers()
+        self._run_iteration()
 
     async def load(self, meta: SnapshotMeta) -> None:
         """Fill the machines from the newest durable snapshot, which must be ``meta``."""
@@ -535,12 +543,14 @@ class Driver:
                 chunks.append(chunk)
         finally:
             reader.close()
-        if not await self._fill(self._applier.restoring(_consume(chunks))):
+        if not await self._restore_incrementally(
+            self._applier.restoring(_drain_chunks(chunks))
+        ):
             return
         self.applied_term = meta.term
         self._snapshots.newest_bytes = reader.size
 
-    async def _fill(self, restoring: Restoring) -> bool:
+    async def _restore_incrementally(self, restoring: Restoring) -> bool:
         """
         Restore the machines, one step in a turn of the reactor, so that other work goes on;
         false if the driver stops before the end.
@@ -562,7 +572,7 @@ class Driver:
         )
 
 
-def _consume(chunks: deque[bytes]) -> Iterator[bytes]:
+def _drain_chunks(chunks: deque[bytes]) -> Iterator[bytes]:
     """
     Yield each chunk and free it once it is read: the machines have its content by then.
     """

@@ -15,7 +15,7 @@ from kvd.replica.apply.request import (
     peek_request_id,
     untag_change,
 )
-from kvd.replica.node.disk_room import DiskRoom
+from kvd.replica.node.disk_room import DiskSpaceGuard
 
 SEEN_MAX = 65_536
 
@@ -28,7 +28,7 @@ class ForwardedRequests:
     A network that delivers twice must not make one request take effect twice, nor one
     that was refused take effect after all.
 
-    :param room: the free space on this member's disk.
+    :param disk_space: the free space on this member's disk.
     :param hold: keeps requests until there is a leader.
     :param send: sends messages, as ``Transport.send``.
     """
@@ -36,11 +36,11 @@ class ForwardedRequests:
     def __init__(
         self,
         *,
-        room: DiskRoom,
+        disk_space: DiskSpaceGuard,
         hold: Callable[[Propose], None],
         send: Callable[[Sequence[Message]], None],
     ) -> None:
-        self._room = room
+        self._disk_space = disk_space
         self._hold = hold
         self._send = send
         self._seen: OrderedDict[RequestId, None] = OrderedDict()
@@ -49,7 +49,7 @@ class ForwardedRequests:
         return len(self._seen)
 
     def admit(
-        self, message: Propose, *, handing_over: bool, in_doubt: bool = False
+        self, message: Propose, *, is_transferring: bool, in_doubt: bool = False
     ) -> Propose | None:
         """
         The part of a forwarded message that the core is to see now, None if nothing.
@@ -61,32 +61,32 @@ class ForwardedRequests:
         :param in_doubt: this member may have been deposed during a pause. Ordinary
             requests are held then too.
         """
-        kept, refused = [], []
-        for kind, data in self._fresh(message):
-            refusal = None
-            if not self._room.take_entry(kind, data):
-                refusal = ChangeRefusal.NO_SPACE
-            elif handing_over:
-                refusal = ChangeRefusal.TRANSFERRING
-            if refusal is not None and kind is EntryKind.CHANGE:
-                refused.append(
-                    ChangeRefused(message.sender, message.to, 0, refusal, data)
+        kept, rejected = [], []
+        for kind, data in self._unseen_proposals(message):
+            reason = None
+            if not self._disk_space.try_reserve_entry(kind, data):
+                reason = ChangeRefusal.NO_SPACE
+            elif is_transferring:
+                reason = ChangeRefusal.TRANSFERRING
+            if reason is not None and kind is EntryKind.CHANGE:
+                rejected.append(
+                    ChangeRefused(message.sender, message.to, 0, reason, data)
                 )
-            elif refusal is not ChangeRefusal.NO_SPACE:
+            elif reason is not ChangeRefusal.NO_SPACE:
                 kept.append((kind, data))
-        if refused:
-            self._send(refused)
+        if rejected:
+            self._send(rejected)
         if not kept:
             return None
         admitted = message._replace(proposals=tuple(kept))
-        if handing_over or (
+        if is_transferring or (
             in_doubt and all(kind is EntryKind.NORMAL for kind, _ in kept)
         ):
             self._hold(admitted)
             return None
         return admitted
 
-    def _fresh(self, message: Propose) -> list[tuple[EntryKind, bytes]]:
+    def _unseen_proposals(self, message: Propose) -> list[tuple[EntryKind, bytes]]:
         """
         The requests of a message that were not seen before.
 

@@ -12,7 +12,7 @@ from kvd.raft.status import RaftStatus
 from kvd.replica.node.driver import Driver
 
 
-def successor_of(status: RaftStatus, *, writable: bool = False) -> int:
+def choose_successor(status: RaftStatus, *, writable: bool = False) -> int:
     """
     The connected voter that is best fit to lead after us, 0 if there is none.
 
@@ -21,7 +21,7 @@ def successor_of(status: RaftStatus, *, writable: bool = False) -> int:
 
     :param writable: never choose such a member.
     """
-    fit = [
+    candidates = [
         (
             progress.writable and progress.state != ProgressState.SNAPSHOT.value,
             progress.match,
@@ -32,11 +32,11 @@ def successor_of(status: RaftStatus, *, writable: bool = False) -> int:
         and progress.member_id in status.configuration.voters
         and progress.member_id != status.member_id
     ]
-    able, _, best = max(fit, default=(False, 0, 0))
-    return best if able or not writable else 0
+    can_write, _, best = max(candidates, default=(False, 0, 0))
+    return best if can_write or not writable else 0
 
 
-def hand_over(
+def run_leadership_transfer(
     target: int,
     *,
     driver: Driver,
@@ -66,12 +66,12 @@ def hand_over(
         if leader != raft.member_id and (leader or is_leaving):
             finish(True)
 
-    def begin() -> None:
+    def start_transfer() -> None:
         if not raft.transfer(target) and not raft.is_leaving:
             finish(False)
 
     timeout = clock.callLater(seconds, finish, False)
     callbacks.append(leader_changed)
-    driver.guarded(begin)
+    driver.run_guarded(start_transfer)
     driver.wake()
     return done

@@ -15,8 +15,8 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError
 from kvd.raft.messages import ConfigChange, Entry, HardState, Message, SnapshotMeta
 from kvd.raft.status import RaftStatus
-from kvd.replica.apply.applier import Outcome
-from kvd.replica.apply.checksums import Checksums
+from kvd.replica.apply.applier import ApplyResult
+from kvd.replica.apply.checksums import ChecksumReports
 from kvd.store.state_machine import Restoring
 
 
@@ -25,11 +25,11 @@ class EntryApplier(Protocol):
     Applies committed entries to the state machines; see :class:`kvd.replica.apply.applier.Applier`.
     """
 
-    checksums: Checksums
+    checksums: ChecksumReports
 
-    def apply(self, entry: Entry) -> Outcome: ...
-    def apply_change(self, entry: Entry, change: ConfigChange) -> Outcome: ...
-    def takes(self, name: str, body: bytes) -> bool: ...
+    def apply(self, entry: Entry) -> ApplyResult: ...
+    def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult: ...
+    def is_supported(self, name: str, body: bytes) -> bool: ...
     def publish(self) -> bool: ...
     def due(self, time_ns: int) -> list[tuple[str, bytes]]: ...
     def snapshot(self) -> Iterator[bytes]: ...
@@ -80,7 +80,7 @@ class Persistence(Protocol):
     exception is a snapshot for which there is no room.
     """
 
-    def save_for(
+    def save_with_callback(
         self,
         saved: Callable[[Failure | None], None],
         hard_state: HardState | None,
@@ -112,7 +112,7 @@ class Persistence(Protocol):
         :param size: bytes of content; nothing is written unless there is room for all.
         """
 
-    def forget_received(self, meta: SnapshotMeta) -> Deferred[None]:
+    def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         """Remove a leader's snapshot that no save is going to name; never fails."""
 
     def open_snapshot(self) -> Deferred[SnapshotReader]:
@@ -146,7 +146,7 @@ class Transport(Protocol):
     def flush(self) -> None:
         """Write what is queued now, and not only at the end of this turn."""
 
-    def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
         Ask another member something; fires with its answer. Both have at most 60,000 bytes.
 
@@ -168,7 +168,7 @@ class TransportEvents(Protocol):
 
     def received(self, message: Message) -> None: ...
 
-    def asked(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Answer a question of another member; a failure is told to it."""
 
     def unreachable(self, member_id: int) -> None:
@@ -184,7 +184,7 @@ class TransportEvents(Protocol):
         """A member says that we took part before, with another data folder."""
 
 
-class Applied(ValueClass):
+class AppliedResult(ValueClass):
     """The answer to a request: its place in history, and the state machine's result."""
 
     __slots__ = ("index", "term", "value")
@@ -215,7 +215,7 @@ class MemberStatus:
 class ProposalListener(Protocol):
     """Waits for a proposed request; one of both is called, once, in a later turn."""
 
-    def applied(self, applied: Applied) -> None:
+    def applied(self, applied: AppliedResult) -> None:
         """Take the answer. Must not raise: others wait for theirs."""
 
     def failed(self, error: KvdError) -> None:

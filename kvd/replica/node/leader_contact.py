@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.linearizable_reads import Reads
+from kvd.replica.node.linearizable_reads import LinearizableReads
 
 PAUSE_SECONDS_MAX: Final = 1.0
 """Longest pause that may be ignored; peers drop a connection after 1.5 s of silence."""
@@ -30,16 +30,19 @@ class LeaderContact:
            ^                                           |
            +------------- probe confirmed -------------+
 
-    :param restored: called when the contact is trusted again.
+    :param on_restored: called when the contact is trusted again.
     """
 
     def __init__(
-        self, context: NodeContext, reads: Reads, restored: Callable[[], None]
+        self,
+        context: NodeContext,
+        reads: LinearizableReads,
+        on_restored: Callable[[], None],
     ) -> None:
         settings = context.settings
         self._raft = context.raft
         self._reads = reads
-        self._restored = restored
+        self._on_restored = on_restored
         self._pause_seconds = settings.tick_seconds + min(
             settings.election_seconds / 2, PAUSE_SECONDS_MAX
         )
@@ -60,7 +63,7 @@ class LeaderContact:
             self._start_probe(now)
         return not self._in_doubt
 
-    def lost(self) -> None:
+    def mark_unreachable(self) -> None:
         """Note that messages to the leader were dropped."""
         self._in_doubt = True
 
@@ -75,4 +78,4 @@ class LeaderContact:
             # The next check passes in any case, so that writes make progress even if
             # every reactor iteration is as long as a pause.
             self._checked_at = inf
-            self._restored()
+            self._on_restored()

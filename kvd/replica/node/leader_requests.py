@@ -19,7 +19,7 @@ PENDING_MAX: Final = 256
 """Maximum number of requests that wait for an answer; each has up to 60,000 bytes."""
 
 
-class _Pending:
+class _PendingRequest:
     """
     A request without an answer.
 
@@ -57,9 +57,9 @@ class LeaderRequests:
         self._transport = context.transport
         self._now = context.clock.seconds
         self._retry_seconds = context.settings.election_seconds / 2
-        self._functions: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
+        self._handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
         self._any_role: set[str] = set()  # kinds that any member answers
-        self._pending: dict[_Pending, None] = {}  # oldest first
+        self._pending: dict[_PendingRequest, None] = {}  # oldest first
         self._stopped = False
 
     def __len__(self) -> int:
@@ -70,16 +70,16 @@ class LeaderRequests:
     def register(
         self,
         kind: str,
-        answer: Callable[[bytes], Deferred[bytes]],
+        handler: Callable[[bytes], Deferred[bytes]],
         *,
         any_role: bool = False,
     ) -> None:
         """
-        Register the function for a kind; see ``Node.answer_as_leader``.
+        Register the function for a kind; see ``Node.register_leader_rpc``.
 
         :param any_role: true if the function answers also while this member does not lead.
         """
-        self._functions[kind] = answer
+        self._handlers[kind] = handler
         if any_role:
             self._any_role.add(kind)
 
@@ -89,35 +89,35 @@ class LeaderRequests:
 
         :raises PeerError: this member does not lead, or does not know such requests.
         """
-        function = self._functions.get(kind)
-        may_answer = kind in self._any_role or self._raft.leader == self._member_id
-        if self._stopped or not may_answer:
+        handler = self._handlers.get(kind)
+        may_serve = kind in self._any_role or self._raft.leader == self._member_id
+        if self._stopped or not may_serve:
             return fail(PeerError("this member is not the leader"))
-        if function is None:
+        if handler is None:
             return fail(PeerError("this member does not support the requested RPC"))
-        return maybeDeferred(function, body).addErrback(_log_fault)
+        return maybeDeferred(handler, body).addErrback(_log_internal_error)
 
     # -- asking ---------------------------------------------------------------------
 
     def ask(self, kind: str, body: bytes) -> Deferred[bytes]:
-        """See ``Node.ask_leader``."""
+        """See ``Node.call_leader``."""
         if self._stopped:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         if len(self._pending) >= PENDING_MAX:
             too_many = UnavailableReason.TOO_MANY_REQUESTS
             return fail(Unavailable(too_many, may_take_effect=False))
-        pending = _Pending(kind, body, self._now())
+        pending = _PendingRequest(kind, body, self._now())
         self._pending[pending] = None
-        answer: Deferred[bytes] = Deferred(lambda _: self._forget(pending))
-        pending.answer = answer
-        self._try(pending)
-        return answer
+        result: Deferred[bytes] = Deferred(lambda _: self._remove_request(pending))
+        pending.answer = result
+        self._send_attempt(pending)
+        return result
 
     def leader_changed(self) -> None:
         """Ask the new leader for everything that the old one has not answered."""
         for pending in list(self._pending):
-            self._give_up(pending)
-            self._try(pending)
+            self._cancel_attempt(pending)
+            self._send_attempt(pending)
 
     def tick(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
@@ -131,17 +131,17 @@ class LeaderRequests:
         retry_before = self._now() - self._retry_seconds
         for pending in list(self._pending):
             if pending.began <= before:
-                self._fail(pending, reason(pending.began))
+                self._fail_request(pending, reason(pending.began))
             elif pending.attempt is None and pending.asked <= retry_before:
-                self._try(pending)
+                self._send_attempt(pending)
 
     def stop(self) -> None:
         """Fail everything that waits, because the member stops."""
         self._stopped = True
         for pending in list(self._pending):
-            self._fail(pending, UnavailableReason.STOPPED)
+            self._fail_request(pending, UnavailableReason.STOPPED)
 
-    def _try(self, pending: _Pending) -> None:
+    def _send_attempt(self, pending: _PendingRequest) -> None:
         leader = self._raft.leader
         if not leader or pending not in self._pending:
             return
@@ -152,40 +152,44 @@ class LeaderRequests:
             attempt = self._transport.ask(leader, pending.kind.encode(), pending.body)
         pending.attempt = attempt
         attempt.addCallbacks(
-            partial(self._answered, pending, attempt),
-            partial(self._failed, pending, attempt),
+            partial(self._on_response, pending, attempt),
+            partial(self._on_attempt_failed, pending, attempt),
         )
 
-    def _answered(
-        self, pending: _Pending, attempt: Deferred[bytes], answer: bytes
+    def _on_response(
+        self, pending: _PendingRequest, attempt: Deferred[bytes], response: bytes
     ) -> None:
         if pending.attempt is attempt:
             pending.attempt = None
-            self._forget(pending)
-            pending.answer.callback(answer)
+            self._remove_request(pending)
+            pending.answer.callback(response)
 
-    def _failed(self, pending: _Pending, attempt: Deferred[bytes], _: Failure) -> None:
+    def _on_attempt_failed(
+        self, pending: _PendingRequest, attempt: Deferred[bytes], _: Failure
+    ) -> None:
         if pending.attempt is attempt:
             pending.attempt = None
 
-    def _give_up(self, pending: _Pending) -> None:
+    def _cancel_attempt(self, pending: _PendingRequest) -> None:
         """Note that the attempt under way does not count any more, and cancel it."""
         attempt, pending.attempt = pending.attempt, None
         if attempt is not None:
             attempt.cancel()
 
-    def _fail(self, pending: _Pending, reason: UnavailableReason) -> None:
+    def _fail_request(
+        self, pending: _PendingRequest, reason: UnavailableReason
+    ) -> None:
         """Fail a request, unless it was given up when another one failed."""
         if pending in self._pending:
-            self._forget(pending)
+            self._remove_request(pending)
             pending.answer.errback(Unavailable(reason, may_take_effect=True))
 
-    def _forget(self, pending: _Pending) -> None:
+    def _remove_request(self, pending: _PendingRequest) -> None:
         self._pending.pop(pending, None)
-        self._give_up(pending)
+        self._cancel_attempt(pending)
 
 
-def _log_fault(failure: Failure) -> Failure:
+def _log_internal_error(failure: Failure) -> Failure:
     """Log a failure that is a fault of ours, where it happened."""
     if not isinstance(failure.value, KvdError | CancelledError):
         _log.failure("internal error while handling an RPC from a peer", failure)

@@ -11,20 +11,20 @@ from twisted.internet.defer import Deferred
 from kvd.errors import Unavailable, UnavailableReason
 
 
-class _Waiter(NamedTuple):
-    answer: Deferred[int]
-    began: float
+class _PendingRead(NamedTuple):
+    result: Deferred[int]
+    started_at: float
     needs_apply: bool
 
 
-class _Round(NamedTuple):
-    """Reads that share one context, requested at ``asked``."""
+class _ReadIndexRound(NamedTuple):
+    """Reads that share one context, requested at ``requested_at``."""
 
-    waiters: list[_Waiter]
-    asked: float
+    waiters: list[_PendingRead]
+    requested_at: float
 
 
-class Reads:
+class LinearizableReads:
     """
     The linearizable reads that wait for a quorum's confirmation, and then until this member
     has applied the confirmed index.
@@ -33,29 +33,29 @@ class Reads:
     a read whose round was dropped, takes a new one, so that a late confirmation of an
     old round never answers for a newer read.
 
-    :param ask: the core's ``read_index``; False when it knows no leader.
+    :param start_round: the core's ``read_index``; False when it knows no leader.
     :ivar expired: number of reads that timed out.
     """
 
-    def __init__(self, ask: Callable[[int], bool], *, pending_max: int) -> None:
-        self._ask = ask
+    def __init__(self, read_index: Callable[[int], bool], *, pending_max: int) -> None:
+        self._read_index = read_index
         self._pending_max = pending_max
         self._context = 0
         self._count = 0
         self.expired = 0
-        self._gathering: list[_Waiter] = []
-        self._rounds: dict[int, _Round] = {}
+        self._queued: list[_PendingRead] = []
+        self._rounds: dict[int, _ReadIndexRound] = {}
         # Confirmed waiters with their read index: those that wait for it to be applied,
         # and those that do not.
-        self._confirmed: deque[tuple[int, _Waiter]] = deque()
-        self._releasable: deque[tuple[int, _Waiter]] = deque()
+        self._confirmed: deque[tuple[int, _PendingRead]] = deque()
+        self._releasable: deque[tuple[int, _PendingRead]] = deque()
 
     def __len__(self) -> int:
         return self._count
 
     @property
-    def has_gathering(self) -> bool:
-        return bool(self._gathering)
+    def has_queued(self) -> bool:
+        return bool(self._queued)
 
     @property
     def has_confirmed(self) -> bool:
@@ -75,19 +75,19 @@ class Reads:
             raise Unavailable(
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
-        answer: Deferred[int] = Deferred()
-        self._gathering.append(_Waiter(answer, now, needs_apply))
+        result: Deferred[int] = Deferred()
+        self._queued.append(_PendingRead(result, now, needs_apply))
         self._count += 1
-        return answer
+        return result
 
-    def ask(self, *, now: float) -> None:
+    def start_round(self, *, now: float) -> None:
         """Start a round for all reads that have arrived, if the core can."""
-        if not self._gathering:
+        if not self._queued:
             return
         self._context += 1
-        if self._ask(self._context):
-            waiters, self._gathering = self._gathering, []
-            self._rounds[self._context] = _Round(waiters, now)
+        if self._read_index(self._context):
+            waiters, self._queued = self._queued, []
+            self._rounds[self._context] = _ReadIndexRound(waiters, now)
 
     def confirm(self, context: int, index: int) -> None:
         """
@@ -104,12 +104,12 @@ class Reads:
         """Move the reads of a round that will never be confirmed to a new one."""
         found = self._rounds.pop(context, None)
         if found is not None:
-            self._gathering.extend(found.waiters)
+            self._queued.extend(found.waiters)
 
-    def retry(self, *, asked_before: float) -> None:
-        """Repeat the rounds that began before ``asked_before`` and have no answer."""
+    def retry(self, *, requested_before: float) -> None:
+        """Repeat the rounds that began before ``requested_before`` and have no answer."""
         for context, lost in list(self._rounds.items()):
-            if lost.asked <= asked_before:
+            if lost.requested_at <= requested_before:
                 self.drop(context)
 
     def release(self, applied_index: int, *, has_time: Callable[[], bool]) -> bool:
@@ -121,47 +121,51 @@ class Reads:
         while self._releasable:
             index, waiter = self._releasable.popleft()
             self._count -= 1
-            if not waiter.answer.called:
-                waiter.answer.callback(index)
+            if not waiter.result.called:
+                waiter.result.callback(index)
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             if not has_time():
                 return True
             _, waiter = self._confirmed.popleft()
             self._count -= 1
-            if not waiter.answer.called:
-                waiter.answer.callback(applied_index)
+            if not waiter.result.called:
+                waiter.result.callback(applied_index)
         return False
 
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
     ) -> None:
         """Fail every read that began before ``before``, and forget the cancelled ones."""
-        late: list[_Waiter] = []
+        late: list[_PendingRead] = []
 
-        def keep(waiters: list[_Waiter]) -> list[_Waiter]:
+        def filter_unexpired(waiters: list[_PendingRead]) -> list[_PendingRead]:
             kept = []
             for waiter in waiters:
-                if waiter.answer.called or waiter.began <= before:
+                if waiter.result.called or waiter.started_at <= before:
                     late.append(waiter)
                 else:
                     kept.append(waiter)
             return kept
 
-        self._gathering = keep(self._gathering)
-        self._confirmed = deque(pair for pair in self._confirmed if keep([pair[1]]))
-        self._releasable = deque(pair for pair in self._releasable if keep([pair[1]]))
+        self._queued = filter_unexpired(self._queued)
+        self._confirmed = deque(
+            pair for pair in self._confirmed if filter_unexpired([pair[1]])
+        )
+        self._releasable = deque(
+            pair for pair in self._releasable if filter_unexpired([pair[1]])
+        )
         for context, found in list(self._rounds.items()):
-            kept = keep(found.waiters)
+            kept = filter_unexpired(found.waiters)
             if kept:
                 self._rounds[context] = found._replace(waiters=kept)
             else:
                 del self._rounds[context]
         self._count -= len(late)
         for waiter in late:
-            if not waiter.answer.called:
+            if not waiter.result.called:
                 self.expired += 1
-                waiter.answer.errback(
-                    Unavailable(reason(waiter.began), may_take_effect=False)
+                waiter.result.errback(
+                    Unavailable(reason(waiter.started_at), may_take_effect=False)
                 )
 
     def stop(self) -> None:

@@ -28,7 +28,7 @@ REPORTS_BEFORE_LOG = 5
 """Reports of one member that we were removed before the log says so."""
 
 
-class Membership:
+class MembershipTracker:
     """
     Applies the cluster's list of members to the transport and to this member.
 
@@ -66,7 +66,7 @@ class Membership:
         self._leaderless_ticks = 0
         self.is_leaving = False
 
-    def changed(self) -> None:
+    def sync_members(self) -> None:
         """
         Take over the present list of members.
 
@@ -78,8 +78,8 @@ class Membership:
         ids = frozenset(record.member_id for record in members)
         self._was_member |= me in ids
         removed = self._cluster.removed
-        told = [each for each in self._remotes if each.member_id not in removed]
-        others = members if self._was_member else (*told, *members)
+        remotes = [each for each in self._remotes if each.member_id not in removed]
+        others = members if self._was_member else (*remotes, *members)
         excluded = {me, *self._departing()}
         before, self._peers = (
             self._peers,
@@ -91,9 +91,9 @@ class Membership:
             if member_id not in self._peers and member_id not in excluded
         }
         self._transport.set_peers(self._removed_peers | self._peers)
-        self._traffic.keep_only(ids)
+        self._traffic.retain_members(ids)
         if me not in ids and (self._was_member or me in removed):
-            self._begin_leaving()
+            self._start_leaving()
 
     def tick(self) -> None:
         """
@@ -138,7 +138,7 @@ class Membership:
             ),
         )
 
-    def _begin_leaving(self) -> None:
+    def _start_leaving(self) -> None:
         if not self.is_leaving:
             self.is_leaving = True
             _log.warn(
@@ -167,7 +167,7 @@ class Membership:
         if self.is_leaving or not voters or len(others) < majority(len(voters)):
             self._leave(reason)
         elif reporters[member_id] == REPORTS_BEFORE_LOG:
-            self._log_doubtful_removal(member_id, len(others), len(voters))
+            self._log_unconfirmed_removal(member_id, len(others), len(voters))
 
     def _newest_voters(self) -> frozenset[int]:
         """
@@ -182,7 +182,9 @@ class Membership:
             known = frozenset(each.member_id for each in self._remotes)
         return known and known | {self._member_id}
 
-    def _log_doubtful_removal(self, member_id: int, others: int, voters: int) -> None:
+    def _log_unconfirmed_removal(
+        self, member_id: int, others: int, voters: int
+    ) -> None:
         if self._raft.leader:
             _log.error(
                 "split brain: member {member_id:x} reports that this member was "

@@ -47,29 +47,29 @@ from kvd.replica.apply.request import (
     tag_change,
     untag_change,
 )
-from kvd.replica.node.comparison import Comparison
+from kvd.replica.node.comparison import CorruptionCheck
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_room import MEMBERSHIP, DiskRoom
+from kvd.replica.node.disk_room import MEMBERSHIP, DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
 from kvd.replica.node.forwarded_requests import ForwardedRequests
-from kvd.replica.node.handover import hand_over, successor_of
+from kvd.replica.node.handover import choose_successor, run_leadership_transfer
 from kvd.replica.node.interfaces import (
-    Applied,
+    AppliedResult,
     ApplyObserver,
     MemberStatus,
     ProposalListener,
 )
 from kvd.replica.node.leader_requests import LeaderRequests
-from kvd.replica.node.linearizable_reads import Reads
-from kvd.replica.node.membership import Membership
-from kvd.replica.node.promotion import Promotion
-from kvd.replica.node.proposals import Proposals
+from kvd.replica.node.linearizable_reads import LinearizableReads
+from kvd.replica.node.membership import MembershipTracker
+from kvd.replica.node.promotion import LearnerPromoter
+from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.readiness import Readiness
 from kvd.replica.node.slow_disk import SlowDiskDetector
-from kvd.replica.node.snapshots import Snapshots
+from kvd.replica.node.snapshots import Snapshotter
 from kvd.replica.node.timeout_reasons import TimeoutReasons
-from kvd.replica.node.upkeep import Upkeep
+from kvd.replica.node.upkeep import Housekeeping
 from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)
@@ -81,11 +81,11 @@ class Node:
 
     :ivar traffic: counts of the Raft messages exchanged with other members.
     :ivar driver: runs the Raft core; metrics read how it is, as of the other parts:
-        ``proposals``, ``reads``, ``snapshots``, ``room`` on the disk, ``timeout_reasons`` and
+        ``proposals``, ``reads``, ``snapshots``, ``disk_space`` on the disk, ``timeout_reasons`` and
         ``comparison`` of the members' states.
     :param sequence_start: first number of this start's request ids, random out of 2^63, so
         that no two starts share an id.
-    :param remotes: see :class:`Membership`, as for ``departing``.
+    :param remotes: see :class:`MembershipTracker`, as for ``departing``.
     :param snapshot: the newest durable snapshot, from which :meth:`start` fills the machines.
     :param on_fatal: called once, when a promise can no longer be kept; exit status 1.
     :param on_removed: called once, when the cluster has removed this member.
@@ -120,39 +120,39 @@ class Node:
         self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
         self._transfers = 0  # in progress
-        self._disowned_since: float | None = None
+        self._bootstrap_reported_since: float | None = None
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
-        self.room = DiskRoom(settings.disk_floor_bytes)
-        self._membership = Membership(
+        self.disk_space = DiskSpaceGuard(settings.disk_floor_bytes)
+        self._membership = MembershipTracker(
             context,
             remotes=remotes,
             departing=departing,
             traffic=self.traffic,
-            removed=self._removed,
+            removed=self._stop_as_removed,
         )
-        self.proposals = Proposals(
+        self.proposals = ProposalTracker(
             member_id=settings.member_id,
             sequence_start=sequence_start,
             pending_max=settings.proposals_pending_max,
             bytes_max=settings.outbox_bytes_max,
         )
         self._make_driver(context, snapshot)
-        self._serve_members(context)
-        self._work_regularly(context)
+        self._make_peer_handlers(context)
+        self._make_periodic_tasks(context)
 
     def _make_driver(self, context: NodeContext, snapshot: SnapshotMeta | None) -> None:
         """Make what runs the Raft core."""
-        self.reads = Reads(
+        self.reads = LinearizableReads(
             self._raft.read_index, pending_max=self._settings.proposals_pending_max
         )
-        self.snapshots = Snapshots(
+        self.snapshots = Snapshotter(
             context,
             newest=snapshot,
-            has_room=self.room.fits,
-            made=self._snapshot_made,
-            failed=self._failed,
+            has_space=self.disk_space.has_space_for_snapshot,
+            on_saved=self._snapshot_made,
+            failed=self._on_failure,
         )
         self.driver = Driver(
             context,
@@ -161,35 +161,35 @@ class Node:
             reads=self.reads,
             snapshots=self.snapshots,
             callbacks=DriverCallbacks(
-                fatal=self._stopped_for_good,
-                membership_changed=self._membership.changed,
+                fatal=self._on_fatal_error,
+                membership_changed=self._membership.sync_members,
                 leader_changed=self._leader_changed,
                 log_compacted=self._log_compacted,
             ),
         )
 
-    def _serve_members(self, context: NodeContext) -> None:
+    def _make_peer_handlers(self, context: NodeContext) -> None:
         """Make what answers requests of other members."""
         clock = self._clock
         self._forwarded = ForwardedRequests(
-            room=self.room,
+            disk_space=self.disk_space,
             hold=lambda message: self.proposals.hold(message, now=clock.seconds()),
             send=self._transport.send,
         )
         self._leader_requests = LeaderRequests(context)
 
-    def _work_regularly(self, context: NodeContext) -> None:
+    def _make_periodic_tasks(self, context: NodeContext) -> None:
         """Make what has work to do from time to time."""
-        self._promotion = Promotion(context, self.reconfigure)
-        self._upkeep = Upkeep(
+        self._promotion = LearnerPromoter(context, self.reconfigure)
+        self._housekeeping = Housekeeping(
             context,
-            room=self.room,
+            disk_space=self.disk_space,
             propose=self.propose,
             submit=self._submit,
             published=self._readiness.published,
             saving_seconds=lambda: self.driver.saving_seconds,
             yield_leadership=self._yield_leadership,
-            failed=self._failed,
+            failed=self._on_failure,
         )
         self._slow_disk = SlowDiskDetector(
             context,
@@ -197,11 +197,11 @@ class Node:
             traffic=self.traffic,
             transfer=self.transfer_leadership,
         )
-        self.comparison = Comparison(
+        self.comparison = CorruptionCheck(
             context,
             submit=self._submit,
-            differs=self._state_differs,
-            failed=self._failed,
+            on_corrupt=self._on_corrupt_state,
+            on_failure=self._on_failure,
         )
 
     # -- life -----------------------------------------------------------------------
@@ -215,12 +215,12 @@ class Node:
             await self.driver.load(self.snapshots.newest)
         if self._stopping:
             return
-        self._membership.changed()
-        self._ticks = Timers(self._clock, self._failed)
+        self._membership.sync_members()
+        self._ticks = Timers(self._clock, self._on_failure)
         # A lone voter becomes the leader with its first tick, so that tick comes at once.
         is_alone = self._raft.configuration.voters == {self.member_id}
         self._ticks.every(self._settings.tick_seconds, self._tick, now=is_alone)
-        self._upkeep.start()
+        self._housekeeping.start()
         self.driver.wake()
 
     def stop(self) -> Deferred[list[None]]:
@@ -241,7 +241,7 @@ class Node:
     def _halt(self) -> None:
         if not self._stopping:
             self._stopping = True
-            self._upkeep.stop()
+            self._housekeeping.stop()
             self.comparison.stop()
             if self._ticks is not None:
                 self._ticks.stop()
@@ -249,16 +249,16 @@ class Node:
             self.reads.stop()
             self._leader_requests.stop()
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         self.driver.failed(failure)
 
-    def _state_differs(self, why: str) -> None:
+    def _on_corrupt_state(self, why: str) -> None:
         """Stop serving, even if the disk cannot be marked: this state is wrong."""
         reason = f"{why} (docs/recovery.rst, Inconsistent data)"
         noted = self._persistence.quarantine(reason)
         noted.addBoth(lambda _: self.driver.fail(StateDiverged(why)))
 
-    def _stopped_for_good(self, error: BaseException) -> None:
+    def _on_fatal_error(self, error: BaseException) -> None:
         if isinstance(error, EntriesLost):
             # Only the present leader knows what this member acknowledged. Restarted
             # under another one, it could vote twice in a term, or elect a candidate
@@ -305,7 +305,7 @@ class Node:
 
     def propose(
         self, machine: str, body: bytes, observer: ApplyObserver | None = None
-    ) -> Deferred[Applied]:
+    ) -> Deferred[AppliedResult]:
         """
         Put a request into the replicated log; fires once *this* member has applied it.
 
@@ -317,16 +317,16 @@ class Node:
         """
         request_id = self.proposals.next_id()
         try:
-            self._check(machine, body)
-            answer = self.proposals.wait(request_id, now=self._clock.seconds())
+            self._admit_proposal(machine, body)
+            result = self.proposals.wait(request_id, now=self._clock.seconds())
         except (RequestError, Unavailable) as error:
             return fail(error)
         if observer is not None:
             self.proposals.observe(request_id, observer)
-        self._put(request_id, machine, body)
-        return answer
+        self._enqueue_proposal(request_id, machine, body)
+        return result
 
-    def propose_for(
+    def propose_with_listener(
         self,
         listener: ProposalListener,
         machine: str,
@@ -340,36 +340,38 @@ class Node:
         :returns: a number for :meth:`forget`.
         :raises RequestError: and Unavailable, when it is refused at once.
         """
-        self._check(machine, body)
+        self._admit_proposal(machine, body)
         request_id = self.proposals.next_id()
         self.proposals.listen(request_id, listener, now=self._clock.seconds())
         if observer is not None:
             self.proposals.observe(request_id, observer)
-        self._put(request_id, machine, body)
+        self._enqueue_proposal(request_id, machine, body)
         return request_id.sequence
 
     def forget(self, proposal: int) -> None:
         """Stop waiting for a proposal, which may still take effect."""
         self.proposals.forget(proposal)
 
-    def _check(self, machine: str, body: bytes) -> None:
+    def _admit_proposal(self, machine: str, body: bytes) -> None:
         """Refuse a request that cannot go into the log now; see :meth:`propose`."""
         reason = None
         if self._stopping or self._membership.is_leaving:
             reason = UnavailableReason.STOPPED
         elif self.timeout_reasons.is_stale(now=self._clock.seconds()):
             reason = UnavailableReason.TIMED_OUT
-        elif not self._applier.takes(machine, body):
+        elif not self._applier.is_supported(machine, body):
             reason = UnavailableReason.FEATURE_LEVEL
         elif len(body) > self._settings.request_bytes_max:
             raise RequestError(ErrorCode.INVALID_FORM, "request too large")
-        elif not self.proposals.has_room(len(body)):
+        elif not self.proposals.has_capacity(len(body)):
             reason = UnavailableReason.TOO_MANY_REQUESTS
         if reason is not None:
             raise Unavailable(reason, may_take_effect=False)
-        self.room.take(machine, body)
+        self.disk_space.reserve(machine, body)
 
-    def _put(self, request_id: RequestId, machine: str, body: bytes) -> None:
+    def _enqueue_proposal(
+        self, request_id: RequestId, machine: str, body: bytes
+    ) -> None:
         request = Request(machine, request_id, self._wall_time_ns(), body)
         data = encode_request(request)
         self.proposals.put(request_id, data, now=self._clock.seconds())
@@ -379,8 +381,8 @@ class Node:
         """Propose without waiting; nothing happens if the disk has no room for it."""
         if not self._stopping:
             with suppress(Unavailable):
-                self.room.take(machine, body)
-                self._put(self.proposals.next_id(), machine, body)
+                self.disk_space.reserve(machine, body)
+                self._enqueue_proposal(self.proposals.next_id(), machine, body)
 
     def submit_as_leader(self, machine: str, bodies: Sequence[bytes]) -> bool:
         """
@@ -396,7 +398,7 @@ class Node:
             return False
         try:
             for body in bodies:
-                self.room.take(machine, body)
+                self.disk_space.reserve(machine, body)
         except Unavailable:
             return False
         now, next_id = self._wall_time_ns(), self.proposals.next_id
@@ -404,7 +406,7 @@ class Node:
             encode_request(Request(machine, next_id(), now, body)) for body in bodies
         ]
         taken: list[bool] = []
-        self.driver.guarded(lambda: taken.append(self._raft.propose(batch)))
+        self.driver.run_guarded(lambda: taken.append(self._raft.propose(batch)))
         self.driver.wake()
         return taken == [True]
 
@@ -415,7 +417,7 @@ class Node:
 
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
-        return self._read(needs_apply=True)
+        return self._request_read_index(needs_apply=True)
 
     def confirm_leadership(self) -> Deferred[int]:
         """
@@ -426,17 +428,17 @@ class Node:
         :returns: a commit index that covers every write acknowledged before the call.
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
-        return self._read(needs_apply=False)
+        return self._request_read_index(needs_apply=False)
 
-    def _read(self, *, needs_apply: bool) -> Deferred[int]:
+    def _request_read_index(self, *, needs_apply: bool) -> Deferred[int]:
         if self._stopping or self._membership.is_leaving:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         try:
-            answer = self.reads.wait(now=self._clock.seconds(), needs_apply=needs_apply)
+            result = self.reads.wait(now=self._clock.seconds(), needs_apply=needs_apply)
         except Unavailable as error:
             return fail(error)
         self.driver.wake()
-        return answer
+        return result
 
     def unapplied_requests(
         self, machine: str, first_bytes: bytes, *, after: int
@@ -457,7 +459,7 @@ class Node:
 
     def reconfigure(
         self, change: ConfigChange, observer: ApplyObserver | None = None
-    ) -> Deferred[Applied]:
+    ) -> Deferred[AppliedResult]:
         """
         Propose a membership change, as :meth:`propose`; refused with
         ``ReconfigurationRejected`` while another is in flight.
@@ -477,21 +479,21 @@ class Node:
             return fail(ReconfigurationRejected(ChangeRefusal.NOT_CAUGHT_UP.value))
         request_id = self.proposals.next_id()
         try:
-            self.room.take(MEMBERSHIP, change.context)
-            answer = self.proposals.wait(request_id, now=now)
+            self.disk_space.reserve(MEMBERSHIP, change.context)
+            result = self.proposals.wait(request_id, now=now)
         except Unavailable as error:
             return fail(error)
         if observer is not None:
             self.proposals.observe(request_id, observer)
-        self.driver.guarded(partial(self._propose_change, change, request_id))
+        self.driver.run_guarded(partial(self._propose_change, change, request_id))
         self.driver.wake()
-        return answer
+        return result
 
     def _propose_change(self, change: ConfigChange, request_id: RequestId) -> None:
-        refusal = self._raft.propose_change(tag_change(change, request_id))
-        if refusal is not None:
-            refused = ReconfigurationRejected(refusal.value)
-            self.proposals.refuse(request_id, refused)
+        reason = self._raft.propose_change(tag_change(change, request_id))
+        if reason is not None:
+            refused = ReconfigurationRejected(reason.value)
+            self.proposals.reject(request_id, refused)
 
     def transfer_leadership(self, target: int) -> Deferred[bool]:
         """
@@ -501,7 +503,7 @@ class Node:
         if not self.is_leader or self._stopping:
             return succeed(False)
         self._transfers += 1
-        return hand_over(
+        return run_leadership_transfer(
             target,
             driver=self.driver,
             clock=self._clock,
@@ -518,7 +520,7 @@ class Node:
         """True from :meth:`transfer_leadership` until it has a result."""
         return self._transfers > 0
 
-    def ask_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
+    def call_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
         """
         Have the leader answer a request that needs no log entry; fires with its answer.
 
@@ -526,48 +528,48 @@ class Node:
         be carried out more than once.
 
         :param kind: name under which all members have registered a function with
-            :meth:`answer_as_leader`.
+            :meth:`register_leader_rpc`.
         :param body: at most 60,000 bytes.
         :raises Unavailable: no answer within ``request_timeout_seconds``; stopping, or too
             many requests.
         """
-        return self._leader_requests.ask(kind, body)
+        return self._leader_requests.call_member(kind, body)
 
-    def answer_as_leader(
-        self, kind: str, answer: Callable[[bytes], Deferred[bytes]]
+    def register_leader_rpc(
+        self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
         """
-        Register the function that answers :meth:`ask_leader` while this member leads.
+        Register the function that answers :meth:`call_leader` while this member leads.
 
         It must come to an end in bounded time. If it fails with ``PeerError`` or
         ``Unavailable``, the request is tried again, perhaps at another leader.
         """
-        self._leader_requests.register(kind, answer)
+        self._leader_requests.register(kind, handler)
 
-    def ask_member(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
+    def call_peer(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
         Ask one other member something; fires with its answer.
 
-        Unlike :meth:`ask_leader` it tries once, and a member that hangs answers when its
+        Unlike :meth:`call_leader` it tries once, and a member that hangs answers when its
         connection is given up: the caller sets the time, and asks such a member no more.
 
         :param kind: name under which that member has registered a function with
-            :meth:`answer_members`.
+            :meth:`register_peer_rpc`.
         :param body: at most 60,000 bytes, as the answer.
         :raises PeerError: no connection, or it ended; too many questions wait; or the
             member does not know such questions.
         """
-        return self._transport.ask(member_id, kind.encode(), body)
+        return self._transport.call_member(member_id, kind.encode(), body)
 
-    def answer_members(
-        self, kind: str, answer: Callable[[bytes], Deferred[bytes]]
+    def register_peer_rpc(
+        self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
-        """Register the function that answers :meth:`ask_member`, whoever leads."""
-        self._leader_requests.register(kind, answer, any_role=True)
+        """Register the function that answers :meth:`call_peer`, whoever leads."""
+        self._leader_requests.register(kind, handler, any_role=True)
 
     def successor(self) -> int:
         """The voter best fit to lead after us, 0 if none is connected."""
-        return successor_of(self._raft.status())
+        return choose_successor(self._raft.status())
 
     def status(self) -> MemberStatus:
         """See ``MemberStatus``."""
@@ -577,7 +579,7 @@ class Node:
             is_leader=self.is_leader,
             ready_to_serve=self._readiness.reached,
             connected=self._transport.connected(),
-            out_of_space=self.room.is_low,
+            out_of_space=self.disk_space.is_low,
             leader_since=self.timeout_reasons.leader_since,
         )
 
@@ -609,21 +611,23 @@ class Node:
                 return
             fresh = self._forwarded.admit(
                 message,
-                handing_over=self._raft.is_transferring,
+                is_transferring=self._raft.is_transferring,
                 in_doubt=not self.driver.leader_contact.check(now=now),
             )
             if fresh is None:
                 return
             message = fresh
         elif type(message) is ChangeRefused:
-            self._change_refused(message)
+            self._on_change_rejected(message)
             return
-        self.driver.guarded(partial(self._raft.step, message))
+        self.driver.run_guarded(partial(self._raft.step, message))
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
-            self._persistence.forget_received(message.meta)  # it came too late
+            self._persistence.discard_received_snapshot(
+                message.meta
+            )  # it came too late
         self.driver.wake()
 
-    def _change_refused(self, message: ChangeRefused) -> None:
+    def _on_change_rejected(self, message: ChangeRefused) -> None:
         """
         Fail a membership change that we forwarded and the leader refused.
 
@@ -637,9 +641,9 @@ class Node:
                 f"{error}"
             ) from error
         refused = ReconfigurationRejected(message.refusal.value)
-        self.proposals.refuse(request_id, refused)
+        self.proposals.reject(request_id, refused)
 
-    def asked(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Answer another member's question, to the leader or to any member."""
         return self._leader_requests.answer(kind.decode("ascii", "replace"), body)
 
@@ -647,13 +651,13 @@ class Node:
         """Report lost messages to the core."""
         self.traffic.failed(member_id)
         if member_id == self._raft.leader:
-            self.driver.leader_contact.lost()
-        self.driver.guarded(partial(self._raft.report_unreachable, member_id))
+            self.driver.leader_contact.mark_unreachable()
+        self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """Report the end of a sent snapshot to the core."""
-        self.driver.guarded(partial(self._raft.report_snapshot, member_id, ok))
+        self.driver.run_guarded(partial(self._raft.report_snapshot, member_id, ok))
         self.driver.wake()
 
     def removed(self, member_id: int, reason: str) -> None:
@@ -675,12 +679,14 @@ class Node:
         own = self._cluster.member(self.member_id)
         is_named = own is not None and own.folder_id == self._settings.folder_id
         if is_named or self.is_leader:
-            self._disowned_since = None
+            self._bootstrap_reported_since = None
             return
         now = self._clock.seconds()
-        if self._disowned_since is None:
-            self._disowned_since = now
-        has_lasted = now - self._disowned_since >= self._settings.election_seconds
+        if self._bootstrap_reported_since is None:
+            self._bootstrap_reported_since = now
+        has_lasted = (
+            now - self._bootstrap_reported_since >= self._settings.election_seconds
+        )
         if has_lasted or not self._raft.status().last_index:
             self.driver.fail(DataLost(f"{reason}{MISSING_DATA_ADVICE}"))
 
@@ -696,23 +702,23 @@ class Node:
             )
         else:
             _log.warn("no leader in term {term}", term=self._raft.term)
-        self._upkeep.leader_changed()
+        self._housekeeping.leader_changed()
         for callback in list(self._leader_callbacks):
             callback(leader)
         self._leader_requests.leader_changed()
 
-    def _removed(self, reason: str) -> None:
+    def _stop_as_removed(self, reason: str) -> None:
         """
         Stop as a removed member, after answering the requests that removed voters.
         """
-        self.driver.answer_removals(self._raft.applied_index)
+        self.driver.acknowledge_removals(self._raft.applied_index)
         self._on_removed(reason)
 
     def _yield_leadership(self) -> bool:
         """Hand leadership to a member that can write; false if none is known."""
         if self._raft.is_transferring or self._raft.is_leaving:
             return True
-        target = successor_of(self._raft.status(), writable=True)
+        target = choose_successor(self._raft.status(), writable=True)
         if target:
             self.transfer_leadership(target)
         return target != 0
@@ -723,14 +729,16 @@ class Node:
         now = self._clock.seconds()
         self.timeout_reasons.observe(self._transport.connected(), now=now)
         before = now - self.request_timeout_seconds
-        self.proposals.expire(before=before, reason=self.timeout_reasons.why)
-        self.reads.expire(before=before, reason=self.timeout_reasons.why)
-        self._leader_requests.tick(before=before, reason=self.timeout_reasons.why)
-        self.reads.retry(asked_before=now - self._settings.election_seconds / 2)
-        self._raft.report_disk(writable=self._upkeep.can_write)
-        self.driver.guarded(self._raft.tick)
+        self.proposals.expire(before=before, reason=self.timeout_reasons.reason_for)
+        self.reads.expire(before=before, reason=self.timeout_reasons.reason_for)
+        self._leader_requests.tick(
+            before=before, reason=self.timeout_reasons.reason_for
+        )
+        self.reads.retry(requested_before=now - self._settings.election_seconds / 2)
+        self._raft.report_disk(writable=self._housekeeping.can_write)
+        self.driver.run_guarded(self._raft.tick)
         self.driver.wake()
-        self._upkeep.tick()
+        self._housekeeping.tick()
         self._slow_disk.tick()
         self._readiness.tick()
         self._membership.tick()

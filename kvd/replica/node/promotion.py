@@ -12,12 +12,12 @@ from twisted.python.failure import Failure
 from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import NOBODY, ChangeKind, ConfigChange
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 
 _log: Final = Logger(__name__)
 
 
-class Promotion:
+class LearnerPromoter:
     """
     Promotes one learner at a time; a refused promotion is tried again after a while.
 
@@ -32,14 +32,14 @@ class Promotion:
     def __init__(
         self,
         context: NodeContext,
-        reconfigure: Callable[[ConfigChange], Deferred[Applied]],
+        reconfigure: Callable[[ConfigChange], Deferred[AppliedResult]],
     ) -> None:
         self._raft = context.raft
         self._cluster = context.cluster
         self._reconfigure = reconfigure
         self._clock = context.clock
         self._pause_seconds = context.settings.election_seconds
-        self._under_way = False
+        self._in_flight = False
         self._not_before = 0.0
         # Learners that may vote, each with the commit index at which that was first seen.
         self._published: dict[int, int] = {}
@@ -48,7 +48,7 @@ class Promotion:
         """
         Called once a tick, on every member; only a leader finds a learner to promote.
         """
-        if self._under_way or self._clock.seconds() < self._not_before:
+        if self._in_flight or self._clock.seconds() < self._not_before:
             return
         # A learner may have lost its disk before it published itself: only an acknowledgement
         # of an entry from then on says what it has since.
@@ -67,14 +67,16 @@ class Promotion:
             "learner {learner:x} has caught up; promoting it to a voting member",
             learner=learner,
         )
-        self._under_way = True
+        self._in_flight = True
         change = ConfigChange(ChangeKind.ADD_VOTER, learner)
-        self._reconfigure(change).addCallbacks(self._done, self._refused)
+        self._reconfigure(change).addCallbacks(
+            self._on_promoted, self._on_promotion_failed
+        )
 
-    def _done(self, _: Applied) -> None:
-        self._under_way = False
+    def _on_promoted(self, _: AppliedResult) -> None:
+        self._in_flight = False
 
-    def _refused(self, failure: Failure) -> None:
+    def _on_promotion_failed(self, failure: Failure) -> None:
         failure.trap(ReconfigurationRejected, Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
-        self._under_way = False
+        self._in_flight = False
         self._not_before = self._clock.seconds() + self._pause_seconds

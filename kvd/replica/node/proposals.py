@@ -14,7 +14,7 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
-from kvd.replica.node.interfaces import Applied, ApplyObserver, ProposalListener
+from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
 
 BATCH_BYTES_MAX: Final = 1 << 20
 
@@ -23,33 +23,33 @@ OBSERVERS_MAX: Final = 50_000
 
 
 class Waiter(ValueClass):
-    """A caller that waits for an answer since the clock time ``began``."""
+    """A caller that waits for an answer since the clock time ``started_at``."""
 
-    __slots__ = ("listener", "began")
+    __slots__ = ("listener", "started_at")
 
-    def __init__(self, listener: ProposalListener, began: float) -> None:
+    def __init__(self, listener: ProposalListener, started_at: float) -> None:
         self.listener: Final = listener
-        self.began: Final = began
+        self.started_at: Final = started_at
 
 
-class _DeferredAnswer:
+class _DeferredListener:
     """Listens on behalf of a Deferred."""
 
-    __slots__ = ("answer",)
+    __slots__ = ("result",)
 
-    def __init__(self, answer: Deferred[Applied]) -> None:
-        self.answer: Final = answer
+    def __init__(self, result: Deferred[AppliedResult]) -> None:
+        self.result: Final = result
 
-    def applied(self, applied: Applied) -> None:
+    def applied(self, applied: AppliedResult) -> None:
         """See ``ProposalListener``."""
-        self.answer.callback(applied)
+        self.result.callback(applied)
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""
-        self.answer.errback(error)
+        self.result.errback(error)
 
 
-class Proposals:
+class ProposalTracker:
     """
     The outbox of encoded requests, and the waiters of all unanswered ones.
 
@@ -101,11 +101,11 @@ class Proposals:
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
 
-    def has_room(self, size: int) -> bool:
+    def has_capacity(self, size: int) -> bool:
         """True if the outbox takes ``size`` more bytes."""
         return not self._outbox or self._outbox_bytes + size <= self._bytes_max
 
-    def _take_out(self, sequence: int) -> bool:
+    def _remove_from_outbox(self, sequence: int) -> bool:
         """Remove a request; false if it was not there."""
         found = self._outbox.pop(sequence, None)
         if found is None:
@@ -122,19 +122,19 @@ class Proposals:
         there is no room.
         """
         for kind, data in message.proposals:
-            if kind is EntryKind.NORMAL and self.has_room(len(data)):
+            if kind is EntryKind.NORMAL and self.has_capacity(len(data)):
                 self.put(self.next_id(), data, now=now)
 
-    def wait(self, request_id: RequestId, *, now: float) -> Deferred[Applied]:
+    def wait(self, request_id: RequestId, *, now: float) -> Deferred[AppliedResult]:
         """
         Register a waiter; fires when the request has been applied here.
 
         :raises Unavailable: too many wait already.
         """
         sequence = request_id.sequence
-        answer: Deferred[Applied] = Deferred(lambda _: self.forget(sequence))
-        self.listen(request_id, _DeferredAnswer(answer), now=now)
-        return answer
+        result: Deferred[AppliedResult] = Deferred(lambda _: self.forget(sequence))
+        self.listen(request_id, _DeferredListener(result), now=now)
+        return result
 
     def listen(
         self, request_id: RequestId, listener: ProposalListener, *, now: float
@@ -180,9 +180,9 @@ class Proposals:
             self._outbox_bytes = 0
             return
         for sequence in list(outbox)[:count]:
-            self._take_out(sequence)
+            self._remove_from_outbox(sequence)
 
-    def resolve(self, request_id: RequestId, applied: Applied) -> None:
+    def resolve(self, request_id: RequestId, applied: AppliedResult) -> None:
         """Answer the waiter, if the request was ours and was not cancelled."""
         if request_id.member_id == self._member_id:
             if self._observers:
@@ -193,7 +193,7 @@ class Proposals:
             if waiter is not None:
                 waiter.listener.applied(applied)
 
-    def refuse(self, request_id: RequestId, error: KvdError) -> None:
+    def reject(self, request_id: RequestId, error: KvdError) -> None:
         """
         Fail the waiter of a request that was not taken and never was in the outbox.
         """
@@ -218,7 +218,7 @@ class Proposals:
         """
         late = []
         for sequence, waiter in self._waiters.items():
-            if waiter.began > before:
+            if waiter.started_at > before:
                 break
             late.append(sequence)
         for sequence in late:
@@ -227,17 +227,17 @@ class Proposals:
             if found is not None:
                 self.expired += 1
                 found.listener.failed(
-                    Unavailable(reason(found.began), may_take_effect=not kept)
+                    Unavailable(reason(found.started_at), may_take_effect=not kept)
                 )
         while self._outbox:
-            sequence, (came, _) = next(iter(self._outbox.items()))
-            if came > before:
+            sequence, (arrived_at, _) = next(iter(self._outbox.items()))
+            if arrived_at > before:
                 break
             self._withdraw(sequence)
 
     def _withdraw(self, sequence: int) -> bool:
         """Remove a request before it is sent; false if it has left the outbox."""
-        if not self._take_out(sequence):
+        if not self._remove_from_outbox(sequence):
             return False
         self._observers.pop(sequence, None)
         return True

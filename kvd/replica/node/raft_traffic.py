@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from kvd.raft.messages import AppendEntries, AppendResponse, Entry, Message
 
 
-class Rate:
+class AppendRate:
     """Appends and bytes a second over the last 200 appends, as etcd counts them."""
 
     WINDOW = 200
@@ -34,7 +34,7 @@ class Rate:
         return len(window) / seconds, sum(size for _, size in window) / seconds
 
 
-class Latency:
+class LatencyStats:
     """Running minimum, maximum, mean and deviation, in milliseconds."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Latency:
         self._sum = 0.0
         self._sum_of_squares = 0.0
 
-    def succeeded(self, milliseconds: float) -> None:
+    def record_success(self, milliseconds: float) -> None:
         self.success += 1
         self.current = milliseconds
         self.minimum = (
@@ -78,9 +78,9 @@ class RaftTraffic:
     """
 
     def __init__(self) -> None:
-        self.sent_appends = Rate()
-        self.received_appends = Rate()
-        self.followers: dict[int, Latency] = {}
+        self.sent_appends = AppendRate()
+        self.received_appends = AppendRate()
+        self.followers: dict[int, LatencyStats] = {}
         self._measured: dict[int, tuple[int, float]] = {}
 
     def sent(self, messages: Sequence[Message], *, now: float) -> None:
@@ -88,14 +88,14 @@ class RaftTraffic:
         for message in messages:
             if type(message) is AppendEntries:
                 entries = message.entries
-                self.sent_appends.add(now=now, size=_size(entries))
+                self.sent_appends.add(now=now, size=_total_data_bytes(entries))
                 if entries and message.to not in self._measured:
                     self._measured[message.to] = (entries[-1].index, now)
 
     def received(self, message: Message, *, now: float) -> None:
         """Count a message that came."""
         if type(message) is AppendEntries:
-            self.received_appends.add(now=now, size=_size(message.entries))
+            self.received_appends.add(now=now, size=_total_data_bytes(message.entries))
         elif type(message) is AppendResponse:
             measured = self._measured.get(message.sender)
             if measured is not None and (
@@ -103,22 +103,24 @@ class RaftTraffic:
             ):
                 del self._measured[message.sender]
                 if not message.rejected:
-                    self._latency(message.sender).succeeded((now - measured[1]) * 1000)
+                    self._latency(message.sender).record_success(
+                        (now - measured[1]) * 1000
+                    )
 
     def failed(self, member_id: int) -> None:
         """Count lost messages to a member."""
         self._measured.pop(member_id, None)
         self._latency(member_id).fail += 1
 
-    def keep_only(self, member_ids: frozenset[int]) -> None:
+    def retain_members(self, member_ids: frozenset[int]) -> None:
         """Forget members that are gone."""
         for gone in [m for m in self.followers if m not in member_ids]:
             del self.followers[gone]
             self._measured.pop(gone, None)
 
-    def _latency(self, member_id: int) -> Latency:
-        return self.followers.setdefault(member_id, Latency())
+    def _latency(self, member_id: int) -> LatencyStats:
+        return self.followers.setdefault(member_id, LatencyStats())
 
 
-def _size(entries: tuple[Entry, ...]) -> int:
+def _total_data_bytes(entries: tuple[Entry, ...]) -> int:
     return sum(len(entry.data) for entry in entries)

@@ -10,7 +10,7 @@ RESERVE_BYTES: Final = 64 << 20
 """Maximum part of ``disk-reserve-bytes`` that is kept for the requests that are most needed."""
 
 
-def least_free_bytes(floor_bytes: int, divisor: int) -> int:
+def required_free_bytes(floor_bytes: int, divisor: int) -> int:
     """Compute the free space that requests need which may use the reserve on the disk."""
     return min(floor_bytes, RESERVE_BYTES) // divisor
 
@@ -27,7 +27,7 @@ class NodeSettings:
     :ivar snapshot_count: number of applied entries between two snapshots.
     :ivar snapshot_log_bytes: size of the applied entries between two snapshots, unless the
         data are much larger.
-    :ivar snapshot_piece_bytes: size up to which chunks of a snapshot are joined for one write, if
+    :ivar snapshot_write_bytes: size up to which chunks of a snapshot are joined for one write, if
         they are made quickly; 0: they are joined only to keep up with the log.
     :ivar catchup_entries: number of entries before a snapshot that stay in memory for slow
         followers; ``catchup_bytes``: their size, unless the data are much larger.
@@ -49,7 +49,7 @@ class NodeSettings:
     request_timeout_seconds: float = 7.0
     snapshot_count: int = 100_000
     snapshot_log_bytes: int = 32 << 20
-    snapshot_piece_bytes: int = 256 << 10
+    snapshot_write_bytes: int = 256 << 10
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20
     proposals_pending_max: int = 20_000

@@ -19,24 +19,24 @@ from kvd.replica.node.interfaces import SnapshotWriter
 
 _log: Final = Logger(__name__)
 SAVE_SECONDS = exponential_bounds(0.001, 14)  # etcd's bounds
-ROOM_WAIT_SECONDS = 60.0
-PIECE_SECONDS = 0.01
-SHORT_PIECE_SECONDS: Final = 0.001
+NO_SPACE_RETRY_SECONDS = 60.0
+BATCH_SECONDS_MAX = 0.01
+SHORT_BATCH_SECONDS: Final = 0.001
 """Time after which a piece of a snapshot takes no further chunk, unless the log is ahead of it."""
 AMPLIFICATION_MAX: Final = 4
 """Maximum size of a snapshot that ``snapshot_count`` triggers, per byte of log."""
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
 """The part of a snapshot's size that does not count toward ``AMPLIFICATION_MAX``."""
-CALM_SECONDS: Final = 10.0
-CALM_BYTES: Final = 1 << 20
-"""Maximum growth of the log in ``CALM_SECONDS`` at which a member has time for a snapshot."""
+IDLE_SECONDS: Final = 10.0
+IDLE_BYTES: Final = 1 << 20
+"""Maximum growth of the log in ``IDLE_SECONDS`` at which a member has time for a snapshot."""
 # A member that is stopped finishes the snapshot that it is writing: the next start would
 # replay all those entries and begin the same snapshot anew. Supervisors kill after ten
 # seconds or more.
 FINISH_SECONDS = 5.0
 
 
-class Snapshots:
+class Snapshotter:
     """
     Makes one snapshot at a time: captured in one step, then a piece a turn to the disk.
 
@@ -53,11 +53,11 @@ class Snapshots:
     Unlike etcd's, a snapshot holds the whole store. ``snapshot_count`` therefore
     triggers one only once the log has a quarter of the previous snapshot's size.
 
-    :param has_room: returns true if so many bytes may be written; without room a snapshot
+    :param has_space: returns true if so many bytes may be written; without room a snapshot
         waits. One that finds the disk full is given up, and tried again a minute later.
-    :param made: called with each durable snapshot, and with the one before it.
+    :param on_saved: called with each durable snapshot, and with the one before it.
     :ivar save_seconds: durations of completed snapshots, from capture to durable.
-    :ivar lacks_room: true if a snapshot is due for which there is no room on the disk.
+    :ivar is_out_of_space: true if a snapshot is due for which there is no room on the disk.
     :ivar newest_since: clock time at which the newest came, None if before this start.
     """
 
@@ -66,8 +66,8 @@ class Snapshots:
         context: NodeContext,
         *,
         newest: SnapshotMeta | None,
-        has_room: Callable[[int], bool],
-        made: Callable[[SnapshotMeta, SnapshotMeta | None], None],
+        has_space: Callable[[int], bool],
+        on_saved: Callable[[SnapshotMeta, SnapshotMeta | None], None],
         failed: Callable[[Failure], None],
     ) -> None:
         self._raft = context.raft
@@ -77,16 +77,16 @@ class Snapshots:
         self._log_bytes_max: Final[int] = context.settings.snapshot_log_bytes
         self._persistence = context.persistence
         self._clock = context.clock
-        self._has_room = has_room
-        self._made = made
+        self._has_space = has_space
+        self._on_saved = on_saved
         self._failed = failed
         self._running: Deferred[None] | None = None
         self._aborted = False
         self._deadline: IDelayedCall | None = None  # once the member stops
-        self.lacks_room = False
+        self.is_out_of_space = False
         self._not_before = 0.0
         # Start of the calm period: the newest snapshot's index, the log's size since, the time.
-        self._calm = 0, 0, 0.0
+        self._idle_since = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0
         self.newest_since: float | None = None
@@ -107,39 +107,39 @@ class Snapshots:
             self._raft.applied_index - since <= self._entries_max
             or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
         ):
-            most = max(self._log_bytes_max, self.newest_bytes // 2)
-            if size <= most // 4 or (size <= most and not self._is_calm(since, size)):
+            limit = max(self._log_bytes_max, self.newest_bytes // 2)
+            if size <= limit // 4 or (size <= limit and not self._is_idle(since, size)):
                 return False
         if self._clock.seconds() < self._not_before:
             return False
-        if self._has_room(self.newest_bytes):
+        if self._has_space(self.newest_bytes):
             return True
         self._postpone()
         return False
 
-    def _is_calm(self, since: int, size: int) -> bool:
+    def _is_idle(self, since: int, size: int) -> bool:
         """
         True if hardly anything was written for some seconds.
 
         :param since: index of the newest snapshot; ``size``: of the entries after it.
         """
         now = self._clock.seconds()
-        index, before, at = self._calm
-        if index != since or size > before + CALM_BYTES:
-            self._calm = since, size, now
+        index, before, at = self._idle_since
+        if index != since or size > before + IDLE_BYTES:
+            self._idle_since = since, size, now
             return False
-        return now - at >= CALM_SECONDS
+        return now - at >= IDLE_SECONDS
 
     def _postpone(self) -> None:
-        if not self.lacks_room:
-            self.lacks_room = True
+        if not self.is_out_of_space:
+            self.is_out_of_space = True
             _log.warn(
                 "postponing a snapshot until there is enough disk space; the previous "
                 "one was {size} bytes",
                 size=self.newest_bytes,
             )
 
-    def begin(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+    def start_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         """Write a captured snapshot; ``chunks`` stays true to the moment of capture."""
         self._aborted = False
         self._running = Deferred.fromCoroutine(self._write(meta, chunks))
@@ -171,12 +171,14 @@ class Snapshots:
                 "before stopping",
                 seconds=FINISH_SECONDS,
             )
-            self._deadline = self._clock.callLater(FINISH_SECONDS, self._give_up)
+            self._deadline = self._clock.callLater(
+                FINISH_SECONDS, self._abandon_snapshot
+            )
         else:
             self._aborted = True
         return completion_of(self._running)
 
-    def _give_up(self) -> None:
+    def _abandon_snapshot(self) -> None:
         _log.warn(
             "abandoning the unfinished snapshot after {seconds:g} s; the next start "
             "will replay the WAL instead",
@@ -184,52 +186,52 @@ class Snapshots:
         )
         self._aborted = True
 
-    def _piece(self, chunks: Iterator[bytes], least: int) -> bytes:
+    def _next_batch(self, chunks: Iterator[bytes], min_bytes: int) -> bytes:
         """
-        Join chunks: one or more, up to ``least`` bytes if the time of a turn allows it.
+        Join chunks: one or more, up to ``min_bytes`` bytes if the time of a turn allows it.
 
         To hand a piece to the worker takes longer than to make a chunk of v3's records, so that
-        chunks are also joined up to ``snapshot_piece_bytes``, within ``SHORT_PIECE_SECONDS``.
+        chunks are also joined up to ``snapshot_write_bytes``, within ``SHORT_BATCH_SECONDS``.
         """
-        piece = []
+        batch = []
         size = 0
-        began = self._clock.seconds()
-        usual = self._settings.snapshot_piece_bytes
+        started_at = self._clock.seconds()
+        usual = self._settings.snapshot_write_bytes
         for chunk in chunks:
-            piece.append(chunk)
+            batch.append(chunk)
             size += len(chunk)
-            seconds = self._clock.seconds() - began
-            if seconds >= PIECE_SECONDS:
+            seconds = self._clock.seconds() - started_at
+            if seconds >= BATCH_SECONDS_MAX:
                 break
-            is_enough = size >= least and (
-                size >= usual or seconds >= SHORT_PIECE_SECONDS
+            is_enough = size >= min_bytes and (
+                size >= usual or seconds >= SHORT_BATCH_SECONDS
             )
             if is_enough and self._deadline is None:  # no client waits at the end
                 break
-        return b"".join(piece)
+        return b"".join(batch)
 
     async def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         _log.info("saving a snapshot at index {index}", index=meta.index)
-        began = self._clock.seconds()
+        started_at = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
         size, applied_bytes = 0, self._raft.applied_bytes
         try:
             # Entries applied meanwhile stay in memory until the snapshot is done. So it is
             # written as fast as they come: large writes make long turns, and one small
             # chunk in each of them would take too long.
-            while piece := self._piece(chunks, applied_bytes(meta.index) - size):
+            while batch := self._next_batch(chunks, applied_bytes(meta.index) - size):
                 if self.is_stale():
                     await writer.abort()
                     return
-                size += len(piece)
-                await writer.write(piece)
+                size += len(batch)
+                await writer.write(batch)
             if self.is_stale():
                 await writer.abort()
                 return
             await writer.commit()
         except InsufficientDiskSpace:
             self.newest_bytes = max(self.newest_bytes, size)
-            self._not_before = self._clock.seconds() + ROOM_WAIT_SECONDS
+            self._not_before = self._clock.seconds() + NO_SPACE_RETRY_SECONDS
             self._postpone()
             return
         finally:
@@ -238,14 +240,14 @@ class Snapshots:
                 self._deadline.cancel()
         if self.is_stale():
             return
-        self.lacks_room = False
+        self.is_out_of_space = False
         before, self.newest = self.newest, meta
         self.newest_bytes = size
         self.newest_since = now = self._clock.seconds()
-        self.save_seconds.observe(now - began)
+        self.save_seconds.observe(now - started_at)
         _log.info(
             "saved the snapshot at index {index} ({size} bytes)",
             index=meta.index,
             size=size,
         )
-        self._made(meta, before)
+        self._on_saved(meta, before)

@@ -53,25 +53,27 @@ class TimeoutReasons:
             self._stale_until = now + self._election_seconds
         return now < self._stale_until
 
-    def why(self, began: float) -> UnavailableReason:
+    def reason_for(self, started_at: float) -> UnavailableReason:
         """
-        Find the reason, one of etcd's three, for a request that began at ``began``.
+        Find the reason, one of etcd's three, for a request that began at ``started_at``.
         """
         me, leader = self._raft.member_id, self._raft.leader
         lost = self.leader_since - 2 * self._election_seconds
-        if lost < began < self.leader_since:
+        if lost < started_at < self.leader_since:
             return UnavailableReason.LEADER_FAILURE
         if leader == me:
             voters = self._raft.status().configuration.voters
-            heard = sum(
-                1 for voter in voters if voter == me or self._since_before(voter, began)
+            reachable = sum(
+                1
+                for voter in voters
+                if voter == me or self._was_connected_at(voter, started_at)
             )
-            if heard <= len(voters) // 2:
+            if reachable <= len(voters) // 2:
                 return UnavailableReason.CONNECTION_LOST
-        elif leader and not self._since_before(leader, began):
+        elif leader and not self._was_connected_at(leader, started_at):
             return UnavailableReason.CONNECTION_LOST
         return UnavailableReason.TIMED_OUT
 
-    def _since_before(self, member_id: int, began: float) -> bool:
+    def _was_connected_at(self, member_id: int, started_at: float) -> bool:
         since = self._connected_since.get(member_id)
-        return since is not None and since <= began
+        return since is not None and since <= started_at

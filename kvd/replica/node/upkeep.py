@@ -14,8 +14,8 @@ from kvd.base.timers import Timers
 from kvd.errors import Unavailable
 from kvd.raft.messages import Role
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_room import DiskRoom
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.disk_room import DiskSpaceGuard
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_level, encode_publish, encode_version
 
 _log: Final = Logger(__name__)
@@ -24,11 +24,11 @@ PUBLISH_RETRY_SECONDS = 0.5
 SEAL_SECONDS: Final = 0.2
 """The interval at which the tail of the WAL is sealed if there were saves."""
 
-HANDOVER_PAUSE_ELECTIONS = 10
+TRANSFER_PAUSE_ELECTIONS = 10
 """Election timeouts between two attempts of a leader to hand over because of its disk."""
 
 
-class Upkeep:
+class Housekeeping:
     """
     Does the periodic work of a member; time enters the log here, and only from the
     leader.
@@ -46,8 +46,8 @@ class Upkeep:
         self,
         context: NodeContext,
         *,
-        room: DiskRoom,
-        propose: Callable[[str, bytes], Deferred[Applied]],
+        disk_space: DiskSpaceGuard,
+        propose: Callable[[str, bytes], Deferred[AppliedResult]],
         submit: Callable[[str, bytes], None],
         published: Callable[[], None],
         saving_seconds: Callable[[], float],
@@ -58,7 +58,7 @@ class Upkeep:
         self._settings = context.settings
         self._cluster = context.cluster
         self._clock = context.clock
-        self._room = room
+        self._disk_space = disk_space
         self._propose = propose
         self._submit = submit
         self._published = published
@@ -68,8 +68,8 @@ class Upkeep:
         self._timers = Timers(self._clock, failed)
         self._raising = False
         self._is_stuck = False
-        self._is_only_choice = False
-        self._next_handover = 0.0
+        self._logged_no_successor = False
+        self._next_transfer = 0.0
 
     def _is_leader(self) -> bool:
         return self._context.raft.role is Role.LEADER
@@ -77,13 +77,13 @@ class Upkeep:
     def start(self) -> None:
         """Begin the periodic work; the disk is checked at once."""
         self._running = True
-        self._timers.every(self._settings.expiry_seconds, self._expire)
+        self._timers.every(self._settings.expiry_seconds, self._propose_expirations)
         self._timers.every(
             self._settings.disk_check_seconds, self._check_disk, now=True
         )
         self._timers.every(self._settings.election_seconds, self._check_leadership)
         self._timers.every(SEAL_SECONDS, self._context.persistence.seal_tail)
-        self._publish()
+        self._publish_member_record()
 
     def stop(self) -> None:
         self._running = False
@@ -108,10 +108,10 @@ class Upkeep:
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_level(level)).addCallbacks(
-                partial(self._raised, level), self._not_raised
+                partial(self._on_level_raised, level), self._on_raise_failed
             )
 
-    def _raised(self, level: int, _: Applied) -> None:
+    def _on_level_raised(self, level: int, _: AppliedResult) -> None:
         self._raising = False
         if self._cluster.feature_level >= level:
             _log.info(
@@ -121,18 +121,18 @@ class Upkeep:
                 reached=level,
             )
 
-    def _not_raised(self, failure: Failure) -> None:
+    def _on_raise_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
         self._raising = False
 
-    def _expire(self) -> None:
+    def _propose_expirations(self) -> None:
         if self._is_leader():
             for machine, body in self._context.applier.due(
                 self._context.wall_time_ns()
             ):
                 self._submit(machine, body)
 
-    def _publish(self) -> None:
+    def _publish_member_record(self) -> None:
         if self._running:
             body = encode_publish(
                 self._settings.member_id,
@@ -148,21 +148,23 @@ class Upkeep:
     def _publish_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
         if self._running:
-            self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish)
+            self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
 
     def _check_disk(self) -> Deferred[None]:
-        return self._context.persistence.free_bytes().addCallback(self._room.measured)
+        return self._context.persistence.free_bytes().addCallback(
+            self._disk_space.record_free_space
+        )
 
     @property
     def can_write(self) -> bool:
         """
         True if the disk has room and works; the leader chooses its successor by it.
 
-        A new leader must meet more than one that just stays (see :meth:`_check_save`), so
+        A new leader must meet more than one that just stays (see :meth:`_detect_stuck_save`), so
         that it does not hand over soon after.
         """
         return (
-            not self._room.is_low
+            not self._disk_space.is_low
             and self._saving_seconds() <= self._settings.election_seconds
         )
 
@@ -175,24 +177,24 @@ class Upkeep:
         writes to all of them. And a member that has room may be unable to lead for
         another reason, and we are elected again: it is given a while each time.
         """
-        self._check_save()
-        if not self._is_leader() or not (self._room.is_low or self._is_stuck):
-            self._is_only_choice = False
+        self._detect_stuck_save()
+        if not self._is_leader() or not (self._disk_space.is_low or self._is_stuck):
+            self._logged_no_successor = False
             return
         now = self._clock.seconds()
-        if now < self._next_handover:
+        if now < self._next_transfer:
             return
         if self._yield_leadership():
-            pause = HANDOVER_PAUSE_ELECTIONS * self._settings.election_seconds
-            self._next_handover = now + pause
-        elif not self._is_only_choice:
-            self._is_only_choice = True
+            pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_seconds
+            self._next_transfer = now + pause
+        elif not self._logged_no_successor:
+            self._logged_no_successor = True
             _log.warn(
                 "cannot transfer leadership, because no other member is known to have "
                 "a working disk with free space; this member remains the leader"
             )
 
-    def _check_save(self) -> None:
+    def _detect_stuck_save(self) -> None:
         """
         Find out if the disk is stuck in a save, and log it.
 

@@ -21,7 +21,7 @@ from kvd.errors import (
 )
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.replica.node.interfaces import SnapshotReader
-from kvd.replica.node.settings import least_free_bytes
+from kvd.replica.node.settings import required_free_bytes
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
 from kvd.replica.storage.disk import DISK_FULL, Disk
 from kvd.replica.storage.folder import Folder
@@ -47,7 +47,7 @@ class Storage:
     Long work is many jobs, so that a save waits for one of them at most. After the
     first failure every call fails: what the disk holds is known again after a restart.
 
-    :ivar lacks_room: true if there was no room for the last snapshot.
+    :ivar is_out_of_space: true if there was no room for the last snapshot.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Storage:
         self._random_bytes = random_bytes
         self._failure = ""
         self._closed = False
-        self.lacks_room = False
+        self.is_out_of_space = False
 
     # -- Persistence ------------------------------------------------------------
 
@@ -82,10 +82,10 @@ class Storage:
         entries: Sequence[Entry],
         snapshot: SnapshotMeta | None,
     ) -> Deferred[None]:
-        """Save as :meth:`save_for`; fires when it is durable."""
+        """Save as :meth:`save_with_callback`; fires when it is durable."""
         return self.run(self._save, hard_state, tuple(entries), snapshot)
 
-    def save_for(
+    def save_with_callback(
         self,
         saved: Callable[[Failure | None], None],
         hard_state: HardState | None,
@@ -109,8 +109,8 @@ class Storage:
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> Writer:
         return Writer(self, meta, own=False, size=size)
 
-    def forget_received(self, meta: SnapshotMeta) -> Deferred[None]:
-        return self.run_always(partial(self._snapshots.forget_received, meta))
+    def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
+        return self.run_always(partial(self._snapshots.discard_received_snapshot, meta))
 
     def open_snapshot(self) -> Deferred[SnapshotReader]:
         return Deferred.fromCoroutine(self._open_snapshot())
@@ -192,7 +192,7 @@ class Storage:
                 "the snapshot's index is beyond the end of the WAL",
             )
         self._snapshots.publish(draft)
-        self.lacks_room = False
+        self.is_out_of_space = False
 
     def mark(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the log; on the worker."""
@@ -208,7 +208,7 @@ class Storage:
         :raises InsufficientDiskSpace: they would not leave enough free.
         """
         free = self._disk.free_bytes(self._data.snap_folder)
-        least = least_free_bytes(self._settings.floor_bytes, 4)
+        least = required_free_bytes(self._settings.floor_bytes, 4)
         if free - size < least:
             raise InsufficientDiskSpace(
                 f"cannot write {size} bytes: only {free} bytes are free, and {least} "
@@ -242,7 +242,7 @@ class Storage:
         try:
             return job(*args)
         except InsufficientDiskSpace:
-            self.lacks_room = True
+            self.is_out_of_space = True
             raise
         except OSError as error:
             failed = refused(error)

@@ -365,7 +365,7 @@ class SnapshotFolder:
         self._disk.sync_folder(self.folder)
         self._add(attrs.evolve(received, path=path))
 
-    def forget_received(self, meta: SnapshotMeta) -> None:
+    def discard_received_snapshot(self, meta: SnapshotMeta) -> None:
         """Remove a received snapshot, unless a save has made it one of ours."""
         received = self._received.pop(meta, None)
         if received is not None:

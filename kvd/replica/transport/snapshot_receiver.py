@@ -186,7 +186,7 @@ class SnapshotStream:
         self._writer = None
         if self._over:
             # Durable but not wanted any more; the next one may need its room.
-            forgotten = self._persistence.forget_received(self.message.meta)
+            forgotten = self._persistence.discard_received_snapshot(self.message.meta)
             forgotten.addCallback(lambda _: self._release())
             return
         self._over = True

@@ -161,7 +161,7 @@ class AmpTransport:
         while self._unflushed:
             self._unflushed.pop().flush()
 
-    def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Ask on our connection to the member, or on the one that it made."""
         peer = self._peers.get(member_id)
         connection: MessageConnection | None = None
@@ -172,7 +172,7 @@ class AmpTransport:
             answer: Deferred[bytes] = Deferred()
             self._clock.callLater(0, answer.errback, missing)
             return answer
-        return connection.ask(kind, body)
+        return connection.call_member(kind, body)
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
         """Set the other members and their URLs; connections to any others end."""
@@ -265,7 +265,7 @@ class AmpTransport:
     def _answer(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         if not self._running or self._events is None:
             return fail(PeerError("the member is stopping"))
-        return self._events.asked(kind, body)
+        return self._events.rpc_received(kind, body)
 
     # -- snapshots to others -------------------------------------------------------
 

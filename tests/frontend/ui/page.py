@@ -33,7 +33,7 @@ def add_page(port: Port) -> ChangeMemory:
     member = port.member
     member.driver = SimpleNamespace(is_restoring=False)
     member.room = SimpleNamespace(free_bytes=1 << 30)
-    member.ask_member = lambda *_: fail(PeerError("this is the only member"))
+    member.call_peer = lambda *_: fail(PeerError("this is the only member"))
     page = WebPage(
         member=port.site.member,
         port=lambda: port.site,

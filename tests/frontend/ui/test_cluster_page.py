@@ -133,7 +133,7 @@ def test_a_member_of_an_older_release_is_hatched():
 def test_a_member_that_hangs_holds_nobody_up():
     pages = Pages()
     hanging, one = (each.member_id for each in pages.world.followers)
-    pages.world[hanging].node.answer_members("page-report", lambda _: Deferred())
+    pages.world[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
     began = pages.world.clock.seconds()
     assert states(pages.ask(one))[f"m{hanging}"] == "silent"
     assert pages.world.clock.seconds() - began < 2.1

@@ -91,13 +91,13 @@ def test_a_viewer_that_goes_away_leaves_its_turn_to_the_next():
 def test_questions_that_make_no_sense_are_declined(question):
     surveys = Surveys()
     body = question if isinstance(question, bytes) else json.dumps(question).encode()
-    answer = surveys.world[1].node.ask_member(2, SAMPLES, body)
+    answer = surveys.world[1].node.call_peer(2, SAMPLES, body)
     assert isinstance(surveys.world.result(answer), PeerError)
 
 
 def test_an_answer_that_makes_no_sense_is_as_none():
     surveys = Surveys()
-    surveys.world[2].node.answer_members(REPORT, lambda _: succeed(b"?"))
+    surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     told = surveys.look(Window())
     assert told[2].declined
     assert told[3].report is not None

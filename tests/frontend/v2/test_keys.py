@@ -291,9 +291,9 @@ def test_a_value_of_nine_megabytes_works(port):
 def test_a_store_that_answers_nonsense_is_a_bug_not_an_answer(port, logged_failures):
     client = port.connect().send("PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, *_),) = port.member.proposals
-    from kvd.replica.node.interfaces import Applied
+    from kvd.replica.node.interfaces import AppliedResult
 
-    waiting.callback(Applied(1, 1, "nonsense"))
+    waiting.callback(AppliedResult(1, 1, "nonsense"))
     assert client.said.startswith(b"HTTP/1.1 500 ")
     assert len(logged_failures) == 1
     logged_failures.clear()

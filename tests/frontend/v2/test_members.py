@@ -11,7 +11,7 @@ from twisted.logger import LogLevel, globalLogPublisher
 from kvd.base.gocompat import json_struct
 from kvd.errors import ReconfigurationRejected, Unavailable, UnavailableReason
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import decode_record, encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.frontend.v2.accounts import basic, guard
@@ -284,7 +284,7 @@ def test_a_change_during_another_one_is_refused_and_not_tried_again(port, ask):
 
 def test_a_bug_is_logged_and_told_as_one(port, read, logged_failures):
     client, waiting, _ = waiting_change(port, "POST", "/v2/members", BODY)
-    waiting.callback(Applied(8, 2, "neither a member nor a reason"))
+    waiting.callback(AppliedResult(8, 2, "neither a member nor a reason"))
     assert read(client.said)[0].status == 500
     client, waiting, _ = waiting_change_again(port)
     waiting.errback(ZeroDivisionError())

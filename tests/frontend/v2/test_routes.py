@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.versions import SERVER_VERSION
-from kvd.replica.node.raft_traffic import Latency
+from kvd.replica.node.raft_traffic import LatencyStats
 from kvd.store.mvcc import messages as pb
 
 A = '{"id":"d15cd804f6de6aaf","name":"a","peerURLs":["http://p1"],"clientURLs":["http://c1"]}'
@@ -288,7 +288,7 @@ def test_stats_of_followers(port):
     assert port.request("GET", "/v2/stats/leader").body == (
         b'{"leader":"d15cd804f6de6aaf","followers":{}}'
     )
-    latency = Latency()
+    latency = LatencyStats()
     latency.succeeded(2.0)
     latency.succeeded(4.0)
     latency.fail = 3

@@ -4,7 +4,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import Request
 from kvd.store.mvcc.results import Done
@@ -73,7 +73,7 @@ class FakeMember:
         self.term = 1
         self.is_leader = self.is_transferring_leadership = False
         self.leader_id = 0
-        self.peer = None  # the member that ask_member reaches
+        self.peer = None  # the member that call_peer reaches
         self.held = self.lagging = False
         self.committed = True
         self.quorum = True
@@ -114,7 +114,9 @@ class FakeMember:
             body, answer = self.log.pop(0)
             self.applied_index += 1
             value = self.machine.apply(body)
-            answers.append((answer, Applied(self.applied_index, self.term, value)))
+            answers.append(
+                (answer, AppliedResult(self.applied_index, self.term, value))
+            )
         for answer, applied in answers:
             answer.callback(applied)
 
@@ -154,17 +156,17 @@ class FakeMember:
             return fail(Unavailable(timed_out, may_take_effect=False))
         return succeed(self.commit_index)
 
-    def answer_as_leader(self, kind, answer):
+    def register_leader_rpc(self, kind, answer):
         self.functions[kind] = answer
 
-    answer_members = answer_as_leader
+    register_peer_rpc = register_leader_rpc
 
-    def ask_member(self, _member_id, kind, body):
+    def call_peer(self, _member_id, kind, body):
         if self.peer is None:
             return fail(PeerError("there is no connection to the member"))
         return maybeDeferred(self.peer.functions[kind], body)
 
-    def ask_leader(self, kind, body):
+    def call_leader(self, kind, body):
         if not self.is_leader:
             return fail(PeerError("this member does not lead"))
         return self.functions[kind](body)

@@ -390,8 +390,8 @@ def test_a_lease_keeps_its_full_ttl_unless_the_former_leader_knows_better(how):
 
 def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
     _, new = change_leader()
-    ask = new.ask_member
-    new.ask_member = lambda *request: deferLater(new.clock, 0.5, ask, *request)
+    ask = new.call_peer
+    new.call_peer = lambda *request: deferLater(new.clock, 0.5, ask, *request)
     new.run(0.2)
     assert renew(new, 7) == [60]
     new.run(1)

@@ -195,8 +195,8 @@ def test_keep_alives_are_answered_in_order_with_the_full_time(service):
 
 def test_those_of_one_turn_travel_together(service):
     asked = []
-    ask = service.member.ask_leader
-    service.member.ask_leader = lambda kind, body: (
+    ask = service.member.call_leader
+    service.member.call_leader = lambda kind, body: (
         asked.append(len(body) // 8) or ask(kind, body)
     )
     streams = [service.open()[0] for _ in range(5)]
@@ -273,7 +273,7 @@ def test_a_half_closed_stream_ends_behind_its_last_response(service):
 
 def test_without_an_answer_of_the_leader_the_stream_ends_with_the_reason(service):
     no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    service.member.ask_leader = lambda *_: fail(no_leader)
+    service.member.call_leader = lambda *_: fail(no_leader)
     stream, outlet = keep_alive(service, 7, 8)
     assert outlet.ends == [rpc_errors.NO_LEADER]
     stream.resume()
@@ -282,7 +282,7 @@ def test_without_an_answer_of_the_leader_the_stream_ends_with_the_reason(service
 
 
 def test_a_fault_of_ours_is_logged_and_ends_the_stream(service, logged_failures):
-    service.member.ask_leader = lambda *_: succeed(b"")  # an answer for no lease
+    service.member.call_leader = lambda *_: succeed(b"")  # an answer for no lease
     _, outlet = keep_alive(service, 7)
     assert outlet.ends[0].status is Status.INTERNAL
     assert {failure.type for failure in logged_failures} == {PeerError}
@@ -296,7 +296,7 @@ def test_a_stopped_stream_sends_nothing_more(service):
     stream.stop()
     service.member.clock.advance(0)
     assert (outlet.responses, outlet.ends) == ([], [])
-    service.member.ask_leader = lambda *_: fail(PeerError("late"))
+    service.member.call_leader = lambda *_: fail(PeerError("late"))
     stream, outlet = service.open()
     stream.received(alive(7))
     stream.stop()
@@ -475,7 +475,7 @@ def test_repeated_keep_alive_failures_are_logged_at_a_bounded_rate(service, log_
     assert len(log_lines) == 1
     assert log_lines[0].startswith("warn 2 lease keep-alives failed")
     service.member.run(WARNING_SECONDS + 1)
-    service.member.ask_leader = lambda *_: fail(
+    service.member.call_leader = lambda *_: fail(
         Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
     )
     keep_alive(service, 7)

@@ -7,7 +7,7 @@ import pytest
 from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import Applying, at_once
 from tests.frontend.v3.asked import Asked
@@ -72,7 +72,7 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(asked, txn):
     outcome = asked.begin("Txn", txn)
     if asked.member.proposals:
         ((waiting, _, _),) = asked.member.proposals
-        applied = Applied(1, 1, apply(asked, txn=txn))
+        applied = AppliedResult(1, 1, apply(asked, txn=txn))
         assert lines_of(lambda: waiting.callback(applied)) < STEP_LINES_MAX
     else:
         assert lines_of(asked.member.turn) < STEP_LINES_MAX

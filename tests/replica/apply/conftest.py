@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
-from kvd.replica.apply.applier import Applier, Outcome
+from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import encode_publish, encode_record, encode_version
 from kvd.store.membership.machine import ClusterMachine
@@ -33,16 +33,16 @@ class Machines:
         self.applier = make([self.auth, self.v2], self.cluster)
         self.log: list[tuple[Entry, ConfigChange | None]] = []
 
-    def request(self, machine: str, body: bytes, *, now: int = NOW) -> Outcome:
+    def request(self, machine: str, body: bytes, *, now: int = NOW) -> ApplyResult:
         index = self.applier.applied_index + 1
         request = Request(machine, RequestId(1, index), now, body)
         return self.deliver(Entry(index, 1, EntryKind.NORMAL, encode_request(request)))
 
-    def change(self, change: ConfigChange) -> Outcome:
+    def change(self, change: ConfigChange) -> ApplyResult:
         index = self.applier.applied_index + 1
         return self.deliver(Entry(index, 1, EntryKind.CHANGE, b""), change)
 
-    def deliver(self, entry: Entry, change: ConfigChange | None = None) -> Outcome:
+    def deliver(self, entry: Entry, change: ConfigChange | None = None) -> ApplyResult:
         if change is not None:
             outcome = self.applier.apply_change(entry, change)
         else:
@@ -51,12 +51,12 @@ class Machines:
         self.applier.publish()
         return outcome
 
-    def set(self, path: str, value: str = "", **fields: object) -> Outcome:
+    def set(self, path: str, value: str = "", **fields: object) -> ApplyResult:
         return self.request(
             "v2", encode_command(Command(Op.SET, path, value, **fields))
         )
 
-    def authorise(self, change: Change, *, by: Principal = GUEST) -> Outcome:
+    def authorise(self, change: Change, *, by: Principal = GUEST) -> ApplyResult:
         return self.request("auth", encode_auth_request(AuthRequest(by, change)))
 
     def bootstrap(self, members: int = 1) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from kvd.errors import InvariantViolated, RequestError, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
-from kvd.replica.apply.applier import Applier, Outcome
+from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import RefusedChange
@@ -33,7 +33,7 @@ def test_a_request_reaches_its_machine_and_its_answer_knows_its_asker(machines):
 
 
 def test_a_no_op_only_moves_the_applied_index(machines):
-    assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == Outcome(None, None)
+    assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == ApplyResult(None, None)
     assert machines.applier.applied_index == 1
     assert machines.v2.index == 0
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.replica.apply.checksums import NAME, QUESTION, encode_answer
+from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.store.membership.codec import encode_version
 from kvd.store.state_machine import at_once
 from kvd.store.v2 import checksum
@@ -31,7 +31,7 @@ def finished(checking):
 
 def asked(machines):
     """The checksum that a question brings about."""
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     return finished(machines.applier.checksums.checking)
 
 
@@ -130,7 +130,7 @@ def test_two_values_that_changed_places_change_it():
 def test_a_checksum_is_of_the_moment_of_the_question():
     machines = filled()
     before = asked(machines)
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     checking = machines.applier.checksums.checking
     machines.set("/a/3", "later")
     machines.set("/new/3", "later")
@@ -144,7 +144,7 @@ def test_a_step_is_short_however_large_nodes_are(monkeypatch):
     for number in range(30):
         machines.set(f"/d/{number}", "x" * (1 << 15))
         machines.set(f"/d/d/{number}", "")
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     steps = sum(1 for _ in machines.applier.checksums.checking)
     assert steps > 15
 
@@ -158,7 +158,7 @@ def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
         root.put(f"large{number}", b"x" * (10 << 20))
 
     def run(take_turn):
-        machines.request(NAME, QUESTION)
+        machines.request(NAME, CHECK_REQUEST)
         checking = machines.applier.checksums.checking
         while checking.gi_frame is not None:
             take_turn(partial(next, checking, None))
@@ -171,57 +171,61 @@ def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
 
 def answer(machines, member_id, question, told=b"c" * 16):
     machines.applier.checksums.apply(
-        index=0, member_id=member_id, body=encode_answer(question, told), machines=()
+        index=0,
+        member_id=member_id,
+        body=encode_checksum_report(question, told),
+        machines=(),
     )
 
 
 def test_answers_to_the_newest_question_are_kept_one_for_each_member():
     machines = filled()
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     first = machines.applier.applied_index
-    assert sums.question == first
+    assert sums.request_index == first
     answer(machines, 1, first)
     answer(machines, 2, first)
     answer(machines, 2, first, b"d" * 16)
     answer(machines, 3, first - 1)
-    assert sums.answers == {1: b"c" * 16, 2: b"d" * 16}
-    machines.request(NAME, encode_answer(first, b"e" * 16))
-    assert sums.answers[1] == b"e" * 16, "its entry says whose it is"
-    machines.request(NAME, QUESTION)
+    assert sums.by_member == {1: b"c" * 16, 2: b"d" * 16}
+    machines.request(NAME, encode_checksum_report(first, b"e" * 16))
+    assert sums.by_member[1] == b"e" * 16, "its entry says whose it is"
+    machines.request(NAME, CHECK_REQUEST)
     answer(machines, 1, first)
-    assert sums.answers == {}
+    assert sums.by_member == {}
 
 
 def test_questions_of_an_earlier_life_are_none():
     machines = filled()
     sums = machines.applier.checksums
-    sums.after = machines.applier.applied_index + 1
-    machines.request(NAME, QUESTION)
-    assert (sums.question, sums.checking) == (0, None)
-    machines.request(NAME, QUESTION)
-    assert sums.question == machines.applier.applied_index
+    sums.ignore_through = machines.applier.applied_index + 1
+    machines.request(NAME, CHECK_REQUEST)
+    assert (sums.request_index, sums.checking) == (0, None)
+    machines.request(NAME, CHECK_REQUEST)
+    assert sums.request_index == machines.applier.applied_index
 
 
 @pytest.mark.parametrize(
-    "body", [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_answer(1, b"c" * 16)[1:]]
+    "body",
+    [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_checksum_report(1, b"c" * 16)[1:]],
 )
 def test_what_another_version_says_changes_nothing(body):
     machines = filled()
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
-    sums.question = 1
+    sums.request_index = 1
     assert machines.request(NAME, body).value is None
-    assert (sums.question, sums.answers) == (1, {})
+    assert (sums.request_index, sums.by_member) == (1, {})
 
 
 def test_a_state_that_is_replaced_was_never_asked_about():
     machines = filled()
-    machines.request(NAME, QUESTION)
+    machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     sums.doubted = True
     at_once(machines.applier.restoring(list(filled().applier.snapshot())))()
-    assert (sums.question, sums.checking, sums.doubted) == (0, None, False)
+    assert (sums.request_index, sums.checking, sums.doubted) == (0, None, False)
 
 
 def test_these_checksums_are_the_format():
@@ -230,5 +234,8 @@ def test_these_checksums_are_the_format():
     machines.bootstrap(1)
     machines.set("/a/b", "c")
     assert asked(machines).hex() == "a542b37f11f7d7a5ad1d9b922bf6efd4"
-    assert QUESTION.hex() == "0101"
-    assert encode_answer(7, b"c" * 16).hex() == "0102" + "0" * 15 + "7" + "63" * 16
+    assert CHECK_REQUEST.hex() == "0101"
+    assert (
+        encode_checksum_report(7, b"c" * 16).hex()
+        == "0102" + "0" * 15 + "7" + "63" * 16
+    )

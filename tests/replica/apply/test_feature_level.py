@@ -7,7 +7,7 @@ import pytest
 from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
-from kvd.replica.apply.checksums import NAME, QUESTION
+from kvd.replica.apply.checksums import CHECK_REQUEST, NAME
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import encode_level, encode_publish
 from kvd.store.membership.machine import ClusterMachine
@@ -81,7 +81,7 @@ class Release(Machines):
         return self.digest(), self.later.lines, self.later.writes
 
     def checksum(self):
-        self.request(NAME, QUESTION)
+        self.request(NAME, CHECK_REQUEST)
         checking = self.applier.checksums.checking
         while True:
             try:
@@ -127,7 +127,7 @@ def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, 
 
 def test_a_proposal_is_not_taken_before_its_level(new):
     new.bootstrap(1)
-    takes = new.applier.takes
+    takes = new.applier.is_supported
     assert takes("v2", b"")
     assert takes("nobody knows it", b"")
     assert not takes("later", b"1")
@@ -198,7 +198,7 @@ def test_a_snapshot_from_below_the_raise_is_read_by_old_and_new(old, new):
     new.request("later", b"1")
     at_once(new.applier.restoring(list(old.applier.snapshot())))()
     assert new.everything() == old.everything()
-    assert not new.applier.takes("later", b"1")
+    assert not new.applier.is_supported("later", b"1")
 
 
 def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new):

@@ -91,7 +91,7 @@ class MemoryDisk:
             self.clock.callLater(seconds, deferred.callback, value)
         return deferred
 
-    def save_for(self, saved, hard_state, entries, snapshot):
+    def save_with_callback(self, saved, hard_state, entries, snapshot):
         def durable() -> None:
             if self.broken:
                 saved(Failure(self.broken))
@@ -127,7 +127,7 @@ class MemoryDisk:
     def receive_snapshot(self, meta, size):
         return MemoryWriter(self, meta, self._received)
 
-    def forget_received(self, meta):
+    def discard_received_snapshot(self, meta):
         self.received.pop(meta.index, None)
         return self.later(None)
 

@@ -4,14 +4,16 @@ import pytest
 
 from kvd.errors import StateDiverged, StorageError
 from kvd.raft.messages import EntryKind, Propose
-from kvd.replica.apply.checksums import NAME, QUESTION, encode_answer
+from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.apply.request import Request, RequestId, encode_request
-from kvd.replica.node.comparison import QUIET_SECONDS
+from kvd.replica.node.comparison import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import World
 from tests.replica.node.test_node import put
 
 PERIOD = 60.0  # seconds between two comparisons; each costs a test all its ticks
-LONG_PERIOD = 3.3 * QUIET_SECONDS  # for tests that wait until a comparison is given up
+LONG_PERIOD = (
+    3.3 * REPORT_TIMEOUT_SECONDS
+)  # for tests that wait until a comparison is given up
 
 
 def filled(count, **settings):
@@ -32,7 +34,7 @@ def flip(one):
 
 
 def ask(one):
-    one.node._submit(NAME, QUESTION)
+    one.node._submit(NAME, CHECK_REQUEST)
 
 
 def differing(one):
@@ -111,9 +113,9 @@ def test_two_members_only_say_that_they_differ(log_lines):
     world = filled(2, state_check_seconds=LONG_PERIOD)
     flip(world[1])
     ask(world[1])
-    world.run(QUIET_SECONDS - 1)
+    world.run(REPORT_TIMEOUT_SECONDS - 1)
     assert errors(log_lines) == []
-    world.run(3 * QUIET_SECONDS)
+    world.run(3 * REPORT_TIMEOUT_SECONDS)
     assert len(errors(log_lines)) == 2
     assert all("no majority agrees on one version" in each for each in log_lines[-2:])
     assert [one.fatal for one in world.all()] == [[], []]
@@ -127,7 +129,7 @@ def test_one_of_three_does_not_stop_while_another_is_away(log_lines):
     away.stop()
     flip(odd)
     ask(world.leader)
-    world.run(3 * QUIET_SECONDS)
+    world.run(3 * REPORT_TIMEOUT_SECONDS)
     assert odd.fatal == []
     assert len(errors(log_lines)) == 2
     away.start()
@@ -144,8 +146,8 @@ def test_a_member_cannot_answer_in_the_name_of_others():
     for _ in range(3):
         ask(leader)
         world.run_until(lambda: victim.node.comparison._own)
-        question = victim.applier.checksums.question
-        body = encode_answer(question, b"x" * 16)
+        question = victim.applier.checksums.request_index
+        body = encode_checksum_report(question, b"x" * 16)
         proposals = tuple(
             (
                 EntryKind.NORMAL,
@@ -200,7 +202,7 @@ def test_a_newer_question_ends_the_work_on_the_last_one():
         one.v2._store.root.put(f"more{number}", b"x" * 30)
     ask(one)
     world.run(0.12)
-    first = one.applier.checksums.question
+    first = one.applier.checksums.request_index
     ask(one)
     world.run(1.0)
     assert one.node.comparison.index > first

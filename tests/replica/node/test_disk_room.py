@@ -13,12 +13,12 @@ from kvd.replica.apply.request import Request as Envelope
 from kvd.replica.apply.request import RequestId, encode_request
 from kvd.replica.node.disk_room import (
     MEMBERSHIP,
-    PROPOSALS,
-    DiskRoom,
-    LeastFree,
-    least_free,
+    REQUIRED_SPACE_BY_PROPOSAL,
+    DiskSpaceGuard,
+    RequiredSpace,
+    required_space,
 )
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.server.components import Parts
 from kvd.store.membership import codec
 from kvd.store.mvcc import messages as pb
@@ -65,7 +65,7 @@ SAMPLES = [
     ("cluster", "version", codec.encode_version("3.4.0")),
     ("cluster", "level", codec.encode_level(2)),
     (MEMBERSHIP, "", b""),
-    (checksums.NAME, "", checksums.QUESTION),
+    (checksums.NAME, "", checksums.CHECK_REQUEST),
     *(
         ("v2", op.name, encode_command(Command(op, "/a", "1", prev_value="0")))
         for op in Op
@@ -97,16 +97,21 @@ def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
     assert [(machine, kind) for machine, kind, _ in SAMPLES] == list(
         dict.fromkeys((machine, kind) for machine, kind, _ in SAMPLES)
     )
-    assert {(machine, kind) for machine, kind, _ in SAMPLES} == set(PROPOSALS)
+    assert {(machine, kind) for machine, kind, _ in SAMPLES} == set(
+        REQUIRED_SPACE_BY_PROPOSAL
+    )
     parts = Parts(**dict.fromkeys(attrs.fields_dict(Parts)) | {"config": Config()})
     machines = {each.name for each in (*parts.machines, parts.cluster)}
-    assert {name for name, _ in PROPOSALS} == machines | {MEMBERSHIP, checksums.NAME}
-    assert {kind for name, kind in PROPOSALS if name == "cluster"} == {
+    assert {name for name, _ in REQUIRED_SPACE_BY_PROPOSAL} == machines | {
+        MEMBERSHIP,
+        checksums.NAME,
+    }
+    assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {
         name.removeprefix("encode_")
         for name in vars(codec)
         if name.startswith("encode_")
     } - {"record"}
-    assert {kind for name, kind in PROPOSALS if name == "auth"} == {
+    assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "auth"} == {
         change.__name__ for change in get_args(Change)
     }
 
@@ -115,29 +120,29 @@ def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
     ("machine", "kind", "body"), SAMPLES, ids=[f"{row[0]} {row[1]}" for row in SAMPLES]
 )
 def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
-    least = PROPOSALS[machine, kind]
-    room = DiskRoom(FLOOR)
+    least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
+    room = DiskSpaceGuard(FLOOR)
     data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
     entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
     for free, passing in (
-        (FLOOR, set(LeastFree)),
-        (FLOOR - 1, set(LeastFree) - {LeastFree.FLOOR}),
-        (FLOOR // 2 - 1, {LeastFree.QUARTER, LeastFree.NOTHING}),
-        (FLOOR // 4 - 1, {LeastFree.NOTHING}),
+        (FLOOR, set(RequiredSpace)),
+        (FLOOR - 1, set(RequiredSpace) - {RequiredSpace.FLOOR}),
+        (FLOOR // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
+        (FLOOR // 4 - 1, {RequiredSpace.NOTHING}),
     ):
-        room.measured(free)
+        room.record_free_space(free)
         passes = least in passing
-        assert room.take_entry(entry, data) is passes
-        room.measured(free)
+        assert room.try_reserve_entry(entry, data) is passes
+        room.record_free_space(free)
         if passes:
-            room.take(machine, body)
+            room.reserve(machine, body)
             continue
         with pytest.raises(Unavailable) as refused:
-            room.take(machine, body)
+            room.reserve(machine, body)
         assert not refused.value.may_take_effect
         assert refused.value.reason is (
             UnavailableReason.NO_SPACE
-            if least is LeastFree.FLOOR
+            if least is RequiredSpace.FLOOR
             else UnavailableReason.DISK_FULL
         )
 
@@ -155,13 +160,13 @@ def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
     ],
 )
 def test_what_the_table_does_not_know_is_what_clients_add(machine, body):
-    assert least_free(machine, body) is LeastFree.FLOOR
+    assert required_space(machine, body) is RequiredSpace.FLOOR
 
 
 def test_a_forwarded_request_that_cannot_be_read_finds_no_room():
-    room = DiskRoom(FLOOR)
-    room.measured(FLOOR - 1)
-    assert not room.take_entry(EntryKind.NORMAL, b"")
+    room = DiskSpaceGuard(FLOOR)
+    room.record_free_space(FLOOR - 1)
+    assert not room.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
 def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
@@ -170,52 +175,58 @@ def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
     def swap(value, **fields):
         return encode_command(Command(Op.COMPARE_AND_SWAP, "/a", value, **fields))
 
-    assert least_free("v2", swap("me", prev_value="me")) is LeastFree.HALF
-    assert least_free("v2", swap("me", prev_value="you")) is LeastFree.FLOOR
-    assert least_free("v2", swap("", prev_index=7)) is LeastFree.FLOOR
+    assert required_space("v2", swap("me", prev_value="me")) is RequiredSpace.HALF
+    assert required_space("v2", swap("me", prev_value="you")) is RequiredSpace.FLOOR
+    assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FLOOR
 
 
 def test_a_put_inside_of_a_branch_of_a_branch_is_a_put():
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
-    assert least_free("v3", txn(inner)) is LeastFree.FLOOR
+    assert required_space("v3", txn(inner)) is RequiredSpace.FLOOR
 
 
 def test_what_is_proposed_between_two_checks_is_counted():
     """So a fast client does not fill the disk before the next one."""
-    room = DiskRoom(FLOOR)
-    room.measured(FLOOR + (1 << 20))
+    room = DiskSpaceGuard(FLOOR)
+    room.record_free_space(FLOOR + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
     logins = 0
     with pytest.raises(Unavailable):
         for _ in range(20):
-            room.take("v3", put_)
+            room.reserve("v3", put_)
     assert not room.is_low, "the next check will say so"
     with pytest.raises(Unavailable):
         while True:
-            room.take("v3", request_of("issue_token"))
+            room.reserve("v3", request_of("issue_token"))
             logins += 1
     assert 10_000 < logins < FLOOR // 2 // 100
-    room.measured(FLOOR)
-    room.take("v3", put_)
+    room.record_free_space(FLOOR)
+    room.reserve("v3", put_)
 
 
 def test_a_snapshot_leaves_the_floor_free_and_below_it_a_quarter():
-    room = DiskRoom(FLOOR)
-    room.measured(FLOOR + 10)
-    assert (room.fits(10), room.fits(11)) == (True, False)
-    room.measured(FLOOR - 1)
+    room = DiskSpaceGuard(FLOOR)
+    room.record_free_space(FLOOR + 10)
+    assert (room.has_space_for_snapshot(10), room.has_space_for_snapshot(11)) == (
+        True,
+        False,
+    )
+    room.record_free_space(FLOOR - 1)
     size = FLOOR * 3 // 4 - 1
-    assert (room.fits(size), room.fits(size + 1)) == (True, False)
+    assert (
+        room.has_space_for_snapshot(size),
+        room.has_space_for_snapshot(size + 1),
+    ) == (True, False)
 
 
 def test_a_floor_of_many_gigabytes_leaves_members_what_they_need():
-    room = DiskRoom(1 << 50)
-    room.measured(1 << 30)
+    room = DiskSpaceGuard(1 << 50)
+    room.record_free_space(1 << 30)
     assert room.is_low
-    room.take("v3", request_of("issue_token"))
-    room.measured(FLOOR // 2 - 1)
+    room.reserve("v3", request_of("issue_token"))
+    room.record_free_space(FLOOR // 2 - 1)
     with pytest.raises(Unavailable):
-        room.take("v3", request_of("issue_token"))
+        room.reserve("v3", request_of("issue_token"))
 
 
 # -- whole members -----------------------------------------------------------------
@@ -254,7 +265,7 @@ def test_where_all_disks_are_nearly_full_a_new_member_with_room_gets_a_vote_and_
     roomy.remotes = world[1].cluster.members()
     roomy.start()
     world.run_until(lambda: world.leader is roomy)
-    assert isinstance(world.result(put(roomy, "/a", "2")), Applied)
+    assert isinstance(world.result(put(roomy, "/a", "2")), AppliedResult)
 
 
 def test_what_makes_room_passes_through_every_member():
@@ -274,14 +285,14 @@ def test_below_half_of_the_floor_nothing_of_clients_passes():
         assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
     change = ConfigChange(ChangeKind.REMOVE, world.followers[0].member_id)
     assert isinstance(
-        world.result(world.followers[1].node.reconfigure(change)), Applied
+        world.result(world.followers[1].node.reconfigure(change)), AppliedResult
     )
 
 
 def test_a_leader_without_room_refuses_a_forwarded_membership_change():
     world = World(3).start()
     leader, asker = world.leader, world.followers[0]
-    leader.node.room.measured(0)
+    leader.node.disk_space.record_free_space(0)
     refused = world.result(asker.node.reconfigure(learner_9()[1]))
     assert str(refused) == "the leader is low on disk space"
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from twisted.internet.task import Clock
 
 from kvd.raft.messages import NOBODY
-from kvd.replica.node.promotion import Promotion
+from kvd.replica.node.promotion import LearnerPromoter
 from kvd.store.membership.feature_level import FIRST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -82,7 +82,7 @@ def test_a_learner_that_is_too_old_is_given_no_vote():
         clock=Clock(),
         settings=SimpleNamespace(election_seconds=1.0),
     )
-    promotion = Promotion(context, None)
+    promotion = LearnerPromoter(context, None)
     promotion.tick()
     context.raft.commit = 9
     promotion.tick()

@@ -5,9 +5,9 @@ import pytest
 
 from kvd.raft.messages import Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
-from kvd.replica.node.handover import successor_of
-from kvd.replica.node.interfaces import Applied
-from kvd.replica.node.upkeep import HANDOVER_PAUSE_ELECTIONS
+from kvd.replica.node.handover import choose_successor
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.upkeep import TRANSFER_PAUSE_ELECTIONS
 from kvd.store.v2.commands import Command, Op, encode_command
 
 from .fakes import World
@@ -56,15 +56,15 @@ def other(member_id, **fields):
     ],
 )
 def test_the_successor_has_room_before_it_is_furthest(worse, better):
-    assert successor_of(status_of(other(2, **worse), other(3, **better))) == 3
-    assert successor_of(status_of(other(3, **worse), other(2, **better))) == 2
+    assert choose_successor(status_of(other(2, **worse), other(3, **better))) == 3
+    assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
 
 def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
     status = status_of(other(2, writable=False), other(5))
-    assert successor_of(status) == 2
-    assert successor_of(status, writable=True) == 0
-    assert successor_of(status_of()) == 0
+    assert choose_successor(status) == 2
+    assert choose_successor(status, writable=True) == 0
+    assert choose_successor(status_of()) == 0
 
 
 def changes_of(world):
@@ -96,7 +96,7 @@ def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
         for one in world.all():
             one.disk.free = ROOM
         world.run(3.0)
-    assert isinstance(world.result(put(leader)), Applied)
+    assert isinstance(world.result(put(leader)), AppliedResult)
 
 
 def test_a_leader_makes_way_as_soon_as_another_member_has_room():
@@ -109,7 +109,7 @@ def test_a_leader_makes_way_as_soon_as_another_member_has_room():
     roomy.disk.free = ROOM
     world.run(3.0)
     assert world.leader is roomy
-    assert isinstance(world.result(put(roomy)), Applied)
+    assert isinstance(world.result(put(roomy)), AppliedResult)
 
 
 def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
@@ -157,7 +157,7 @@ def test_a_full_leader_that_is_elected_again_makes_way_again_after_a_while():
     world.run(3.0)
     roomy = world.leader
     assert roomy is not leader
-    pause = HANDOVER_PAUSE_ELECTIONS * 1.0
+    pause = TRANSFER_PAUSE_ELECTIONS * 1.0
     world.result(roomy.node.transfer_leadership(leader.member_id))
     world.run(pause / 2)
     assert world.leader is leader

@@ -15,7 +15,7 @@ from tests.replica.node.test_node import value_or_none
 
 def answering(world, answer=lambda one, body: succeed(b"%d " % one.member_id + body)):
     for one in world.all():
-        one.node.answer_as_leader("who", lambda body, one=one: answer(one, body))
+        one.node.register_leader_rpc("who", lambda body, one=one: answer(one, body))
     return world
 
 
@@ -23,7 +23,7 @@ def test_every_member_gets_the_leaders_answer():
     world = answering(World(3).start())
     leader = world.leader.member_id
     for one in world.all():
-        answer = world.result(one.node.ask_leader("who", b"leads"))
+        answer = world.result(one.node.call_leader("who", b"leads"))
         assert answer == b"%d leads" % leader
 
 
@@ -33,9 +33,9 @@ def test_a_request_waits_for_a_leader():
     for each in (leader, other):
         each.stop()
     world.run_until(lambda: one.node.status().leader == 0)
-    answer = one.node.ask_leader("who", b"")
+    answer = one.node.call_leader("who", b"")
     other.start()
-    other.node.answer_as_leader("who", lambda _: succeed(b"%d " % other.member_id))
+    other.node.register_leader_rpc("who", lambda _: succeed(b"%d " % other.member_id))
     assert world.result(answer) == b"%d " % world.leader.member_id
 
 
@@ -48,7 +48,7 @@ def test_a_request_to_a_leader_that_is_lost_goes_to_the_next():
 
     world = answering(World(3).start(), never)
     one, leader = world.followers[0], world.leader
-    answer = one.node.ask_leader("who", b"")
+    answer = one.node.call_leader("who", b"")
     world.run(0.01)
     leader.stop()
     assert world.result(answer) == b"done"
@@ -63,7 +63,7 @@ def test_a_request_that_failed_is_tried_again_after_a_while():
         return succeed(body) if len(times) == 2 else fail(PeerError("not yet"))
 
     world = answering(World(3).start(), second_time)
-    assert world.result(world.followers[0].node.ask_leader("who", b"x")) == b"x"
+    assert world.result(world.followers[0].node.call_leader("who", b"x")) == b"x"
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
@@ -71,7 +71,7 @@ def test_without_an_answer_it_times_out_and_frees_its_place():
     world = answering(World(3).start(), lambda *_: Deferred())
     one = world.followers[0]
     began = world.clock.seconds()
-    error = world.result(one.node.ask_leader("who", b""))
+    error = world.result(one.node.call_leader("who", b""))
     assert isinstance(error, Unavailable)
     assert 7.0 <= world.clock.seconds() - began < 7.3
     assert len(one.node._leader_requests) == 0
@@ -82,7 +82,7 @@ def test_a_fault_of_the_leader_is_logged_there(logged_failures):
         raise ZeroDivisionError
 
     world = answering(World(1, request_timeout_seconds=0.4).start(), broken)
-    error = world.result(world[1].node.ask_leader("who", b""))
+    error = world.result(world[1].node.call_leader("who", b""))
     assert error.reason is UnavailableReason.TIMED_OUT
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
@@ -98,13 +98,13 @@ def test_any_member_answers_questions_that_are_for_any():
     world = World(3).start()
     leader, (one, other) = world.leader, world.followers
     for each in world.all():
-        each.node.answer_members(
+        each.node.register_peer_rpc(
             "how", lambda body, each=each: succeed(b"well " + body)
         )
     for asking, asked in ((leader, one), (one, other), (other, leader)):
-        answer = asking.node.ask_member(asked.member_id, "how", b"now")
+        answer = asking.node.call_peer(asked.member_id, "how", b"now")
         assert world.result(answer) == b"well now"
-    old = world.result(one.node.ask_member(other.member_id, "why", b""))
+    old = world.result(one.node.call_peer(other.member_id, "why", b""))
     assert isinstance(old, PeerError)
 
 

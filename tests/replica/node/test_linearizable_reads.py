@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.replica.node.linearizable_reads import Reads
+from kvd.replica.node.linearizable_reads import LinearizableReads
 
 
 class Core:
@@ -13,7 +13,7 @@ class Core:
         self.asked: list[int] = []
         self.has_leader = True
 
-    def ask(self, context: int) -> bool:
+    def start_round(self, context: int) -> bool:
         if self.has_leader:
             self.asked.append(context)
         return self.has_leader
@@ -25,8 +25,8 @@ def core() -> Core:
 
 
 @pytest.fixture
-def reads(core: Core) -> Reads:
-    return Reads(core.ask, pending_max=3)
+def reads(core: Core) -> LinearizableReads:
+    return LinearizableReads(core.start_round, pending_max=3)
 
 
 def result(deferred):
@@ -41,7 +41,7 @@ def release(reads, applied_index):
 
 def test_reads_of_one_turn_share_a_round(core, reads):
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     assert core.asked == [1]
     reads.confirm(1, 5)
     release(reads, 5)
@@ -51,7 +51,7 @@ def test_reads_of_one_turn_share_a_round(core, reads):
 def test_read_waits_for_apply(core, reads):
     """R24."""
     answer = reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     reads.confirm(1, 5)
     release(reads, 4)
     assert not answer.called
@@ -61,7 +61,7 @@ def test_read_waits_for_apply(core, reads):
 
 def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     reads.confirm(1, 5)
     assert reads.release(5, has_time=iter([True, False]).__next__)
     assert (result(first), second.called, len(reads)) == (5, False, 1)
@@ -72,9 +72,9 @@ def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
 def test_read_index_retry_takes_new_index(core, reads):
     """R22: a late answer to the first round must not answer the retried read."""
     answer = reads.wait(now=0.0)
-    reads.ask(now=0.0)
-    reads.retry(asked_before=0.5)
-    reads.ask(now=0.5)
+    reads.start_round(now=0.0)
+    reads.retry(requested_before=0.5)
+    reads.start_round(now=0.5)
     assert core.asked == [1, 2]
     reads.confirm(1, 3)
     release(reads, 100)
@@ -86,19 +86,19 @@ def test_read_index_retry_takes_new_index(core, reads):
 
 def test_a_round_still_young_is_not_retried(core, reads):
     reads.wait(now=0.0)
-    reads.ask(now=1.0)
-    reads.retry(asked_before=0.5)
-    assert not reads.has_gathering
+    reads.start_round(now=1.0)
+    reads.retry(requested_before=0.5)
+    assert not reads.has_queued
 
 
 def test_read_index_dropped_on_leader_change(core, reads):
     """R23: the owner asks again, in a new round."""
     answer = reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     reads.drop(1)
     reads.drop(1)
-    assert reads.has_gathering
-    reads.ask(now=0.0)
+    assert reads.has_queued
+    reads.start_round(now=0.0)
     reads.confirm(2, 1)
     release(reads, 1)
     assert result(answer) == 1
@@ -107,12 +107,12 @@ def test_read_index_dropped_on_leader_change(core, reads):
 def test_without_a_leader_reads_wait_and_then_ask(core, reads):
     core.has_leader = False
     reads.wait(now=0.0)
-    reads.ask(now=0.0)
-    assert reads.has_gathering
+    reads.start_round(now=0.0)
+    assert reads.has_queued
     core.has_leader = True
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     assert len(core.asked) == 1
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     assert len(core.asked) == 1, "nothing gathered, nothing asked"
 
 
@@ -126,10 +126,10 @@ def test_beyond_the_limit_a_read_is_refused(reads):
 
 def test_late_reads_expire_wherever_they_wait(core, reads):
     confirmed = reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     reads.confirm(1, 9)
     asked = reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     gathering = reads.wait(now=0.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     for answer in (confirmed, asked, gathering):
@@ -140,7 +140,7 @@ def test_late_reads_expire_wherever_they_wait(core, reads):
 def test_young_reads_survive_an_expiry(core, reads):
     old = reads.wait(now=0.0)
     young = reads.wait(now=5.0)
-    reads.ask(now=5.0)
+    reads.start_round(now=5.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert result(old) is not None
     reads.confirm(1, 2)
@@ -153,7 +153,7 @@ def test_cancelled_reads_free_their_place(core, reads):
     for answer in answers:
         answer.addErrback(lambda _: None)
     answers[0].cancel()
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     answers[1].cancel()
     reads.expire(before=-1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert len(reads) == 1
@@ -166,7 +166,7 @@ def test_cancelled_reads_free_their_place(core, reads):
 def test_a_release_below_every_index_answers_nobody(core, reads):
     release(reads, 1)
     answer = reads.wait(now=0.0)
-    reads.ask(now=0.0)
+    reads.start_round(now=0.0)
     reads.confirm(1, 10)
     release(reads, 2)
     assert not answer.called
@@ -181,7 +181,7 @@ def test_stopping_fails_every_read(core, reads):
 def test_a_leadership_confirmation_overtakes_reads_that_wait_for_apply(core, reads):
     read = reads.wait(now=0)
     confirmation = reads.wait(now=0, needs_apply=False)
-    reads.ask(now=0)
+    reads.start_round(now=0)
     reads.confirm(core.asked[0], 9)
     release(reads, 3)
     assert result(confirmation) == 9

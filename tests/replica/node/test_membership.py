@@ -6,7 +6,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import Unavailable
 from kvd.raft.messages import ChangeKind, ConfigChange, HardState, RequestVote
-from kvd.replica.node.interfaces import Applied
+from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.membership import (
     LEADERLESS_TICKS,
     REPEAT_TICKS,
@@ -54,7 +54,7 @@ def test_one_report_does_not_stop_a_member_of_a_majority():
         assert len(lines) == 1
         assert "Two clusters share one ID" in lines[0]
         assert f"Stop {forced.member_id:x}, move its data directory aside" in lines[0]
-    assert isinstance(world.result(put(follower, "/a", "1")), Applied)
+    assert isinstance(world.result(put(follower, "/a", "1")), AppliedResult)
 
 
 def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
@@ -214,14 +214,14 @@ def test_a_member_whose_folder_is_in_the_log_goes_on_whoever_disowns_it():
     world = World(3, folder_id=7).start()
     world[2].node.bootstrapped(LOST)
     assert world[2].fatal == []
-    assert isinstance(world.result(put(world[2], "/a", "1")), Applied)
+    assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
 
 
 def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
     world = World(3).start()
     victim = world.followers[0]
     with capturedLogs() as events:
-        assert isinstance(world.result(remove(world, victim)), Applied)
+        assert isinstance(world.result(remove(world, victim)), AppliedResult)
         world.run(1.0)
     (line,) = [
         formatEvent(event)
@@ -247,7 +247,7 @@ def test_a_member_that_is_asked_for_its_own_removal_answers_before_it_goes():
     world.run(1.0)
     assert not answer.called, "it does not hear from the others that it may go"
     told(victim, world.leader)
-    assert isinstance(world.result(answer), Applied)
+    assert isinstance(world.result(answer), AppliedResult)
 
 
 def test_a_removal_is_answered_when_the_disks_of_the_others_know():
@@ -262,7 +262,7 @@ def test_a_removal_is_answered_when_the_disks_of_the_others_know():
         slow.member_id,
     }
     assert not answer.called, "one that loses power would need the vote of the removed"
-    assert isinstance(world.result(answer, seconds=1.0), Applied)
+    assert isinstance(world.result(answer, seconds=1.0), AppliedResult)
 
 
 def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
@@ -276,7 +276,7 @@ def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
     world.run(0.1)
     assert not handed.called
     assert world.result(handed) is True
-    assert isinstance(world.result(answer), Applied)
+    assert isinstance(world.result(answer), AppliedResult)
     leader.stop()
     world.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
 
@@ -293,7 +293,7 @@ def test_a_write_at_a_follower_outlives_the_removal_of_the_leader():
         writes.append(put(follower, f"/{number}", "1"))
         world.run(0.02)
     for write in writes:
-        assert isinstance(world.result(write, seconds=30.0), Applied)
+        assert isinstance(world.result(write, seconds=30.0), AppliedResult)
 
 
 def missed(world: World, ticks: int) -> list[str]:

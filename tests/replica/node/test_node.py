@@ -39,9 +39,9 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.node import driver
 from kvd.replica.node.driver import READS_SECONDS
-from kvd.replica.node.interfaces import Applied
-from kvd.replica.node.promotion import Promotion
-from kvd.replica.node.snapshots import CALM_SECONDS, FINISH_SECONDS, SHORT_PIECE_SECONDS
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.promotion import LearnerPromoter
+from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import Applying
@@ -61,7 +61,7 @@ def value_of(one: One, path: str) -> str:
 def test_one_member_serves_by_itself():
     world = World(1).start()
     applied = world.result(put(world[1], "/a", "1"))
-    assert isinstance(applied, Applied)
+    assert isinstance(applied, AppliedResult)
     assert applied.value.action == "set"
     assert applied.value.node.modified_index == 4, "etcd's first write is 4"
     assert world[1].node.applied_index == applied.index == world[1].node.commit_index
@@ -292,7 +292,7 @@ def test_a_write_that_waited_for_a_leader_is_carried_out():
     world.run(1.0)
     assert not answer.called
     other.start()
-    assert isinstance(world.result(answer), Applied)
+    assert isinstance(world.result(answer), AppliedResult)
 
 
 def test_a_timeout_over_a_leader_failure_says_so():
@@ -407,7 +407,7 @@ def test_too_many_waiting_requests_are_refused_at_once():
     assert world.result(answers[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
     reads = [world[1].node.read_index() for _ in range(3)]
     assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
-    assert isinstance(world.result(answers[0]), Applied)
+    assert isinstance(world.result(answers[0]), AppliedResult)
     change = ConfigChange(ChangeKind.REMOVE, 9)
     put(world[1], "/a", "1")
     put(world[1], "/a", "1")
@@ -426,7 +426,7 @@ def test_writes_that_wait_for_a_leader_are_bounded_in_bytes():
     assert error.reason is UnavailableReason.TOO_MANY_REQUESTS
     assert not error.may_take_effect
     other.start()
-    assert isinstance(world.result(first), Applied)
+    assert isinstance(world.result(first), AppliedResult)
 
 
 def test_a_failed_save_stops_the_member_and_acknowledges_nothing():
@@ -525,7 +525,7 @@ def test_too_little_room_refuses_writes_and_serves_reads_until_it_returns():
     assert value_of(one, "/a") == "1"
     one.disk.free = 1 << 40
     world.run(1.5)
-    assert isinstance(world.result(put(one, "/a", "3")), Applied)
+    assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
 
 
 def test_a_leader_without_room_makes_way_and_takes_no_forwarded_write():
@@ -534,7 +534,7 @@ def test_a_leader_without_room_makes_way_and_takes_no_forwarded_write():
     leader.disk.free = 0
     world.run(3.0)
     assert world.leader is not leader
-    assert isinstance(world.result(put(world.leader, "/a", "1")), Applied)
+    assert isinstance(world.result(put(world.leader, "/a", "1")), AppliedResult)
     before = leader.node.status().raft.last_index
     request = Request("v2", RequestId(2, 77), 0, b"")
     proposal = ((EntryKind.NORMAL, encode_request(request)),)
@@ -551,14 +551,14 @@ def test_a_leader_whose_disk_is_stuck_makes_way():
     answer = put(leader, "/a", "1")
     world.run(6.5)
     assert world.leader is leader
-    assert isinstance(world.result(answer), Applied)
+    assert isinstance(world.result(answer), AppliedResult)
     leader.disk.sync_seconds = 10_000.0
     answer = put(leader, "/a", "2")
     world.run(9.5)
     assert world.leader is not leader
     for one in world.followers:
         if one is not leader:
-            assert isinstance(world.result(put(one, "/a", "3")), Applied)
+            assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
     assert world.result(answer).may_take_effect
 
 
@@ -615,7 +615,7 @@ def test_a_snapshot_is_given_up_when_the_floor_is_reached():
     one.disk.free = 0
     world.run(3.0)
     assert one.disk.snapshot is None
-    assert one.node.snapshots.lacks_room
+    assert one.node.snapshots.is_out_of_space
     assert one.fatal == []
 
 
@@ -636,7 +636,7 @@ def test_a_snapshot_for_which_there_was_no_room_is_tried_again_after_a_minute(
     one.disk.quota = False
     world.run(61.0)
     assert one.disk.snapshot is not None
-    assert not one.node.snapshots.lacks_room
+    assert not one.node.snapshots.is_out_of_space
 
 
 def test_a_restarted_member_knows_how_large_its_snapshot_is():
@@ -783,7 +783,7 @@ def test_a_snapshot_is_made_earlier_once_hardly_anything_is_written():
     one = world[1]
     for n in range(7):
         world.result(put(one, f"/{n}", "x" * 1_100_000))
-        world.run(CALM_SECONDS - 1)
+        world.run(IDLE_SECONDS - 1)
     assert one.disk.writers == 0
     for _ in range(3):
         world.result(put(one, "/k", "x"))
@@ -791,7 +791,7 @@ def test_a_snapshot_is_made_earlier_once_hardly_anything_is_written():
     assert one.disk.writers == 1
     for n in range(2):
         world.result(put(one, f"/{n}", "y" * 900_000))
-    world.run(2 * CALM_SECONDS)
+    world.run(2 * IDLE_SECONDS)
     assert one.disk.writers == 1, "less than a quarter of what makes one under load"
 
 
@@ -812,7 +812,7 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
 
 
 @pytest.mark.parametrize(
-    ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_PIECE_SECONDS, 2)]
+    ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_BATCH_SECONDS, 2)]
 )
 def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
     chunk_seconds, chunks_in_piece
@@ -832,10 +832,13 @@ def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():
     world = World(3).start()
     world.run(1.0)
     leader, order = world.leader, []
-    send, save_for = leader.link.send, leader.disk.save_for
+    send, save_for = leader.link.send, leader.disk.save_with_callback
     leader.link.send = lambda messages: (order.append("queued"), send(messages))
     leader.link.flush = lambda: order.append("sent")
-    leader.disk.save_for = lambda *what: (order.append("saved"), save_for(*what))
+    leader.disk.save_with_callback = lambda *what: (
+        order.append("saved"),
+        save_for(*what),
+    )
     world.result(put(leader, "/k", "v"))
     assert order[order.index("sent") - 1 :][:3] == ["queued", "sent", "saved"]
 
@@ -865,13 +868,13 @@ def test_every_member_seals_its_wal_shortly_after_a_save():
 def test_what_can_be_read_of_a_running_node():
     world = World(3, snapshot_count=20, catchup_entries=5)
     before = world[1].start().node
-    assert before.room.free_bytes is None
+    assert before.disk_space.free_bytes is None
     assert before.snapshots.newest is None
     world = World(3, snapshot_count=20, catchup_entries=5).start()
     leader, follower = world.leader, world.followers[0]
     node = leader.node
     assert node.timeout_reasons.leaders_seen == 1
-    assert node.room.free_bytes == leader.disk.free
+    assert node.disk_space.free_bytes == leader.disk.free
     world.run(1.0)
     waiting = put(leader, "/k", "v")
     leader.node.read_index()
@@ -1007,7 +1010,7 @@ def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
     leader.node.received(Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),)))
     assert world.result(handover) is True
     leader.stop()
-    assert isinstance(world.result(answer, seconds=3.0), Applied)
+    assert isinstance(world.result(answer, seconds=3.0), AppliedResult)
     world.run(1.0)
     queue = target.v2.get("/queue", recursive=False, sorted=True).node.nodes
     assert len(list(queue)) == 1
@@ -1057,7 +1060,7 @@ def test_a_learner_joins_and_is_promoted_by_the_leader():
     assert newcomer.node.applied_index == leader.node.applied_index
     assert newcomer.node.status().ready_to_serve
     assert leader.v2.index == index + 1, "only its own name"
-    assert isinstance(world.result(put(newcomer, "/a", "1")), Applied)
+    assert isinstance(world.result(put(newcomer, "/a", "1")), AppliedResult)
 
 
 def test_a_learner_without_client_urls_is_not_promoted():
@@ -1097,7 +1100,7 @@ def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
     world.run(5.0)
     assert newcomer.node.applied_index == leader.node.applied_index
     assert leader.node.status().raft.configuration.learners == {9}
-    assert isinstance(world.result(newcomer.node.reconfigure(promotion)), Applied)
+    assert isinstance(world.result(newcomer.node.reconfigure(promotion)), AppliedResult)
     assert leader.node.status().raft.configuration.voters == {1, 2, 3, 9}
 
 
@@ -1111,7 +1114,7 @@ def test_a_learner_serves_like_any_member():
     world.run_until(lambda: newcomer.node.status().ready_to_serve)
     assert world.leader.node.status().raft.configuration.learners == {9}
     assert world.leader.cluster.member(9).name == "m9"
-    assert isinstance(world.result(put(newcomer, "/a", "1")), Applied)
+    assert isinstance(world.result(put(newcomer, "/a", "1")), AppliedResult)
     assert isinstance(world.result(newcomer.node.read_index()), int)
     assert value_of(newcomer, "/a") == "1"
 
@@ -1127,14 +1130,14 @@ def test_a_promotion_that_is_refused_is_tried_again():
         clock=world.clock,
         settings=SimpleNamespace(election_seconds=1.0),
     )
-    promotion = Promotion(
+    promotion = LearnerPromoter(
         context, lambda change: (asked.append(change), answers[len(asked) - 1])[1]
     )
     first: Deferred = Deferred()
     answers = [
         first,
         fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)),
-        succeed(Applied(1, 1, None)),
+        succeed(AppliedResult(1, 1, None)),
         Deferred(),
     ]
     promotion.tick()
@@ -1165,7 +1168,7 @@ def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
     began = world.clock.seconds()
     results = [world.result(answer) for answer in answers]
     assert world.clock.seconds() - began < 1.0
-    (refused,) = [each for each in results if not isinstance(each, Applied)]
+    (refused,) = [each for each in results if not isinstance(each, AppliedResult)]
     assert isinstance(refused, ReconfigurationRejected)
     assert "another membership change" in str(refused)
 
@@ -1187,14 +1190,14 @@ def test_a_repetition_of_a_refused_change_is_refused_for_ever():
     # R26, R27: who was told that nothing happened must be able to rely on it.
     world = World(3).start()
     leader = world.leader
-    leader.node.room.measured(0)
+    leader.node.disk_space.record_free_space(0)
     _, change = learner_9()
     tagged = tag_change(change, RequestId(2, 5))
     message = Propose(
         leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(tagged)),)
     )
     leader.node.received(message)
-    leader.node.room.measured(1 << 40)
+    leader.node.disk_space.record_free_space(1 << 40)
     leader.node.received(message)
     world.run(1.0)
     assert leader.cluster.member(9) is None
@@ -1225,7 +1228,7 @@ def test_one_config_change_in_flight():
     )
     second = leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 9))
     assert isinstance(world.result(second), ReconfigurationRejected)
-    assert isinstance(world.result(first), Applied)
+    assert isinstance(world.result(first), AppliedResult)
 
 
 def test_a_refused_change_leaves_the_configuration_alone():
@@ -1235,7 +1238,7 @@ def test_a_refused_change_leaves_the_configuration_alone():
     )
     assert not isinstance(applied.value, MemberRecord)
     assert world.leader.node.status().raft.configuration.voters == {1, 2, 3}
-    assert isinstance(world.result(put(world.leader, "/a", "1")), Applied)
+    assert isinstance(world.result(put(world.leader, "/a", "1")), AppliedResult)
 
 
 def test_a_removed_member_is_a_peer_until_its_last_message_has_left():
@@ -1280,7 +1283,7 @@ def test_a_leader_that_removes_itself_leaves_the_rest_able_to_elect():
     world.run_until(lambda: bool(leader.removed))
     leader.stop()
     world.run_until(lambda: other.node.is_leader)
-    assert isinstance(world.result(put(other, "/a", "1")), Applied)
+    assert isinstance(world.result(put(other, "/a", "1")), AppliedResult)
 
 
 def test_status_shows_the_member():
@@ -1375,7 +1378,7 @@ def test_a_slow_disk_does_not_stop_the_heartbeats():
     term = leader.node.status().raft.term
     leader.disk.sync_seconds = 2.0
     answer = put(leader, "/a", "1")
-    assert isinstance(world.result(answer), Applied)
+    assert isinstance(world.result(answer), AppliedResult)
     world.run(3.0)
     assert world.leader is leader
     assert leader.node.status().raft.term == term
@@ -1437,7 +1440,7 @@ class Listener:
 
 def propose_for(one: One, listener: Listener, value: str) -> int:
     body = encode_command(Command(Op.SET, "/a", value))
-    return one.node.propose_for(listener, "v2", body)
+    return one.node.propose_with_listener(listener, "v2", body)
 
 
 def test_a_listener_is_told_the_answer_as_a_deferred_is():
@@ -1473,7 +1476,7 @@ def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
     world = World(3).start()
     node, results = world.followers[0].node, []
     body = encode_command(Command(Op.SET, "/a", "1"))
-    node.forget(node.propose_for(Listener(), "v2", body, results.append))
+    node.forget(node.propose_with_listener(Listener(), "v2", body, results.append))
     removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
     for waiter in (
         node.propose("v2", body, results.append),

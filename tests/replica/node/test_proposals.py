@@ -7,12 +7,12 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
-from kvd.replica.node.interfaces import Applied
-from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, Proposals
+from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, ProposalTracker
 
 
-def make(pending_max: int = 10, bytes_max: int = 100) -> Proposals:
-    return Proposals(
+def make(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
+    return ProposalTracker(
         member_id=7,
         sequence_start=100,
         pending_max=pending_max,
@@ -68,10 +68,10 @@ def test_the_waiter_gets_what_was_applied():
     proposals = make()
     request_id = proposals.next_id()
     answer = proposals.wait(request_id, now=0.0)
-    proposals.resolve(request_id, Applied(5, 2, "value"))
+    proposals.resolve(request_id, AppliedResult(5, 2, "value"))
     got = []
     answer.addCallback(got.append)
-    assert got == [Applied(5, 2, "value")]
+    assert got == [AppliedResult(5, 2, "value")]
     assert len(proposals) == 0
 
 
@@ -79,7 +79,7 @@ def test_another_members_request_answers_no_waiter():
     proposals = make()
     request_id = proposals.next_id()
     answer = proposals.wait(request_id, now=0.0)
-    proposals.resolve(RequestId(8, request_id.sequence), Applied(5, 2, None))
+    proposals.resolve(RequestId(8, request_id.sequence), AppliedResult(5, 2, None))
     assert not answer.called
     assert len(proposals) == 1
 
@@ -93,7 +93,7 @@ def test_cancelling_frees_the_place_but_takes_nothing_back():
     answer.cancel()
     assert len(proposals) == 0
     assert proposals.peek_batch() == [b"data"]
-    proposals.resolve(request_id, Applied(1, 1, None))
+    proposals.resolve(request_id, AppliedResult(1, 1, None))
 
 
 def test_beyond_the_limit_a_request_is_refused():
@@ -150,21 +150,21 @@ def test_a_callback_may_ask_again_while_requests_expire():
 
 def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
     proposals = make(bytes_max=10)
-    assert proposals.has_room(1000), "one of any size while it is empty"
+    assert proposals.has_capacity(1000), "one of any size while it is empty"
     ids = [proposals.next_id() for _ in range(4)]
     for request_id in ids:
         proposals.put(request_id, b"12", now=0.0)
-    assert proposals.has_room(2)
-    assert not proposals.has_room(3)
+    assert proposals.has_capacity(2)
+    assert not proposals.has_capacity(3)
     proposals.drop_batch(1)
-    assert proposals.has_room(4)
+    assert proposals.has_capacity(4)
     late = proposals.wait(ids[2], now=0.0)
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert not failure_of(late).may_take_effect
-    assert proposals.has_room(6)
+    assert proposals.has_capacity(6)
     proposals.drop_batch(2)
     proposals.put(proposals.next_id(), b"1234567890", now=0.0)
-    assert not proposals.has_room(1)
+    assert not proposals.has_capacity(1)
     forwarded = Propose(7, 8, 0, ((EntryKind.NORMAL, b"1"),))
     proposals.hold(forwarded, now=0.0)
     assert proposals.peek_batch() == [b"1234567890"]
@@ -199,11 +199,11 @@ def test_a_request_refused_at_once_tells_its_waiter():
     proposals = make()
     request_id = proposals.next_id()
     answer = proposals.wait(request_id, now=0.0)
-    proposals.refuse(
+    proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
     assert failure_of(answer).reason is UnavailableReason.NO_SPACE
-    proposals.refuse(
+    proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
 
@@ -232,9 +232,9 @@ def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interrup
         waiter.cancel()
     elif interruption == "timeout":
         time_out(proposals)
-    proposals.resolve(RequestId(8, request_id.sequence), Applied(1, 1, "foreign"))
+    proposals.resolve(RequestId(8, request_id.sequence), AppliedResult(1, 1, "foreign"))
     for _ in range(2):
-        proposals.resolve(request_id, Applied(2, 1, "result"))
+        proposals.resolve(request_id, AppliedResult(2, 1, "result"))
     assert results == (["result", "waiter"] if interruption == "none" else ["result"])
 
 
@@ -254,5 +254,5 @@ def test_observers_of_lost_proposals_do_not_accumulate():
     for request_id in request_ids:
         proposals.observe(request_id, results.append)
     for value, request_id in enumerate(request_ids[:2]):
-        proposals.resolve(request_id, Applied(1, 1, value))
+        proposals.resolve(request_id, AppliedResult(1, 1, value))
     assert results == [1]

@@ -1,7 +1,7 @@
 """Counters of the raft traffic."""
 
 from kvd.raft.messages import AppendEntries, AppendResponse, Entry, EntryKind
-from kvd.replica.node.raft_traffic import Latency, RaftTraffic, Rate
+from kvd.replica.node.raft_traffic import AppendRate, LatencyStats, RaftTraffic
 
 
 def append(to: int, *indexes: int) -> AppendEntries:
@@ -14,7 +14,7 @@ def answer(sender: int, index: int, *, rejected: bool = False) -> AppendResponse
 
 
 def test_rates_are_over_the_window_and_go_stale_after_a_second():
-    rate = Rate()
+    rate = AppendRate()
     assert rate.rates(now=0.0) == (0.0, 0.0)
     for n in range(300):
         rate.add(now=n / 100, size=10)
@@ -26,16 +26,16 @@ def test_rates_are_over_the_window_and_go_stale_after_a_second():
 
 
 def test_one_append_in_no_time_has_no_rate():
-    rate = Rate()
+    rate = AppendRate()
     rate.add(now=1.0, size=10)
     assert rate.rates(now=1.0) == (0.0, 0.0)
 
 
 def test_latency_keeps_mean_deviation_and_extremes():
-    latency = Latency()
+    latency = LatencyStats()
     assert (latency.average, latency.standard_deviation) == (0.0, 0.0)
     for milliseconds in (2.0, 4.0):
-        latency.succeeded(milliseconds)
+        latency.record_success(milliseconds)
     assert latency.current == 4.0
     assert (latency.minimum, latency.maximum) == (2.0, 4.0)
     assert latency.average == 3.0
@@ -69,5 +69,5 @@ def test_received_appends_are_counted_and_gone_members_forgotten():
     traffic.received(append(1, 1, 2), now=0.0)
     assert traffic.received_appends.count == 1
     traffic.failed(2)
-    traffic.keep_only(frozenset({3}))
+    traffic.retain_members(frozenset({3}))
     assert traffic.followers == {}

@@ -42,14 +42,14 @@ def refused(machine, deferred):
 def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
     machine = started()
     told = []
-    machine.persistence.save_for(told.append, state(), entries(4, 4), None)
+    machine.persistence.save_with_callback(told.append, state(), entries(4, 4), None)
     assert told == []
     machine.worker.run_one()
     assert told == [None]
     assert machine.disk.calls[-1][0] == "sync"
 
     machine.disk.failing["sync"] = EIO
-    machine.persistence.save_for(told.append, state(), entries(5, 5), None)
+    machine.persistence.save_with_callback(told.append, state(), entries(5, 5), None)
     machine.worker.run_one()
     assert told[1].check(StorageError)
     assert machine.persistence.busyness.jobs == 0
@@ -274,13 +274,13 @@ def test_a_snapshot_without_room_leaves_nothing_and_stops_no_save(received):
         machine.disk.capacity = used + room
         with pytest.raises(InsufficientDiskSpace):
             machine.write_snapshot(meta_at(9), content, received=received)
-        assert machine.persistence.lacks_room
+        assert machine.persistence.is_out_of_space
         assert machine.disk.list(SNAP) == []
         assert machine.disk.used == used
         machine.disk.capacity = 1 << 40
         machine.save(None, entries(4, 4))
         machine.write_snapshot(meta_at(4), content)
-        assert not machine.persistence.lacks_room
+        assert not machine.persistence.is_out_of_space
         assert machine.read_snapshot() == (meta_at(4), content)
 
 

@@ -201,11 +201,11 @@ def test_a_forgotten_snapshot_leaves_its_room_to_the_next():
     machine = with_log()
     names = machine.disk.list(SNAP)
     machine.write_snapshot(meta_at(20), received=True)
-    machine.do(machine.persistence.forget_received(meta_at(20)))
+    machine.do(machine.persistence.discard_received_snapshot(meta_at(20)))
     assert machine.disk.list(SNAP) == names
     machine.write_snapshot(meta_at(20), received=True)
     machine.save(state(commit=20), (), meta_at(20))
-    machine.do(machine.persistence.forget_received(meta_at(20)))
+    machine.do(machine.persistence.discard_received_snapshot(meta_at(20)))
     assert machine.disk.exists(snap(20))
 
 

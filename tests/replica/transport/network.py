@@ -315,7 +315,7 @@ class Disk:
         self.writers.append(Writer(self, meta))
         return self.writers[-1]
 
-    def forget_received(self, meta):
+    def discard_received_snapshot(self, meta):
         def forgotten():
             self.writers[-1].state = "forgotten"
 

@@ -24,18 +24,18 @@ def outcome(world, answer, seconds=0.01):
 
 def test_a_question_is_answered_in_both_directions():
     world, one, two = connected()
-    two.events.asked = lambda kind, body: succeed(kind + b" " + body)
-    one.events.asked = lambda kind, body: succeed(body * 2)
+    two.events.rpc_received = lambda kind, body: succeed(kind + b" " + body)
+    one.events.rpc_received = lambda kind, body: succeed(body * 2)
     assert outcome(world, one.transport.ask(2, b"echo", b"x")) == b"echo x"
     assert outcome(world, two.transport.ask(1, b"twice", b"y")) == b"yy"
 
 
 def test_the_longest_question_and_the_longest_answer_pass():
     world, one, two = connected()
-    two.events.asked = lambda _, body: succeed(body)
+    two.events.rpc_received = lambda _, body: succeed(body)
     longest = bytes(QUESTION_BYTES_MAX)
     assert outcome(world, one.transport.ask(2, b"echo", longest)) == longest
-    two.events.asked = lambda _, body: succeed(body + b"!")
+    two.events.rpc_received = lambda _, body: succeed(body + b"!")
     refusal = outcome(world, one.transport.ask(2, b"echo", longest))
     assert "too large" in str(refusal)
     assert one.transport.connected() == {2}
@@ -43,7 +43,7 @@ def test_the_longest_question_and_the_longest_answer_pass():
 
 def test_a_question_that_is_not_answered_now_costs_no_connection():
     world, one, two = connected()
-    two.events.asked = lambda *_: fail(PeerError("this member does not lead"))
+    two.events.rpc_received = lambda *_: fail(PeerError("this member does not lead"))
     refusal = outcome(world, one.transport.ask(2, b"lease", b""))
     assert isinstance(refusal, PeerError)
     assert "does not lead" in str(refusal)
@@ -55,7 +55,7 @@ def test_without_a_connection_of_our_own_the_question_goes_on_the_other_members(
     one, two = world.members
     world.network.unreachable.add(two.url)
     world.start()
-    two.events.asked = lambda _, body: succeed(body)
+    two.events.rpc_received = lambda _, body: succeed(body)
     assert one.transport.connected() == frozenset()
     assert outcome(world, one.transport.ask(2, b"echo", b"back")) == b"back"
 
@@ -69,7 +69,7 @@ def test_without_any_connection_it_fails_in_a_later_turn():
 
 def test_a_lost_connection_fails_what_was_asked_on_it():
     world, one, two = connected()
-    two.events.asked = lambda *_: Deferred()
+    two.events.rpc_received = lambda *_: Deferred()
     answer = one.transport.ask(2, b"echo", b"")
     world.streams(one, two)[0][0].protocol.drop("a cut")
     assert isinstance(outcome(world, answer), PeerError)
@@ -77,7 +77,7 @@ def test_a_lost_connection_fails_what_was_asked_on_it():
 
 def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
     world, one, two = connected()
-    two.events.asked = lambda *_: succeed(b"")
+    two.events.rpc_received = lambda *_: succeed(b"")
     server = world.streams(one, two)[0][1].protocol
     server.sendBox = lambda sent: server.transport.write(box(_answer=sent[b"_answer"]))
     answer = one.transport.ask(2, b"echo", b"")
@@ -88,7 +88,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
 @pytest.mark.parametrize("reason", ["x" * 70_000, "\udcff"])
 def test_a_refusal_of_any_length_and_text_arrives(reason):
     world, one, two = connected()
-    two.events.asked = lambda *_: fail(PeerError(reason))
+    two.events.rpc_received = lambda *_: fail(PeerError(reason))
     refusal = outcome(world, one.transport.ask(2, b"echo", b""))
     assert str(refusal)[0] == reason[0].replace("\udcff", "?")
     assert one.transport.connected() == {2}
@@ -102,7 +102,7 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
         waiting.append(Deferred())
         return waiting[-1]
 
-    two.events.asked = later
+    two.events.rpc_received = later
     asked = [one.transport.ask(2, b"", b"") for _ in range(QUESTIONS_IN_FLIGHT_MAX)]
     asked[0].addErrback(lambda _: None).cancel()  # it still costs the other side
     assert "too many" in str(outcome(world, one.transport.ask(2, b"", b"")))
@@ -124,7 +124,7 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
 
 def test_a_member_that_reads_no_answers_is_cut_off():
     world, one, two = connected()
-    two.events.asked = lambda *_: succeed(bytes(QUESTION_BYTES_MAX))
+    two.events.rpc_received = lambda *_: succeed(bytes(QUESTION_BYTES_MAX))
     (client, server) = world.streams(one, two)[0]
     client.reading = False
     for _ in range(UNREAD_MAX + 10):
@@ -156,7 +156,7 @@ def test_questions_belong_on_connections_for_messages(purpose):
 
 def test_a_stopping_member_and_one_that_is_not_known_answer_nothing():
     world, one, two = connected()
-    two.events.asked = lambda _, body: succeed(body)
+    two.events.rpc_received = lambda _, body: succeed(body)
     two.transport._running = False
     assert "stopping" in str(outcome(world, one.transport.ask(2, b"", b"")))
     two.transport._running = True

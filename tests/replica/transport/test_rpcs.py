@@ -23,7 +23,9 @@ def connected():
 
 def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
     world, two, client, server = connected()
-    two.events.asked = lambda _, body: succeed(body) if body else fail(PeerError("no"))
+    two.events.rpc_received = lambda _, body: (
+        succeed(body) if body else fail(PeerError("no"))
+    )
     tag = sum(b"_ask" in sent for sent in amp.parseString(bytes(client.written)))
     assert tag < 7
     first, second, third = (b"%x" % (tag + step) for step in (1, 2, 3))
@@ -57,7 +59,7 @@ def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
 )
 def test_any_error_box_reaches_a_caller_that_adds_its_errback_late(fields, message):
     world, two, client, server = connected()
-    two.events.asked = lambda *_: Deferred()
+    two.events.rpc_received = lambda *_: Deferred()
     client.written.clear()
     response = client.protocol.callRemote(Question, kind=b"", body=b"")
     (request,) = amp.parseString(bytes(client.written))
