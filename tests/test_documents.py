@@ -27,9 +27,9 @@ from kvd.server.options.config_file import SECTIONS
 from kvd.server.options.load import load
 from kvd.server.options.table import DEPRECATED_NAMES, OPTIONS
 from kvd.server.options.unsupported_options import (
-    UNHONOURED,
-    UNHONOURED_BY_NAME,
-    Unhonoured,
+    UNSUPPORTED,
+    UNSUPPORTED_BY_NAME,
+    UnsupportedOption,
 )
 
 ROOT = Path(__file__).parent.parent
@@ -63,13 +63,13 @@ def prose(text: str) -> str:
     return text.replace("*", "\\*")
 
 
-def etcd_default(option: Unhonoured) -> str:
+def etcd_default(option: UnsupportedOption) -> str:
     return option.inert[1] if len(option.inert) > 1 else option.inert[0]
 
 
-def if_changed(option: Unhonoured) -> str:
+def if_changed(option: UnsupportedOption) -> str:
     """Name the consequence of a value with which etcd would behave differently."""
-    if option.noted:
+    if option.harmless:
         return "notice"
     return "error" if option.refused else "warning"
 
@@ -99,11 +99,11 @@ def options_table() -> str:
         *(
             (
                 " or ".join(map(literal, (option.name, *option.old_names))),
-                variables(option.name, ours=option.ours),
+                variables(option.name, ours=option.kvd_only),
                 file_key(option.name),
                 literal(option.default_text),
                 sentence(option.meaning)
-                + (" *(kvd only)*" if option.ours else "")
+                + (" *(kvd only)*" if option.kvd_only else "")
                 + (f" {sentence(option.difference)}" if option.difference else ""),
             )
             for option in OPTIONS
@@ -124,7 +124,7 @@ def unhonoured_table() -> str:
                 if_changed(option),
                 prose(option.why),
             )
-            for option in UNHONOURED
+            for option in UNSUPPORTED
         ),
     )
 
@@ -328,7 +328,7 @@ def test_options_stand_in_the_order_of_the_configuration_s_fields():
     assert [option.field for option in OPTIONS] == [
         field.name for field in attrs.fields(Config)
     ]
-    assert not {option.name for option in OPTIONS} & set(UNHONOURED_BY_NAME)
+    assert not {option.name for option in OPTIONS} & set(UNSUPPORTED_BY_NAME)
 
 
 def test_the_commented_example_is_the_defaults():

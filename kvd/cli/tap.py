@@ -30,9 +30,15 @@ from kvd.errors import ConfigError, StorageError
 from kvd.replica.storage.disk import RealDisk
 from kvd.replica.storage.etcd_files import refuse_etcd_files
 from kvd.server.options.config_file import BYTES_MAX
-from kvd.server.options.load import FILE_FLAGS, Loaded, load, name_of_today, nearest
+from kvd.server.options.load import (
+    FILE_FLAGS,
+    Loaded,
+    closest_option_name,
+    current_option_name,
+    load,
+)
 from kvd.server.options.table import OPTIONS
-from kvd.server.options.unsupported_options import UNHONOURED
+from kvd.server.options.unsupported_options import UNSUPPORTED
 
 _PROBLEMS_SHOWN_MAX: Final = 100
 IDENTITY_FILE: Final = "member/identity"
@@ -48,7 +54,7 @@ _SHORT: Final = {"h": "help", "c": "config"}
 _SWITCHES: Final = {
     **dict.fromkeys(FILE_FLAGS, False),
     **{option.name: option.boolean for option in OPTIONS},
-    **{option.name: option.boolean for option in UNHONOURED},
+    **{option.name: option.boolean for option in UNSUPPORTED},
 }
 
 
@@ -151,7 +157,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
         name, text = pop_flag(rest, _takes_value)
         name = _SHORT.get(name, name)
         if text is None:
-            text = "true" if _SWITCHES.get(name_of_today(name)) else ""
+            text = "true" if _SWITCHES.get(current_option_name(name)) else ""
         flags.append((name, text))
     return flags
 
@@ -160,9 +166,9 @@ def _takes_value(name: str) -> bool:
     name = _SHORT.get(name, name)
     if name in {"help", "version"}:
         return False
-    is_switch = _SWITCHES.get(name_of_today(name))
+    is_switch = _SWITCHES.get(current_option_name(name))
     if is_switch is None:
-        near = nearest(name)
+        near = closest_option_name(name)
         hint = f", did you mean --{near}?" if near else ""
         raise undefined_flag_error(name, f"{hint} (kvd --help lists all options)")
     return not is_switch

@@ -27,8 +27,8 @@ from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.store.v2.accounts import ROOT
 
 ENDPOINT: Final = "http://localhost:80"
-_NOT_YET = "the embedded member is not serving requests yet"
-_ELSEWHERE = "an in-process client can only reach the embedded member"
+_NOT_SERVING = "the embedded member is not serving requests yet"
+_WRONG_ENDPOINT = "an in-process client can only reach the embedded member"
 
 
 @attrs.define(eq=False, repr=False)
@@ -72,7 +72,7 @@ class InProcess:
         scheme, _, rest = url.partition("://")
         authority, slash, target = rest.partition("/")
         if f"{scheme}://{authority}" not in self._endpoints:
-            return fail(RequestNotSentError(_ELSEWHERE))
+            return fail(RequestNotSentError(_WRONG_ENDPOINT))
         headers = {"Host": "localhost", **(options.get("headers") or {})}
         data: bytes = options.get("data") or b""
         request = CallRequest(
@@ -88,7 +88,7 @@ class InProcess:
         )
         response = InProcessResponse(request, self._clock)
         self._port.submit(response.call)
-        response.listen()
+        response.enable_delivery()
         return response.outcome
 
 
@@ -107,44 +107,44 @@ class InProcessResponse:
     def __init__(self, request: CallRequest, clock: IReactorTime) -> None:
         self._clock = clock
         self._bodiless = request.method == b"HEAD"
-        self._fired: Failure | InProcessResponse | None = None
-        self._same_turn = True
-        self._pieces: list[bytes] = []
+        self._result: Failure | InProcessResponse | None = None
+        self._in_request_call = True
+        self._chunks: list[bytes] = []
         self._reason: Failure | None = None  # why the body ended
         self._protocol: IProtocol | None = None
         self.call = Call(request, self)
         self.call.blocked = True  # until deliverBody()
-        self.outcome: Deferred[IResponse] = Deferred(self._cancelled)
+        self.outcome: Deferred[IResponse] = Deferred(self._on_cancel)
         self.code = 0
         self.phrase = b""
         self.length: object = UNKNOWN_LENGTH
         self.headers = Headers()
 
-    def listen(self) -> None:
+    def enable_delivery(self) -> None:
         """Let ``outcome`` fire from now on: the caller has it."""
-        self._same_turn = False
-        if self._fired is not None:
+        self._in_request_call = False
+        if self._result is not None:
             self._clock.callLater(0, self._fire)
 
     # -- the sink of the call -------------------------------------------------------------
 
     def write_response(self, response: Response, cors: bytes) -> None:  # noqa: ARG002 -- there is no browser
         """See ``ResponseSink``."""
-        self._head(response.status, response.headers + response.late)
+        self._set_headers(response.status, response.headers + response.late)
         self.length = len(response.body)
         if response.body and not self._bodiless:
-            self._pieces.append(response.body)
+            self._chunks.append(response.body)
         self._reason = Failure(ResponseDone())
         self._set_outcome(self)
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- the same
         """See ``ResponseSink``."""
-        self._head(status, headers)
+        self._set_headers(status, headers)
         self._set_outcome(self)
 
-    def write_chunk(self, piece: bytes) -> None:
+    def write_chunk(self, chunk: bytes) -> None:
         """See ``ResponseSink``."""
-        self._pieces.append(piece)
+        self._chunks.append(chunk)
         self._deliver()
 
     def finish(self) -> None:
@@ -158,7 +158,7 @@ class InProcessResponse:
 
     def abort(self) -> None:
         """See ``ResponseSink``."""
-        if self._fired is None:
+        if self._result is None:
             self._set_outcome(Failure(ResponseLostError(STOPPED)))
         else:
             self._reason = Failure(ConnectionLost(STOPPED))
@@ -198,35 +198,35 @@ class InProcessResponse:
 
     # -- inside ---------------------------------------------------------------------------
 
-    def _head(self, status: int, headers: bytes) -> None:
+    def _set_headers(self, status: int, headers: bytes) -> None:
         self.code = status
         self.phrase = RESPONSES.get(status, b"")
         for name, value in header_lines(headers):
             self.headers.addRawHeader(name, value)
 
-    def _set_outcome(self, what: Failure | InProcessResponse) -> None:
+    def _set_outcome(self, result: Failure | InProcessResponse) -> None:
         """Fire ``outcome``; in a later turn, if this is the one of the request."""
-        self._fired = what
-        if not self._same_turn:
+        self._result = result
+        if not self._in_request_call:
             self._fire()
 
     def _fire(self) -> None:
         if not self.outcome.called:
-            self.outcome.callback(cast(Any, self._fired))  # Any: or its failure
+            self.outcome.callback(cast(Any, self._result))  # Any: or its failure
 
-    def _cancelled(self, outcome: Deferred[IResponse]) -> None:
+    def _on_cancel(self, outcome: Deferred[IResponse]) -> None:
         has_begun = self.call.has_begun
         self.call.cancel()
         if not has_begun:
-            outcome.errback(RequestNotSentError(_NOT_YET))
+            outcome.errback(RequestNotSentError(_NOT_SERVING))
 
     def _deliver(self) -> None:
         protocol = self._protocol
         if protocol is None:
             return
-        pieces, self._pieces = self._pieces, []
-        for piece in pieces:
-            protocol.dataReceived(piece)
+        chunks, self._chunks = self._chunks, []
+        for chunk in chunks:
+            protocol.dataReceived(chunk)
         if self._reason is not None:
             self._protocol = None
             protocol.connectionLost(self._reason)

@@ -38,7 +38,9 @@ def local_client(
 
     .. versionadded:: 1.0
     """
-    return _client(Client, service, user, auth=auth, limits=limits, observe=observe)
+    return _make_client(
+        Client, service, user, auth=auth, limits=limits, observe=observe
+    )
 
 
 def v3_client(
@@ -54,11 +56,11 @@ def v3_client(
 
     .. versionadded:: 1.0
     """
-    return _client(V3Client, service, user, **options)
+    return _make_client(V3Client, service, user, **options)
 
 
-def _client(
-    kind: Callable[..., AnyClient],
+def _make_client(
+    client_class: Callable[..., AnyClient],
     service: KvdService,
     user: str | None,
     **options: Any,  # noqa: ANN401 -- of several types
@@ -68,4 +70,4 @@ def _client(
     http = InProcess(
         service.calls, clock=service.reactor, endpoints=endpoints, user=user
     )
-    return kind(service.reactor, endpoints, http=http, **options)
+    return client_class(service.reactor, endpoints, http=http, **options)

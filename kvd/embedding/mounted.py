@@ -75,7 +75,7 @@ class MemberResource(Resource):
         names = peer_names(request.transport) if self._client_cert_auth else ()
         client = Client(getattr(request.getClientAddress(), "host", ""), names)
         mounted = MountedCall(request)
-        mounted.call = call = Call(_call_request(request, client), mounted)
+        mounted.call = call = Call(_to_call_request(request, client), mounted)
         # The client has disconnected, or a route has finished the request itself.
         request.notifyFinish().addBoth(lambda _: call.cancel())
         self._port.submit(call)
@@ -98,19 +98,21 @@ class MountedCall:
         framing = b""
         if response.framed and len(response.body) <= LENGTH_MAX:
             framing = b"Content-Length: %d\r\n" % len(response.body)
-        self._head(response.status, cors + response.headers, framing + response.late)
+        self._set_headers(
+            response.status, cors + response.headers, framing + response.late
+        )
         self._request.write(response.body)
         self._request.finish()
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """See ``ResponseSink``."""
-        self._head(status, cors + headers)
+        self._set_headers(status, cors + headers)
         self._request.registerProducer(self, True)
         self._request.write(b"")
 
-    def write_chunk(self, piece: bytes) -> None:
+    def write_chunk(self, chunk: bytes) -> None:
         """See ``ResponseSink``."""
-        self._request.write(piece)
+        self._request.write(chunk)
 
     def finish(self) -> None:
         """See ``ResponseSink``."""
@@ -138,7 +140,7 @@ class MountedCall:
 
     # -- inside ---------------------------------------------------------------------------
 
-    def _head(self, status: int, headers: bytes, late: bytes = b"") -> None:
+    def _set_headers(self, status: int, headers: bytes, late: bytes = b"") -> None:
         """
         Write the head in the port's order: the site's date and connection headers come
         after ours.
@@ -147,26 +149,30 @@ class MountedCall:
         """
         request = self._request
         request.setResponseCode(status, REASONS[status].encode("ascii"))
-        has = request.responseHeaders
-        dates = has.getRawHeaders(b"date", [])
-        connection = has.getRawHeaders(_CONNECTION, [])
+        response_headers = request.responseHeaders
+        dates = response_headers.getRawHeaders(b"date", [])
+        connection = response_headers.getRawHeaders(_CONNECTION, [])
         for name in (b"server", b"date", _CONNECTION):
-            has.removeHeader(name)
+            response_headers.removeHeader(name)
         fields = [
-            *(each for each in header_lines(headers) if each[0].lower() != _CONNECTION),
+            *(
+                field
+                for field in header_lines(headers)
+                if field[0].lower() != _CONNECTION
+            ),
             *((b"Date", value) for value in dates),
             *header_lines(late),
             *((_CONNECTION, value) for value in connection),
         ]
         for name, value in fields:
-            has.addRawHeader(name, value)
+            response_headers.addRawHeader(name, value)
 
 
-def _call_request(request: Request, client: Client) -> CallRequest:
+def _to_call_request(request: Request, client: Client) -> CallRequest:
     """Make a call of a request, with what is left of its path below the resource."""
     path, mark, query = request.uri.partition(b"?")
     names = path.split(b"/")[1:]
-    above = max(0, len(names) - len(request.postpath or ()))
+    prefix_length = max(0, len(names) - len(request.postpath or ()))
     content = cast(BinaryIO, request.content)
 
     def body(bytes_max: int) -> bytes | None:
@@ -184,11 +190,11 @@ def _call_request(request: Request, client: Client) -> CallRequest:
         fields.append((b"Host", b""))  # which HTTP/1 alone demands
     return CallRequest(
         method=request.method,
-        target=b"/" + b"/".join(names[above:]) + mark + query,
+        target=b"/" + b"/".join(names[prefix_length:]) + mark + query,
         fields=fields,
         body=body,
         client=client,
-        prefix=b"".join(b"/" + name for name in names[:above]),
+        prefix=b"".join(b"/" + name for name in names[:prefix_length]),
         is_http10=request.clientproto == b"HTTP/1.0",
         trusted=request.isSecure(),
         web_request=request,

@@ -39,7 +39,7 @@ from kvd.replica.transport.transport import AmpTransport
 from kvd.server.bootstrap.forced_log import committed_removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.v3_api import V3Api
-from kvd.server.web_ui import EARLY, WebPage
+from kvd.server.web_ui import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.store.membership.cluster_info import ClusterFacts
 from kvd.store.membership.directory_ids import FolderIds
 from kvd.store.membership.machine import ClusterMachine
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from kvd.frontend.metrics.exposition import Exposition
 
 _REQUEST_SECONDS = 5.0  # time limit of requests as in etcd, plus two election timeouts
-_MACHINE_BYTES = 2 << 20  # maximum size of a command without its value
+_COMMAND_OVERHEAD_BYTES = 2 << 20  # maximum size of a command without its value
 # Maximum size of the log in memory between two snapshots, and of its part that is kept before
 # one. A larger configured number of entries raises them, by the size of small entries.
 _LOG_BYTES = 32 << 20
@@ -67,8 +67,8 @@ _APPLY_BYTES_MAX = 64 << 10
 # Request ids begin at random at each start. A clock may be set back over a restart: entries
 # of the process before would then answer requests of this one, and a leader would take its
 # requests for repetitions.
-_SEQUENCES = 1 << 63
-_PROCESS_IDS = (1 << 63) - 1
+_SEQUENCE_RANGE = 1 << 63
+_PROCESS_ID_RANGE = (1 << 63) - 1
 
 
 @attrs.frozen(kw_only=True)
@@ -126,24 +126,26 @@ def node_settings(
         ),
         proposals_pending_max=config.proposals_pending_max,
         outbox_bytes_max=config.outbox_bytes_max,
-        request_bytes_max=config.request_bytes_max + _MACHINE_BYTES,
+        request_bytes_max=config.request_bytes_max + _COMMAND_OVERHEAD_BYTES,
         disk_floor_bytes=config.disk_reserve_bytes,
         disk_check_seconds=config.disk_check_interval / 1000,
         state_check_seconds=config.state_check_interval / 1000,
     )
 
 
-def departing(log: InitialLog, raft: Raft) -> Callable[[], frozenset[int]]:
+def pending_removals(log: InitialLog, raft: Raft) -> Callable[[], frozenset[int]]:
     """
     Find members whose removal is committed in the log that was read, and not applied
     yet.
     """
-    gone = committed_removals(log.entries, commit=log.hard_state.commit)
-    return lambda: frozenset(id_ for index, id_ in gone if index > raft.applied_index)
+    removals = committed_removals(log.entries, commit=log.hard_state.commit)
+    return lambda: frozenset(
+        id_ for index, id_ in removals if index > raft.applied_index
+    )
 
 
 @attrs.define(kw_only=True, slots=False, eq=False)
-class Parts:
+class Components:
     """
     All parts of a member, each made when it is first needed; the service starts them.
 
@@ -166,7 +168,7 @@ class Parts:
     removed: Callable[[str], None]
     audit_log: AuditLog | None = None
 
-    def make(self) -> None:
+    def create_all(self) -> None:
         """Make all of them: what cannot be made must fail a start, and not the stop after it."""
         _ = self.threads, self.metrics  # which need all the others
 
@@ -223,7 +225,7 @@ class Parts:
             randbelow=self.world.randbelow,
         )
 
-    def _facts(self) -> ClusterFacts:
+    def _describe_cluster(self) -> ClusterFacts:
         cluster, applied = self.cluster, self.raft.applied_index
         return ClusterFacts(
             self.settings.cluster_id,
@@ -246,7 +248,7 @@ class Parts:
                 settings.member_id,
                 settings.cluster_id,
                 settings.folder_id,
-                1 + world.randbelow(_PROCESS_IDS),
+                1 + world.randbelow(_PROCESS_ID_RANGE),
             ),
             persistence=self.storage,
             is_removed=lambda member_id: member_id in cluster.removed,
@@ -258,7 +260,7 @@ class Parts:
                 cluster=cluster,
             ),
             may_lead=self.raft.may_be_led_by,
-            facts=self._facts,
+            facts=self._describe_cluster,
             settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),
         )
 
@@ -281,8 +283,8 @@ class Parts:
             context,
             snapshot=log.snapshot,
             remotes=log.remotes,
-            departing=departing(log, self.raft),
-            sequence_start=world.randbelow(_SEQUENCES),
+            departing=pending_removals(log, self.raft),
+            sequence_start=world.randbelow(_SEQUENCE_RANGE),
             on_fatal=self.fatal,
             on_removed=self.removed,
         )
@@ -307,14 +309,14 @@ class Parts:
         )
 
     @cached_property
-    def _writes_ends(self) -> Callable[[int], bool]:
+    def _should_audit_expiry(self) -> Callable[[int], bool]:
         """
         Tells by its time if this member writes what ended by itself into the audit log.
 
         The leader does, and no member when it reads its log again.
         """
-        began_ns = self.world.wall_time_ns()
-        return lambda time_ns: time_ns >= began_ns and self.node.is_leader
+        started_ns = self.world.wall_time_ns()
+        return lambda time_ns: time_ns >= started_ns and self.node.is_leader
 
     @cached_property
     def v3_api(self) -> V3Api:
@@ -322,7 +324,7 @@ class Parts:
         world, audit = self.world, None
         if self.audit_log is not None:
             audit = AuditOfV3(self.audit_log, self.v3)
-            audit.audit_lease_expiry(self._writes_ends)
+            audit.audit_lease_expiry(self._should_audit_expiry)
         context = ServiceContext(
             config=self.config,
             member=self.node,
@@ -336,7 +338,9 @@ class Parts:
             context=context,
             cluster=self.cluster,
             users=self.auth,
-            prove=lambda value, client: self.site.roots.prove(value, client),  # noqa: PLW0108 -- the site needs these services
+            prove=lambda value, client: self.site.roots.authenticate_root(
+                value, client
+            ),  # noqa: PLW0108 -- the site needs these services
             checks=self.checks,
             secret=world.secret,
             audit=audit,
@@ -370,7 +374,7 @@ class Parts:
         audit = None
         if self.audit_log is not None:
             audit = AuditOfV2(self.audit_log)
-            audit.note_expired(self.v2, self._writes_ends)
+            audit.note_expired(self.v2, self._should_audit_expiry)
         site = self.world.client_port(
             member=self.served,
             checks=self.checks,
@@ -382,7 +386,7 @@ class Parts:
             after_reading=self.world.after_reading,
         )
         if self.page is not None:
-            site.early = EARLY
+            site.early = EARLY_REQUEST_PREFIXES
         return site
 
     def _make_root(self, port: ClientPort) -> IResource:
@@ -391,11 +395,11 @@ class Parts:
         return HttpApi(port, self.page, self.world.randbelow).app.resource()
 
     @cached_property
-    def page(self) -> WebPage | None:
+    def page(self) -> WebUi | None:
         """The web page, unless it is turned off."""
         if self.config.ui == "off":
             return None
-        return WebPage(
+        return WebUi(
             member=self.served,
             port=lambda: self.site,
             lease_seconds=self.v3_api.leases.seconds_left,

@@ -33,9 +33,9 @@ from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import METRICS, method_not_allowed
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
 from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
-from kvd.server.web_ui import WebPage
+from kvd.server.web_ui import WebUi
 
-_READS: Final = ("GET", "HEAD")
+_READ_METHODS: Final = ("GET", "HEAD")
 
 
 class HttpApi:
@@ -49,7 +49,7 @@ class HttpApi:
     app = Klein()
 
     def __init__(
-        self, port: ClientPort, ui: WebPage | None, randbelow: Callable[[int], int]
+        self, port: ClientPort, ui: WebUi | None, randbelow: Callable[[int], int]
     ) -> None:
         self._port = port
         self._ui = ui
@@ -103,13 +103,13 @@ class HttpApi:
     @endpoint
     def import_key(self, request: Request) -> RouteResult:
         """Store a key with given indexes."""
-        return self._imports.answer(parsed(request))
+        return self._imports.handle(parsed(request))
 
     @app.route("/new", methods=["GET", "PUT", "POST"])
     @endpoint
     def new_discovery_token(self, request: Request) -> RouteResult:
         """Create a discovery token for a new cluster."""
-        return self._tokens.answer(parsed(request))
+        return self._tokens.handle(parsed(request))
 
     # -- the v3 API --
 
@@ -121,7 +121,7 @@ class HttpApi:
         """Call a gRPC method with JSON. kvd's listener calls the gateway directly."""
         if self._port.gateway is None:
             raise NotFound
-        return self._port.gateway.answer(parsed(request))
+        return self._port.gateway.handle(parsed(request))
 
     # -- monitoring and administration --
 
@@ -176,8 +176,10 @@ class HttpApi:
     @endpoint
     def ui_redirect(self, request: Request) -> Response:
         """Redirect browsers to the web UI."""
-        asked = parsed(request)
-        if self._ui is None or not is_entry(asked.method, asked.path, asked.block):
+        parsed_request = parsed(request)
+        if self._ui is None or not is_entry(
+            parsed_request.method, parsed_request.path, parsed_request.block
+        ):
             raise NotFound
         mount_point = quote(mapper(request).script_name.removesuffix("/"))
         return redirect_to_ui(mount_point.encode("ascii"))
@@ -202,4 +204,8 @@ class HttpApi:
 
 def _reject_writes(request: Request) -> Response | None:
     """Return a 405 response unless the method is GET or HEAD."""
-    return None if parsed(request).method in _READS else method_not_allowed(_READS)
+    return (
+        None
+        if parsed(request).method in _READ_METHODS
+        else method_not_allowed(_READ_METHODS)
+    )

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvd.server.proxy.service import ProxyService
 
 MEMBER_FILE: Final = "member/identity"
-PROXY_FOLDER: Final = "proxy"
+PROXY_DIRECTORY: Final = "proxy"
 
 
 class ProcessRole(Enum):
@@ -39,32 +39,34 @@ class ProcessRole(Enum):
     PROXY = "proxy"
 
 
-def role_of(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
+def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
     """
     Choose the role by the data folder or, if that is new, by ``proxy``; with a line for
     the log.
 
     :raises ConfigError: the folder is both, or cannot be looked at.
     """
-    folder = os.path.abspath(config.data_dir)
+    data_dir = os.path.abspath(config.data_dir)
     try:
-        member = disk.exists(f"{folder}/{MEMBER_FILE}")
-        proxy = disk.exists(f"{folder}/{PROXY_FOLDER}")
+        member = disk.exists(f"{data_dir}/{MEMBER_FILE}")
+        proxy = disk.exists(f"{data_dir}/{PROXY_DIRECTORY}")
     except OSError as error:
-        raise ConfigError([f"data-dir {folder}: {error.strerror or error}"]) from error
+        raise ConfigError(
+            [f"data-dir {data_dir}: {error.strerror or error}"]
+        ) from error
     if member and proxy:
         both = "invalid datadir. Both member and proxy directories exist."
-        raise ConfigError([f"data-dir {folder}: {both}"])
+        raise ConfigError([f"data-dir {data_dir}: {both}"])
     wants_proxy = config.proxy != "off"
     if member and wants_proxy:
         return ProcessRole.MEMBER, (
-            f"proxy: {config.proxy} is ignored because {folder} contains a member's "
+            f"proxy: {config.proxy} is ignored because {data_dir} contains a member's "
             "data; starting as a member"
         )
     if proxy and not wants_proxy:
         return (
             ProcessRole.PROXY,
-            f"{folder} contains a proxy's data; starting as a proxy",
+            f"{data_dir} contains a proxy's data; starting as a proxy",
         )
     return (ProcessRole.PROXY if proxy or wants_proxy else ProcessRole.MEMBER), ""
 
@@ -101,21 +103,21 @@ class Daemon(MultiService):
     def startService(self) -> None:
         super().startService()
         try:
-            role, note = role_of(self._disk, self.config)
+            role, note = determine_role(self._disk, self.config)
         except ConfigError as error:
             self._process.prepare()
             for line in error.problems:
                 self._log.critical("cannot start: {line}", line=line)
             self._process.end(1)
             return
-        self._begin(role, (*self._warnings, *filter(None, [note])))
+        self._start_role(role, (*self._warnings, *filter(None, [note])))
 
-    def _begin(
+    def _start_role(
         self, role: ProcessRole, warnings: Sequence[str], peer_urls: Sequence[str] = ()
     ) -> None:
         if role is ProcessRole.MEMBER:
             make: Callable[..., KvdService | ProxyService] = partial(
-                self._member, become_proxy=self._fall_back
+                self._member, become_proxy=self._fall_back_to_proxy
             )
         else:
             from kvd.server.proxy.service import ProxyService  # noqa: PLC0415 -- a member needs none
@@ -138,7 +140,7 @@ class Daemon(MultiService):
         )
         self.inner.setServiceParent(self)
 
-    def _fall_back(self, peer_urls: Sequence[str]) -> None:
+    def _fall_back_to_proxy(self, peer_urls: Sequence[str]) -> None:
         """Become a proxy of the cluster that others founded, as etcd does."""
         self._falling_back = Deferred.fromCoroutine(self._become_proxy(peer_urls))
         self._falling_back.addErrback(
@@ -151,7 +153,7 @@ class Daemon(MultiService):
         if self.inner is not None:
             await maybeDeferred(self.inner.disownServiceParent)
         if self.running:
-            self._begin(ProcessRole.PROXY, (), peer_urls)
+            self._start_role(ProcessRole.PROXY, (), peer_urls)
 
     def stopService(self) -> Deferred[None]:
         """Stop the member or proxy; fires when it has stopped."""

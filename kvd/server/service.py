@@ -44,13 +44,13 @@ from kvd.server.bootstrap.directories import describe_storage_error, storage_set
 from kvd.server.bootstrap.discover import describe_discovery_failure, peer_urls
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
-from kvd.server.components import Environment, Parts
+from kvd.server.components import Components, Environment
 from kvd.server.discovery.failures import ClusterIsFull
-from kvd.server.options.schemes import open_peer_urls
+from kvd.server.options.schemes import unauthenticated_peer_urls
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 _DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
-_DAMAGED: Final = (
+_CORRUPTION_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
     "backup, kvd salvage builds one from the intact data (docs/recovery.rst, "
@@ -103,7 +103,7 @@ class KvdService(PortService):
         self._become_proxy = become_proxy
         self._opened: Opened | None = None
         self._audit_log: AuditLog | None = None
-        self._parts: Parts | None = None
+        self._components: Components | None = None
         tls = self._tls
         # Client ports, log and peer ports share one AfterReading, since a write passes them all.
         self._after_reading = after_reading = AfterReading(reactor)
@@ -142,7 +142,7 @@ class KvdService(PortService):
     # -- start ----------------------------------------------------------------------
 
     async def _start(self) -> None:
-        room = self._prepare()
+        capacity = self._prepare()
         problems = [
             *self._peer_ports.open(),
             *self._client_ports.open(),
@@ -153,7 +153,7 @@ class KvdService(PortService):
             raise ConfigError(problems)
         worker = self._worker or ThreadWorker(self.reactor, self._after_reading)
         settings = storage_settings(self.config)
-        began = self.reactor.seconds()
+        started = self.reactor.seconds()
         self._opened = await open_storage(
             disk=self._disk,
             worker=worker,
@@ -161,37 +161,43 @@ class KvdService(PortService):
             random_bytes=secrets.token_bytes,
             progress=self._log_progress,
         )
-        seconds = self.reactor.seconds() - began
+        seconds = self.reactor.seconds() - started
         identity, log = await self._bootstrap.run(self._opened, read_seconds=seconds)
-        parts = await self._new_parts(self._opened.persistence, identity, log)
-        parts.make()
-        self._parts = parts
+        components = await self._create_components(
+            self._opened.persistence, identity, log
+        )
+        components.create_all()
+        self._components = components
         self._log.info(
             "starting member {name} (ID {member_id:x}) of cluster {cluster_id:x}",
             name=self.config.name,
             member_id=identity.member_id,
             cluster_id=identity.cluster_id,
         )
-        if room is not None:
-            parts.site.limit_connections(room.clients)
+        if capacity is not None:
+            components.site.limit_connections(capacity.clients)
         if self._stopping:
             return
-        parts.threads.start()
-        parts.transport.start()
-        self._peer_ports.accept(parts.transport.factory)
+        components.threads.start()
+        components.transport.start()
+        self._peer_ports.accept(components.transport.factory)
         self._bootstrap.finish()
-        self._client_ports.accept(parts.site)
-        self.calls.connect(parts.site)
-        parts.metrics.start_serving()
-        self._metrics_ports.accept(parts.metrics)
-        parts.v3_api.start()
-        if parts.page is not None:
-            parts.page.start()
-        parts.node.on_log_compacted(self._process.freed)
-        await parts.node.start()
+        self._client_ports.accept(components.site)
+        self.calls.connect(components.site)
+        components.metrics.start_serving()
+        self._metrics_ports.accept(components.metrics)
+        components.v3_api.start()
+        if components.page is not None:
+            components.page.start()
+        components.node.on_log_compacted(self._process.freed)
+        await components.node.start()
         self._process.waiting("a quorum of members")
-        ready = parts.node.when_ready().addCallback(lambda _: self._serve(parts))
-        ready.addErrback(lambda failure: self._fatal(failure.value or RuntimeError()))
+        ready = components.node.when_ready().addCallback(
+            lambda _: self._serve(components)
+        )
+        ready.addErrback(
+            lambda failure: self._on_fatal_error(failure.value or RuntimeError())
+        )
 
     def _open_audit_log(self) -> Sequence[str]:
         """Open the audit log, if there is to be one; :returns: why it cannot be opened."""
@@ -212,10 +218,10 @@ class KvdService(PortService):
         self._audit_log = audit_log
         return ()
 
-    async def _new_parts(
+    async def _create_components(
         self, storage: Storage, identity: Identity, log: InitialLog
-    ) -> Parts:
-        return Parts(
+    ) -> Components:
+        return Components(
             config=self.config,
             identity=identity,
             folder=await storage.folder(),
@@ -225,8 +231,8 @@ class KvdService(PortService):
             watchdog=self._watchdog,
             late_imports=self._late_imports,
             world=self._environment(),
-            fatal=self._fatal,
-            removed=self._removed,
+            fatal=self._on_fatal_error,
+            removed=self._on_removed,
             audit_log=self._audit_log,
         )
 
@@ -275,7 +281,7 @@ class KvdService(PortService):
             listen=",".join(config.client_urls),
             advertise=",".join(config.advertise_client_urls),
         )
-        if open_urls := open_peer_urls(config):
+        if open_urls := unauthenticated_peer_urls(config):
             self._log.warn(
                 "peer certificates are not required on {urls}, so anyone who can read "
                 "peer traffic can modify all data; restrict access to cluster "
@@ -295,10 +301,10 @@ class KvdService(PortService):
                 day=time.strftime("%Y-%m-%d", time.gmtime(now_ns // SECOND_NS)),
             )
 
-    def _serve(self, parts: Parts) -> None:
+    def _serve(self, components: Components) -> None:
         if self._stopping:
             return
-        parts.site.start_serving()
+        components.site.start_serving()
         self._late_imports.start()
         self._announce()
 
@@ -315,8 +321,10 @@ class KvdService(PortService):
             case ClusterIsFull():
                 return describe_discovery_failure(error, self.config)
             case StorageError() | DataLost():
-                way_out = _DAMAGED if isinstance(error, CorruptionError) else ""
-                return [describe_storage_error(self.config, error) + way_out]
+                advice = (
+                    _CORRUPTION_ADVICE if isinstance(error, CorruptionError) else ""
+                )
+                return [describe_storage_error(self.config, error) + advice]
             case UpgradeRequired():
                 return [str(error)]
             case _:
@@ -324,16 +332,16 @@ class KvdService(PortService):
 
     # -- stop -----------------------------------------------------------------------
 
-    def _fatal(self, error: BaseException) -> None:
+    def _on_fatal_error(self, error: BaseException) -> None:
         self._log.critical(
             "{kind}: {error}; stopping this member{way_out}",
             kind=type(error).__name__,
             error=error,
-            way_out=_advice(error),
+            way_out=_recovery_advice(error),
         )
         self._end()
 
-    def _removed(self, reason: str) -> None:
+    def _on_removed(self, reason: str) -> None:
         self._log.critical(
             "{reason}; stopping this member permanently. Move its data directory "
             "{data} aside before adding the member again, and keep it until you are "
@@ -354,40 +362,40 @@ class KvdService(PortService):
         self._bootstrap.cancel()
         if self._starting is not None:
             await completion_of(self._starting)
-        parts = self._parts
-        if parts is not None and not self._failed:
-            await self._hand_over(parts)
-        if parts is not None:
-            parts.v3_api.stop()
-            if parts.page is not None:
-                parts.page.stop()
+        components = self._components
+        if components is not None and not self._failed:
+            await self._transfer_leadership(components)
+        if components is not None:
+            components.v3_api.stop()
+            if components.page is not None:
+                components.page.stop()
         self.calls.close()
         await self._client_ports.close()
         node_stopped = None
-        if parts is not None:
+        if components is not None:
             if self._failed:
                 # Nothing more will be done here: waiting requests fail at once.
-                node_stopped = parts.node.stop()
-            await parts.site.drain(_DRAIN_SECONDS)
+                node_stopped = components.node.stop()
+            await components.site.drain(_DRAIN_SECONDS)
         await self._metrics_ports.close()
-        if parts is not None:
-            await parts.metrics.drain(_DRAIN_SECONDS)
-            await (node_stopped or parts.node.stop())
+        if components is not None:
+            await components.metrics.drain(_DRAIN_SECONDS)
+            await (node_stopped or components.node.stop())
         await self._peer_ports.close()
         await self._bootstrap.finish()
-        if parts is not None:
-            await parts.transport.stop()
-            parts.threads.stop()
+        if components is not None:
+            await components.transport.stop()
+            components.threads.stop()
         if self._opened is not None:
             await self._opened.persistence.close()
         if self._audit_log is not None:
             await self._audit_log.close()
 
-    async def _hand_over(self, parts: Parts) -> None:
+    async def _transfer_leadership(self, components: Components) -> None:
         """Hand leadership over, so that the cluster need not wait for an election."""
-        target = parts.node.successor() if parts.node.is_leader else 0
+        target = components.node.successor() if components.node.is_leader else 0
         if target:
-            done = await parts.node.transfer_leadership(target)
+            done = await components.node.transfer_leadership(target)
             self._log.info(
                 "transferred leadership to {target:x}"
                 if done
@@ -396,7 +404,7 @@ class KvdService(PortService):
             )
 
 
-def _advice(error: BaseException) -> str:
+def _recovery_advice(error: BaseException) -> str:
     """Suggest the step that loses least after the member has stopped for this error."""
     match error:
         case StateDiverged():

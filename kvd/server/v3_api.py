@@ -82,7 +82,7 @@ class V3Api:
         return Watches(self.context, self.authorization)
 
     @cached_property
-    def _garbage(self) -> GarbageCollector:
+    def _garbage_collection(self) -> GarbageCollector:
         return GarbageCollector(self.context)
 
     def key_rpcs(self) -> Rpcs:
@@ -107,7 +107,7 @@ class V3Api:
         """The Lease service, whose clock counts while this member leads."""
         return Leases(self.context, self.quota, self.authorization.check)
 
-    def _members(self) -> Cluster:
+    def _cluster_service(self) -> Cluster:
         membership = Membership(
             member=self.context.member,
             wall_time_ns=self.context.wall_time_ns,
@@ -115,13 +115,13 @@ class V3Api:
         )
         return Cluster(self.context, self.cluster, membership)
 
-    def _database(self) -> BoltFile:
+    def _export_database(self) -> BoltFile:
         """Begin a copy of the present state for etcd's tools."""
         store, node = self.context.store, self.context.member
         index, term = node.applied_index, node.applied_term
         return database_of(store, self.cluster, index=index, term=term)
 
-    def _auth(self) -> Auth:
+    def _auth_service(self) -> Auth:
         config = self.context.config
         return Auth(
             context=self.context,
@@ -138,14 +138,14 @@ class V3Api:
         leases = coroutine_rpcs("etcdserverpb.Lease", self.leases)
         stored = {**self.key_rpcs(), **leases}
         # Locks and elections ask for keys as their callers would.
-        for_others = self._audited(self.authorization.protect(stored))
-        client = ServiceClient(for_others, self.context.clock)
-        maintenance = Maintenance(self.context, self._database)
+        internal_rpcs = self._with_audit(self.authorization.protect(stored))
+        client = ServiceClient(internal_rpcs, self.context.clock)
+        maintenance = Maintenance(self.context, self._export_database)
         services: Rpcs = {
             **stored,
-            **coroutine_rpcs("etcdserverpb.Cluster", self._members()),
+            **coroutine_rpcs("etcdserverpb.Cluster", self._cluster_service()),
             **coroutine_rpcs("etcdserverpb.Maintenance", maintenance),
-            **coroutine_rpcs("etcdserverpb.Auth", self._auth()),
+            **coroutine_rpcs("etcdserverpb.Auth", self._auth_service()),
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
             **coroutine_rpcs("v3electionpb.Election", Elections(client)),
             **coroutine_rpcs("kvdpb.Migration", Migration(self.context, self.quota)),
@@ -156,9 +156,9 @@ class V3Api:
             services = guard.protect(services)
         # Clients see the order of refusals: that of the last check comes first.
         services = self.authorization.protect(services)
-        return self._audited(self._availability.protect(services))
+        return self._with_audit(self._availability.protect(services))
 
-    def _audited(self, rpcs: Rpcs) -> Rpcs:
+    def _with_audit(self, rpcs: Rpcs) -> Rpcs:
         return rpcs if self.audit is None else self.audit.wrap(rpcs)
 
     def start(self) -> None:
@@ -166,11 +166,11 @@ class V3Api:
         self.leases.start()
         self._availability.start()
         self._compaction.start()
-        self._garbage.start()
+        self._garbage_collection.start()
 
     def stop(self) -> None:
         """Stop all timers."""
-        self._garbage.stop()
+        self._garbage_collection.stop()
         self._compaction.stop()
         self.watches.stop()
         self._availability.stop()

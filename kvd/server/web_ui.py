@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvd.frontend.ui.cluster_page import ClusterPage
     from kvd.frontend.ui.site import UiApi
 
-EARLY: Final = (b"GET /ui", b"GET / ")
+EARLY_REQUEST_PREFIXES: Final = (b"GET /ui", b"GET / ")
 """
 Requests that are answered before the member has a leader: the page is needed most when a
 member begins without the others.
@@ -31,7 +31,7 @@ member begins without the others.
 
 
 @attrs.define(kw_only=True, slots=False, eq=False)
-class WebPage:
+class WebUi:
     """
     The web page of a member; changes of keys and figures of the cluster are noted for it.
 
@@ -68,12 +68,12 @@ class WebPage:
         return FigureSampler(self.member, self.sync, self.loop_lag)
 
     @cached_property
-    def _own(self) -> OwnReport:
+    def _own_report(self) -> OwnReport:
         return OwnReport(self.member, self._sampler, self.metrics)
 
     @cached_property
     def _survey(self) -> ClusterSurvey:
-        return ClusterSurvey(self.member, self._own, self._sampler.rings)
+        return ClusterSurvey(self.member, self._own_report, self._sampler.rings)
 
     @cached_property
     def cluster(self) -> ClusterPage:
@@ -82,7 +82,7 @@ class WebPage:
         from kvd.frontend.ui.key_count import KeyCount  # noqa: PLC0415
 
         keys = KeyCount(self.member)
-        return ClusterPage(self.member, keys, self._own, self._survey)
+        return ClusterPage(self.member, keys, self._own_report, self._survey)
 
     @cached_property
     def api(self) -> UiApi:

@@ -15,9 +15,9 @@ import attrs
 import pytest
 
 from kvd.cli.tap import Options
-from kvd.server.options.load import name_of_today
+from kvd.server.options.load import current_option_name
 from kvd.server.options.table import BY_NAME
-from kvd.server.options.unsupported_options import UNHONOURED_BY_NAME
+from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
 from tests.patience import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.oracle
@@ -317,7 +317,7 @@ def flags_of_etcd() -> dict[str, str]:
         check=True,
     ).stdout
     found = re.findall(r"^  --([a-z0-9-]+) '?([^'\n]*?)'?$", text, re.MULTILINE)
-    return {name_of_today(name): default for name, default in found}
+    return {current_option_name(name): default for name, default in found}
 
 
 @pytest.mark.usefixtures("oracle")
@@ -325,7 +325,9 @@ def test_every_flag_of_etcd_is_known_and_a_default_that_differs_is_said():
     found = flags_of_etcd()
     assert len(found) > 75
     unknown = [
-        name for name in found if name not in BY_NAME and name not in UNHONOURED_BY_NAME
+        name
+        for name in found
+        if name not in BY_NAME and name not in UNSUPPORTED_BY_NAME
     ]
     assert unknown == []
     other = [
@@ -340,8 +342,8 @@ def test_every_flag_of_etcd_is_known_and_a_default_that_differs_is_said():
     wrong = [
         name
         for name, default in found.items()
-        if name in UNHONOURED_BY_NAME
+        if name in UNSUPPORTED_BY_NAME
         and default != "math.MaxUint32"
-        and not UNHONOURED_BY_NAME[name].changes_nothing(default)
+        and not UNSUPPORTED_BY_NAME[name].is_no_op_value(default)
     ]
     assert wrong == []

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.server.role import Daemon, ProcessRole, role_of
+from kvd.server.role import Daemon, ProcessRole, determine_role
 from kvd.testing.disk import SimulatedDisk
 from tests.server.test_service import Process, Reactor
 
@@ -64,14 +64,14 @@ KEPT = "/data/proxy/"
     ],
 )
 def test_the_folder_decides_and_if_it_is_new_the_option(paths, config, role, note):
-    found, said = role_of(disk_with(*paths), config)
+    found, said = determine_role(disk_with(*paths), config)
     assert found is role
     assert said.startswith(note) and bool(said) == bool(note)
 
 
 def test_a_folder_of_both_is_none():
     with pytest.raises(ConfigError, match=r"/data: invalid datadir\. Both member and"):
-        role_of(disk_with(MEMBER, KEPT), CONFIG)
+        determine_role(disk_with(MEMBER, KEPT), CONFIG)
 
 
 def test_a_folder_that_cannot_be_looked_at_is_told():
@@ -80,7 +80,7 @@ def test_a_folder_that_cannot_be_looked_at_is_told():
             raise PermissionError(errno.EACCES, "Permission denied", path)
 
     with pytest.raises(ConfigError, match="data-dir /data: Permission denied"):
-        role_of(Disk(Random(1)), CONFIG)
+        determine_role(Disk(Random(1)), CONFIG)
 
 
 class Quiet(Process):

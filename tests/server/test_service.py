@@ -452,8 +452,8 @@ def test_a_restart_applies_the_log_in_slices(house):
     applied = [0]
     while applied[-1] < 60:
         assert house.process.said == ["prepare"], house.lines
-        if service._parts is not None:
-            applied.append(service._parts.node.applied_index)
+        if service._components is not None:
+            applied.append(service._components.node.applied_index)
         house.one_call()
     slices = [now - before for before, now in itertools.pairwise(applied)]
     assert max(slices) <= 8 * 3
@@ -539,7 +539,7 @@ def test_a_huge_snapshot_count_does_not_let_the_log_grow_without_bound():
 def test_strict_reconfig_check_reaches_the_core(house, strict):
     service = house.start(attrs.evolve(CONFIG, strict_reconfig_check=strict))
     house.run()
-    config = service._parts.node._raft.config
+    config = service._components.node._raft.config
     assert config.strict_reconfig is strict
     house.stop()
 
@@ -602,7 +602,7 @@ def test_there_is_no_web_page_if_it_is_turned_off(house):
     service = house.start(attrs.evolve(CONFIG, ui="off"))
     house.run()
     assert house.ask(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
-    assert service._parts.page is None
+    assert service._components.page is None
 
 
 def test_a_port_for_metrics_in_use_is_one_line(house):
@@ -639,7 +639,7 @@ def test_metrics_tell_what_a_member_has_done(house):
         "kvd_connections 8.0",
     ):
         assert line in page.split("\n"), line
-    newest = service._parts.node.snapshots.newest
+    newest = service._components.node.snapshots.newest
     assert f"kvd_snapshot_index {newest.index}.0\n" in page
     assert "kvd_snapshot_age_seconds 1." in page
     house.stop()
@@ -914,16 +914,16 @@ def test_the_event_history_survives_restarts_from_a_snapshot(house):
     for _ in range(50):
         for number in range(100):
             body = encode_command(Command(Op.SET, "/k", str(number)))
-            house.service._parts.node.propose("v2", body)
+            house.service._components.node.propose("v2", body)
         house.run(0.1)
 
     def first_event(since):
-        watched = house.service._parts.v2.watch(
+        watched = house.service._components.v2.watch(
             "/", recursive=True, stream=False, since=since, callback=house.lines.append
         )
         return watched.event.node.modified_index
 
-    index = house.service._parts.v2.index
+    index = house.service._components.v2.index
     first = index - 4999
     assert first_event(first) == first
     house.stop()
@@ -972,7 +972,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.run(0.5)
     house.line(level="info", text="joining cluster c1, which has 3 members")
     house.line(level="info", text="starting member default (ID 1) of cluster c1")
-    parts = house.service._parts
+    parts = house.service._components
     assert parts.cluster.members() == ()
     assert set(parts.transport._peers) == {2, 3}
     assert not parts.node.is_leader
@@ -994,9 +994,9 @@ def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
     )
     house.start(EXISTING)
     house.run(0.5)
-    house.service._parts.node.received(Heartbeat(1, 2, 7, 0, 1))
+    house.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
     house.run(0.5)
-    assert house.service._parts.node.status().raft.term == 7
+    assert house.service._components.node.status().raft.term == 7
     house.run(5)
     house.stop()
     monkeypatch.setattr(
@@ -1004,8 +1004,8 @@ def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
     )
     house.start(EXISTING)
     house.run(0.5)
-    assert house.service._parts.node.status().raft.term >= 7
-    assert set(house.service._parts.transport._peers) == {2, 3}
+    assert house.service._components.node.status().raft.term >= 7
+    assert set(house.service._components.transport._peers) == {2, 3}
     house.stop()
 
 
@@ -1020,7 +1020,7 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
     house.start(EXISTING)
     house.run(0.5)
     if heard:
-        house.service._parts.node.received(Heartbeat(1, 2, 7, 0, 1))
+        house.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
         house.run(0.5)
     house.stop()
     house.lines.clear()
@@ -1080,7 +1080,7 @@ def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
     """T03: nothing half updated lives on behind a logged failure."""
     house.start()
     house.run()
-    raft = house.service._parts.node._raft
+    raft = house.service._components.node._raft
 
     def tick():
         raise InvariantViolated("planted")
@@ -1099,7 +1099,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
     house.start()
     house.run()
     error = DataLost(f"member 1 has already been bootstrapped{MISSING_DATA_ADVICE}")
-    house.service._fatal(error)
+    house.service._on_fatal_error(error)
     line = house.line(level="critical", text="member 1 has already been bootstrapped")
     assert "remove the member, add it again" in line
     assert line.endswith("; stopping this member")
@@ -1109,7 +1109,9 @@ def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
 def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
     house.start()
     house.run()
-    house.service._parts.node._on_corrupt_state("the state at log index 7 is wrong")
+    house.service._components.node._on_corrupt_state(
+        "the state at log index 7 is wrong"
+    )
     house.run(0.1)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     line = house.line(
@@ -1130,7 +1132,7 @@ def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
 def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house):
     house.start()
     house.run()
-    house.service._parts.node.driver.fail(EntriesLost("index 9 is committed but"))
+    house.service._components.node.driver.fail(EntriesLost("index 9 is committed but"))
     house.run(0.1)
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     line = house.line(level="critical", text="EntriesLost: index 9 is committed but")
@@ -1199,7 +1201,7 @@ def test_a_failed_sync_ends_the_member(house, monkeypatch, logged_failures):
 def test_a_removed_member_ends_and_says_what_to_do(house):
     house.start()
     house.run()
-    house.service._parts.node._removed("it was removed")
+    house.service._components.node._on_removed("it was removed")
     assert house.process.said == ["prepare", "recovered", "serving", EXIT_NO_RESTART]
     house.line(level="critical", text="Move its data directory /data")
     house.stop()
@@ -1208,13 +1210,13 @@ def test_a_removed_member_ends_and_says_what_to_do(house):
 def test_clients_waiting_for_a_removed_member_are_told_at_once(house):
     house.start()
     house.run()
-    house.service._parts.node.driver.stopped = True  # so that nothing is answered
-    client = house.service._parts.site.buildProtocol(None)
+    house.service._components.node.driver.stopped = True  # so that nothing is answered
+    client = house.service._components.site.buildProtocol(None)
     wire = Transport(client, house.reactor)
     client.makeConnection(wire)
     client.dataReceived(PUT)
     assert wire.value() == b""
-    house.service._parts.node._removed("it was removed")
+    house.service._components.node._on_removed("it was removed")
     began = house.reactor.seconds()
     house.stop()
     assert b"etcdserver: server stopped" in wire.value()
@@ -1269,11 +1271,11 @@ def test_a_second_stop_waits_for_the_same_end(house):
 
 def test_a_stop_before_there_is_a_leader_never_serves(house):
     service = house.start()
-    while not service._parts:
+    while not service._components:
         assert house.process.said == ["prepare"], house.lines
         house.reactor.advance(0)
     house.stop()
-    service._serve(service._parts)
+    service._serve(service._components)
     assert not service.serving.called
     assert house.process.said == ["prepare"]
 
@@ -1303,22 +1305,22 @@ def test_a_leader_hands_over_before_anything_is_closed(house, handed):
     """The order of T04; the real thing is in tests/integration."""
     service = house.start()
     house.run()
-    parts = service._parts
+    parts = service._components
     calls = []
-    service._parts = Recorder("parts", calls)
-    service._parts.node = Recorder(
+    service._components = Recorder("parts", calls)
+    service._components.node = Recorder(
         "node",
         calls,
         is_leader=True,
         successor=lambda: 7,
         transfer_leadership=lambda _: succeed(handed),
     )
-    service._parts.v3_api = Recorder("v3 api", calls)
-    service._parts.page = Recorder("page", calls)
-    service._parts.site = Recorder("site", calls)
-    service._parts.metrics = Recorder("metrics", calls)
-    service._parts.transport = Recorder("transport", calls)
-    service._parts.threads = Recorder("threads", calls)
+    service._components.v3_api = Recorder("v3 api", calls)
+    service._components.page = Recorder("page", calls)
+    service._components.site = Recorder("site", calls)
+    service._components.metrics = Recorder("metrics", calls)
+    service._components.transport = Recorder("transport", calls)
+    service._components.threads = Recorder("threads", calls)
     service._client_ports = Recorder("clients", calls)
     service._peer_ports = Recorder("peers", calls)
     service._metrics_ports = Recorder("metrics ports", calls)

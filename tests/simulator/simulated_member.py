@@ -30,7 +30,7 @@ from kvd.server.bootstrap.identity import (
     identity_of,
     initial_member_records,
 )
-from kvd.server.components import departing
+from kvd.server.components import pending_removals
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -310,7 +310,7 @@ class Run:
             context,
             snapshot=log.snapshot,
             remotes=log.remotes,
-            departing=departing(log, self.raft),
+            departing=pending_removals(log, self.raft),
             sequence_start=machine.clock.wall_time_ns(),
             on_fatal=lambda error: self.owner.failed(self, error),
             on_removed=lambda reason: self.owner.left(self, reason),

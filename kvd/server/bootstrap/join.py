@@ -19,7 +19,7 @@ from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import ask_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
-from kvd.server.options.checks import founding_problems
+from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.cluster_info import ClusterFacts
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import version_number
@@ -73,7 +73,7 @@ class JoinRequest:
         :raises ConfigError: no member answers, or the cluster does not know this member as
             the configuration describes it; each line names the option and the way out.
         """
-        problems = [*founding_problems(self._config, {})]
+        problems = [*bootstrap_problems(self._config, {})]
         if problems and self._stored_identity is None:
             raise ConfigError(problems)
         urls = [

@@ -25,7 +25,7 @@ from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.server.options.checks import Places, differences
+from kvd.server.options.checks import ResolvedUrls, peer_url_differences
 
 LOOKUP_TIMEOUT_SECONDS: Final = 30.0
 """Time limit for looking up all names together, as in etcd."""
@@ -105,7 +105,9 @@ class PeerUrlCheck:
         advertised_addresses = {
             url: await self._resolve_with_retries(url) for url in advertised
         }
-        found = differences(config.name, listed_addresses, advertised_addresses)
+        found = peer_url_differences(
+            config.name, listed_addresses, advertised_addresses
+        )
         for option, difference, urls in found:
             raise ConfigError(f"{option}: {difference} ({_describe_addresses(urls)})")
 
@@ -127,7 +129,7 @@ class PeerUrlCheck:
             await deferLater(self._clock, RETRY_SECONDS)
 
 
-def _describe_addresses(urls: Places) -> str:
+def _describe_addresses(urls: ResolvedUrls) -> str:
     """List the addresses of each name, for the log."""
     shown = []
     for url, addresses in urls.items():

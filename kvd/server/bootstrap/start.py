@@ -41,7 +41,7 @@ from kvd.server.bootstrap.identity import (
 from kvd.server.bootstrap.join import JoinRequest
 from kvd.server.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
-from kvd.server.options.checks import founding_problems
+from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.directory_ids import UNKNOWN, Founders
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord, member_id_of
@@ -121,7 +121,7 @@ class Bootstrap:
                 )
             return await self._recover(opened, recovered.identity, read_seconds)
         if self._config.force_new_cluster:
-            raise ConfigError([*founding_problems(self._config, {})])
+            raise ConfigError([*bootstrap_problems(self._config, {})])
         if recovered.identity is not None:
             directory = await opened.persistence.folder()
             if (
@@ -309,7 +309,7 @@ class Bootstrap:
 
     def _check_options(self) -> None:
         """:raises ConfigError: they do not found a cluster."""
-        problems = [*founding_problems(self._config, {})]
+        problems = [*bootstrap_problems(self._config, {})]
         if problems:
             raise ConfigError(problems)
 

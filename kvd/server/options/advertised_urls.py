@@ -10,7 +10,7 @@ import attrs
 
 from kvd.config import Config
 
-_EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 -- compared with, not bound
+_ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- compared with, not bound
 _DEFAULTS: Final = Config()
 
 
@@ -32,7 +32,7 @@ def with_reachable_urls(
     ):
         first = urlsplit(getattr(config, listen)[0])
         by_default = getattr(config, advertised) == getattr(_DEFAULTS, advertised)
-        if first.hostname == _EVERYWHERE and by_default:
+        if first.hostname == _ALL_INTERFACES and by_default:
             ports[advertised] = first.port
     if not ports:
         return config, []
@@ -40,7 +40,7 @@ def with_reachable_urls(
     names = " and ".join(name.replace("_", "-") for name in ports)
     if not host:
         line = (
-            f"{names}: listening on {_EVERYWHERE} but advertising localhost, which "
+            f"{names}: listening on {_ALL_INTERFACES} but advertising localhost, which "
             "other machines cannot reach; there is no default route to take an "
             "address from, so set the URL explicitly"
         )

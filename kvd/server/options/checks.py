@@ -15,22 +15,24 @@ from urllib.parse import urlsplit
 
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.config import Config
-from kvd.server.options.option import Setting, problem
+from kvd.server.options.option import Setting, format_problem
 from kvd.server.options.schemes import scheme_problems
 
-Places: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
+ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """The places to which each of some URLs leads."""
-_ELECTION_MAX: Final = 50_000  # ms, etcd's
-_HANG_MIN: Final = 1_000  # ms; a shorter turn may be ordinary work, not a hang
+_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # ms, etcd's
+_HANG_TIMEOUT_MIN_MS: Final = (
+    1_000  # ms; a shorter turn may be ordinary work, not a hang
+)
 _HEARTBEATS_MIN: Final = 5  # in an election timeout, etcd's
 _NONE: Final[frozenset[str]] = frozenset()
-_WAYS: Final = ("initial-cluster", "discovery", "discovery-srv")
+_BOOTSTRAP_OPTIONS: Final = ("initial-cluster", "discovery", "discovery-srv")
 
 
-def relation_problems(
+def cross_option_problems(
     config: Config,
     given: Mapping[str, Setting],
-    unsure: AbstractSet[str] = _NONE,
+    unreliable: AbstractSet[str] = _NONE,
     *,
     proxy: bool = False,
 ) -> Iterator[str]:
@@ -40,38 +42,40 @@ def relation_problems(
     :param proxy: true if it may become a proxy, which advertises nothing and hears no members.
     """
     listens, advertises = "listen-client-urls", "advertise-client-urls"
-    if not proxy and listens in given and advertises not in {*given, *unsure}:
-        yield problem(
+    if not proxy and listens in given and advertises not in {*given, *unreliable}:
+        yield format_problem(
             given,
             advertises,
             f"--{advertises} is required when --{listens} is set explicitly",
             source=listens,
         )
     yield from _discovery_problems(config, given)
-    yield from _time_problems(config, given, unsure)
+    yield from _timeout_problems(config, given, unreliable)
     yield from scheme_problems(config, given)
     if config.tls_min_version > (config.tls_max_version or "TLS1.3"):
-        yield problem(
+        yield format_problem(
             given,
             "tls-min-version",
             f"min version ({config.tls_min_version}) is greater than max version "
             f"({config.tls_max_version})",
         )
     if not proxy:
-        yield from _shared_problems(config, given, unsure)
+        yield from _listen_conflict_problems(config, given, unreliable)
 
 
 def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
-    ways = [name for name in _WAYS if name in given and given[name].text]
-    if len(ways) > 1:
-        yield problem(
+    methods = [
+        name for name in _BOOTSTRAP_OPTIONS if name in given and given[name].text
+    ]
+    if len(methods) > 1:
+        yield format_problem(
             given,
-            ways[1],
+            methods[1],
             "multiple discovery or bootstrap flags are set. Choose one of "
             '"initial-cluster", "discovery" or "discovery-srv"',
         )
     if config.discovery_proxy and config.discovery.startswith("https:"):
-        yield problem(
+        yield format_problem(
             given,
             "discovery-proxy",
             "https through a proxy is not supported; use an http discovery URL",
@@ -79,8 +83,8 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
         )
 
 
-def _shared_problems(
-    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str]
+def _listen_conflict_problems(
+    config: Config, given: Mapping[str, Setting], unreliable: AbstractSet[str]
 ) -> Iterator[str]:
     """Find addresses on which two options want to listen."""
     urls = {
@@ -90,9 +94,9 @@ def _shared_problems(
     }
     for other, option in itertools.combinations(urls, 2):
         shared = {*urls[other][1]} & {*urls[option][1]}
-        for url in () if unsure & {other, option} else sorted(shared):
+        for url in () if unreliable & {other, option} else sorted(shared):
             if urlsplit(url).port:
-                yield problem(
+                yield format_problem(
                     given,
                     option,
                     f"{urls[other][0]} and {urls[option][0]} cannot both use {url}; "
@@ -100,39 +104,46 @@ def _shared_problems(
                 )
 
 
-def _time_problems(
-    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str]
+def _timeout_problems(
+    config: Config, given: Mapping[str, Setting], unreliable: AbstractSet[str]
 ) -> Iterator[str]:
     heartbeat, election = config.heartbeat_interval, config.election_timeout
     interval, timeout = "heartbeat-interval", "election-timeout"
     if heartbeat <= 0:
-        yield problem(
+        yield format_problem(
             given, interval, f"--{interval} must be >0 (set to {heartbeat}ms)"
         )
     if election <= 0:
-        yield problem(given, timeout, f"--{timeout} must be >0 (set to {election}ms)")
-    elif election < _HEARTBEATS_MIN * heartbeat and not unsure & {timeout, interval}:
-        yield problem(
+        yield format_problem(
+            given, timeout, f"--{timeout} must be >0 (set to {election}ms)"
+        )
+    elif election < _HEARTBEATS_MIN * heartbeat and not unreliable & {
+        timeout,
+        interval,
+    }:
+        yield format_problem(
             given,
             timeout,
             f"--{timeout}[{election}ms] should be at least as 5 times as "
             f"--{interval}[{heartbeat}ms]",
             source=timeout if timeout in given else interval,
         )
-    if 0 < config.hang_timeout < _HANG_MIN:
-        expected = f"expected at least {_HANG_MIN} ms, or 0 to disable the timeout"
-        yield problem(given, "hang-timeout", expected)
-    if election > _ELECTION_MAX:
-        yield problem(
+    if 0 < config.hang_timeout < _HANG_TIMEOUT_MIN_MS:
+        expected = (
+            f"expected at least {_HANG_TIMEOUT_MIN_MS} ms, or 0 to disable the timeout"
+        )
+        yield format_problem(given, "hang-timeout", expected)
+    if election > _ELECTION_TIMEOUT_MAX_MS:
+        yield format_problem(
             given,
             timeout,
             f"--{timeout}[{election}ms] is too long, and should be set less than "
-            f"{_ELECTION_MAX}ms",
+            f"{_ELECTION_TIMEOUT_MAX_MS}ms",
         )
 
 
-def founding_problems(
-    config: Config, given: Mapping[str, Setting], unsure: AbstractSet[str] = _NONE
+def bootstrap_problems(
+    config: Config, given: Mapping[str, Setting], unreliable: AbstractSet[str] = _NONE
 ) -> Iterator[str]:
     """
     Describe what keeps a new member from founding its cluster, or from joining one.
@@ -141,7 +152,7 @@ def founding_problems(
     the initial options are not looked at again.
     """
     if config.force_new_cluster:
-        yield problem(
+        yield format_problem(
             given,
             "force-new-cluster",
             f"{config.data_dir} contains no member data; set data-dir to a member's "
@@ -149,38 +160,38 @@ def founding_problems(
         )
         return
     if config.discovery and config.initial_cluster_state == "existing":
-        yield problem(
+        yield format_problem(
             given,
             "discovery",
             "discovery URL should not be set when joining existing initial cluster",
         )
-    if "initial-cluster" in unsure or not config.initial_cluster:
+    if "initial-cluster" in unreliable or not config.initial_cluster:
         return
     members = dict(config.initial_cluster)
-    if "name" in unsure:
+    if "name" in unreliable:
         pass  # which of them is this one cannot be told
     elif config.name not in members:
-        yield problem(
+        yield format_problem(
             given,
             "initial-cluster",
             f'couldn\'t find local name "{config.name}" in the initial cluster '
             "configuration",
         )
     elif (
-        "initial-advertise-peer-urls" not in unsure
+        "initial-advertise-peer-urls" not in unreliable
         and config.initial_cluster_state == "new"  # else the cluster knows its URLs
     ):
-        yield from _advertised_problems(config, members[config.name], given)
+        yield from _advertised_url_problems(config, members[config.name], given)
     urls = [url for _, urls in config.initial_cluster for url in urls]
     if len(set(map(parse_address, urls))) != len(urls):
         text = ",".join(
             f"{name}={url}" for name, urls in sorted(members.items()) for url in urls
         )
         duplicate = f"initial cluster {text} has duplicate url"
-        yield problem(given, "initial-cluster", duplicate)
+        yield format_problem(given, "initial-cluster", duplicate)
 
 
-def _advertised_problems(
+def _advertised_url_problems(
     config: Config, own: tuple[str, ...], given: Mapping[str, Setting]
 ) -> Iterator[str]:
     """
@@ -194,20 +205,20 @@ def _advertised_problems(
         places = (
             {url: {parse_address(url)} for url in urls} for urls in (own, advertised)
         )
-        for option, difference, _ in differences(config.name, *places):
-            yield problem(given, option, difference)
+        for option, difference, _ in peer_url_differences(config.name, *places):
+            yield format_problem(given, option, difference)
 
 
-def differences(
-    name: str, own: Places, advertised: Places
-) -> Iterator[tuple[str, str, Places]]:
+def peer_url_differences(
+    name: str, own: ResolvedUrls, advertised: ResolvedUrls
+) -> Iterator[tuple[str, str, ResolvedUrls]]:
     """
     Compare the URLs that ``initial-cluster`` has for this member with the advertised ones.
 
     :return: an option, what it lacks in etcd's words, and the URLs that lead to no place of
         the others.
     """
-    missing, extra = _without(own, advertised), _without(advertised, own)
+    missing, extra = _unmatched_urls(own, advertised), _unmatched_urls(advertised, own)
     if missing:
         entries = ",".join(f"{name}={url}" for url in missing)
         line = (
@@ -224,6 +235,10 @@ def differences(
         yield "initial-cluster", line, extra
 
 
-def _without(some: Places, others: Places) -> Places:
-    there = set().union(*others.values())
-    return {url: places for url, places in some.items() if there.isdisjoint(places)}
+def _unmatched_urls(urls: ResolvedUrls, others: ResolvedUrls) -> ResolvedUrls:
+    other_addresses = set().union(*others.values())
+    return {
+        url: places
+        for url, places in urls.items()
+        if other_addresses.isdisjoint(places)
+    }

@@ -15,15 +15,15 @@ from typing import Final, Protocol
 import yaml
 
 from kvd.errors import ConfigError
-from kvd.server.options.option import Setting, shown
+from kvd.server.options.option import Setting, quote_for_log
 
 BYTES_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8
 _NULL: Final = "tag:yaml.org,2002:null"
-_NOTHING: Final = frozenset({"", "false", "[]", "{}"})
+_EMPTY_VALUES: Final = frozenset({"", "false", "[]", "{}"})
 _DIGITS_MAX: Final = 19
 
-_KEYS: Final = (
+_TLS_KEYS: Final = (
     "cert-file",
     "key-file",
     "client-cert-file",
@@ -38,14 +38,14 @@ _KEYS: Final = (
 # has them must not lose what they forbid.
 SECTIONS: Final = {
     "client-transport-security": {
-        **{key: key for key in _KEYS},
+        **{key: key for key in _TLS_KEYS},
         "allowed-cn": "client-cert-allowed-cn",
         "allowed-hostname": "client-cert-allowed-hostname",
         "client-crl-file": "client-crl-file",
         "client-cert-allowed-hostname": "client-cert-allowed-hostname",
     },
     "peer-transport-security": {
-        **{key: f"peer-{key}" for key in _KEYS},
+        **{key: f"peer-{key}" for key in _TLS_KEYS},
         "allowed-cn": "peer-cert-allowed-cn",
         "allowed-hostname": "peer-cert-allowed-hostname",
         "skip-client-san-verification": "peer-skip-client-san-verification",
@@ -66,7 +66,7 @@ class _Mark(Protocol):
     column: int
 
 
-def read_document(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]]:
+def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]]:
     """
     Read the options of a file by the names that stand there, and its problems.
 
@@ -76,19 +76,19 @@ def read_document(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]
         raise ConfigError(
             f"{path}: the configuration file is larger than {BYTES_MAX} bytes"
         )
-    text = _decoded(data, path)
+    text = _decode_utf8(data, path)
     try:
-        _check_shape(text, path)
+        _check_depth_and_aliases(text, path)
         root = yaml.compose(text, Loader=yaml.SafeLoader)
     except yaml.reader.ReaderError as error:
-        place = _place(text, error.position)
+        location = _format_position(text, error.position)
         raise ConfigError(
-            f"{path}{place}: this character is not allowed in YAML"
+            f"{path}{location}: this character is not allowed in YAML"
         ) from None
     except yaml.MarkedYAMLError as error:
-        place = _marked(error.problem_mark or error.context_mark)
-        reason = shown(error.problem or error.context or "syntax error")[1:-1]
-        raise ConfigError(f"{path}{place}: not valid YAML: {reason}") from None
+        location = _format_mark(error.problem_mark or error.context_mark)
+        reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
+        raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
     except ValueError as error:  # PyYAML's own, for example an impossible code point
         raise ConfigError(f"{path}: not valid YAML: {error}") from None
     if root is None or root.tag == _NULL:
@@ -123,7 +123,7 @@ def _read_options(
         elif value.tag == _NULL:
             pass
         elif name not in SECTIONS:
-            options[name] = _given(value, where)
+            options[name] = _setting_from_node(value, where)
         elif isinstance(value, yaml.MappingNode):
             _read_options(value, path, name, options, problems)
         else:
@@ -133,26 +133,28 @@ def _read_options(
             )
 
 
-def _given(node: yaml.Node, where: str) -> Setting:
+def _setting_from_node(node: yaml.Node, where: str) -> Setting:
     if isinstance(node, yaml.ScalarNode):
-        return Setting(str(node.value), where, number=_digits(node))
+        return Setting(str(node.value), where, number=_integer_digits(node))
     if isinstance(node, yaml.SequenceNode):
-        items = [_given(item, where) for item in node.value if item.tag != _NULL]
+        items = [
+            _setting_from_node(item, where) for item in node.value if item.tag != _NULL
+        ]
         return Setting(
             ",".join(item.text for item in items),
             where,
             nested=any(item.nested for item in items),
         )
     pairs = [
-        (str(key.value), _given(value, where).text)
+        (str(key.value), _setting_from_node(value, where).text)
         for key, value in node.value
         if value.tag != _NULL
     ]
-    text = ",".join(f"{key}={text}" for key, text in pairs if text not in _NOTHING)
+    text = ",".join(f"{key}={text}" for key, text in pairs if text not in _EMPTY_VALUES)
     return Setting(text, where, nested=True)
 
 
-def _digits(node: yaml.ScalarNode) -> str:
+def _integer_digits(node: yaml.ScalarNode) -> str:
     """Write a whole number in digits; empty for what is none, or a text in quotes."""
     try:
         number = Decimal(node.value if node.style is None else "")
@@ -162,7 +164,7 @@ def _digits(node: yaml.ScalarNode) -> str:
     return f"{number:.0f}" if whole else ""
 
 
-def _check_shape(text: str, path: str) -> None:
+def _check_depth_and_aliases(text: str, path: str) -> None:
     """Refuse what would cost more than its length: depth, and aliases."""
     depth = 0
     for event in yaml.parse(text, Loader=yaml.SafeLoader):
@@ -175,25 +177,27 @@ def _check_shape(text: str, path: str) -> None:
         elif isinstance(event, yaml.CollectionEndEvent):
             depth -= 1
         if reason:
-            raise ConfigError(f"{path}{_marked(event.start_mark)}: {reason}")
+            raise ConfigError(f"{path}{_format_mark(event.start_mark)}: {reason}")
 
 
-def _decoded(data: bytes, path: str) -> str:
+def _decode_utf8(data: bytes, path: str) -> str:
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        place = _place(data[: error.start].decode("utf-8-sig"), error.start)
+        location = _format_position(
+            data[: error.start].decode("utf-8-sig"), error.start
+        )
         found = f"{data[error.start]:#04x}"
         raise ConfigError(
-            f"{path}{place}: expected UTF-8, found byte {found}"
+            f"{path}{location}: expected UTF-8, found byte {found}"
         ) from None
 
 
-def _place(text: str, position: int) -> str:
+def _format_position(text: str, position: int) -> str:
     """Line and column, from 1, of a position in text."""
     lines = text[:position].split("\n")
     return f":{len(lines)}:{len(lines[-1]) + 1}"
 
 
-def _marked(mark: _Mark | None) -> str:
+def _format_mark(mark: _Mark | None) -> str:
     return f":{mark.line + 1}:{mark.column + 1}" if mark else ""

@@ -94,13 +94,13 @@ class NameServers(ValueType):
     metavar = "ADDRESSES"
 
     def read(self, text: str) -> tuple[tuple[str, int], ...]:
-        pieces = [piece.strip() for piece in text.split(",") if piece.strip()]
-        if len(pieces) > _SERVERS_MAX:
+        items = [item.strip() for item in text.split(",") if item.strip()]
+        if len(items) > _SERVERS_MAX:
             raise ValueError(f"expected at most {_SERVERS_MAX} name servers")
-        return tuple(_server(piece) for piece in pieces)
+        return tuple(_parse_name_server(item) for item in items)
 
 
-def _server(text: str) -> tuple[str, int]:
+def _parse_name_server(text: str) -> tuple[str, int]:
     try:
         parts = urlsplit(f"//{text}")
         address = ipaddress.IPv4Address(parts.hostname or "")

@@ -5,61 +5,68 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.server.options.discovery_types import NameServers
-from kvd.server.options.option import in_bytes, in_milliseconds, own
-from kvd.server.options.values import AutoOrWhole, Boolean, Choice, Text, Version, Whole
+from kvd.server.options.option import in_bytes, in_milliseconds, kvd_option
+from kvd.server.options.values import (
+    AutoOrInteger,
+    Boolean,
+    Choice,
+    Integer,
+    Text,
+    Version,
+)
 
 _HOUR: Final = 3_600_000
 _GIBIBYTE: Final = 1 << 30
 
-OWN: Final = (
-    own(
+KVD_OPTIONS: Final = (
+    kvd_option(
         "tls-handshake-timeout",
         in_milliseconds(100, _HOUR),
         "timeout for a TLS handshake in milliseconds, measured from when the "
         "connection is accepted",
         reached="The connection is closed",
     ),
-    own(
+    kvd_option(
         "tls-handshakes-max",
-        Whole(1, 1_000_000),
+        Integer(1, 1_000_000),
         "maximum number of TLS handshakes in progress on one port",
         reached="The connection with the oldest handshake is closed",
     ),
-    own(
+    kvd_option(
         "tls-reload-interval",
         in_milliseconds(100, 24 * _HOUR),
         "how often to check for changed certificates, keys and revocation lists, in "
         "milliseconds",
     ),
-    own(
+    kvd_option(
         "name-servers",
         NameServers(),
         "DNS servers to query for discovery-srv; if empty, those in /etc/resolv.conf "
         "are used",
     ),
-    own(
+    kvd_option(
         "segment-bytes",
         in_bytes(1 << 16, 4 * _GIBIBYTE),
         "size in bytes at which a WAL segment file is closed and a new one is started",
     ),
-    own(
+    kvd_option(
         "segment-preallocate-bytes",
         in_bytes(0, _GIBIBYTE),
         "bytes of disk space to preallocate in the WAL, which makes fsync faster; 0 "
         "disables preallocation",
     ),
-    own(
+    kvd_option(
         "disk-reserve-bytes",
         in_bytes(0, 1 << 50),
         "free disk space in bytes below which writes are rejected; reads are still "
         "served",
     ),
-    own(
+    kvd_option(
         "disk-check-interval",
         in_milliseconds(10, _HOUR),
         "how often to check free disk space, in milliseconds",
     ),
-    own(
+    kvd_option(
         "state-check-interval",
         in_milliseconds(0, 365 * 24 * _HOUR),
         "how often the leader starts a corruption check that compares the members' "
@@ -68,7 +75,7 @@ OWN: Final = (
     ),
     # More than this would not fit into one message between members, which no option
     # changes; nor then would the log ever get past the entry.
-    own(
+    kvd_option(
         "request-bytes-max",
         in_bytes(1024, 60 << 20),
         "maximum size of an HTTP request body, in bytes",
@@ -77,44 +84,44 @@ OWN: Final = (
             "connection is closed"
         ),
     ),
-    own(
+    kvd_option(
         "header-bytes-max",
         in_bytes(1024, 1 << 26),
         "maximum total size of a request's headers, in bytes",
         reached="431; the connection is closed",
     ),
-    own(
+    kvd_option(
         "header-count-max",
-        Whole(8, 100_000),
+        Integer(8, 100_000),
         "maximum number of headers in a request",
         reached="431; the connection is closed",
     ),
-    own(
+    kvd_option(
         "request-line-bytes-max",
         in_bytes(256, 1 << 26),
         "maximum size of an HTTP request line, in bytes",
         reached="431; the connection is closed",
     ),
-    own(
+    kvd_option(
         "path-depth-max",
-        Whole(1, 10_000_000),
+        Integer(1, 10_000_000),
         "maximum number of path components in a v2 key",
         reached="400 with code 209; the error names the option",
     ),
-    own(
+    kvd_option(
         "path-bytes-max",
         in_bytes(64, 1 << 26),
         "maximum size of a v2 key, in bytes",
         reached="400 with code 209; the error names the option",
     ),
-    own(
+    kvd_option(
         "header-timeout",
         in_milliseconds(100, 24 * _HOUR),
         "timeout for receiving a request's headers in milliseconds, measured from "
         "their first byte",
         reached="408; the connection is closed",
     ),
-    own(
+    kvd_option(
         "body-timeout",
         in_milliseconds(100, 24 * _HOUR),
         "timeout in milliseconds for receiving a request's body after its headers, "
@@ -124,22 +131,22 @@ OWN: Final = (
             "closed"
         ),
     ),
-    own(
+    kvd_option(
         "idle-timeout",
         in_milliseconds(0, 24 * _HOUR),
         "how long a connection may be idle before it is closed, in milliseconds; a "
         "connection with an open watch is not idle; 0 disables the timeout",
         reached="The connection is closed without a response",
     ),
-    own(
+    kvd_option(
         "connections-max",
-        Whole(1, 1_000_000),
+        Integer(1, 1_000_000),
         "maximum number of concurrent client connections",
         reached="503, too many connections; the connection is closed",
     ),
-    own(
+    kvd_option(
         "pipelined-max",
-        Whole(1, 10_000),
+        Integer(1, 10_000),
         "maximum number of pipelined requests served from one connection before other "
         "connections are served",
         reached=(
@@ -147,55 +154,55 @@ OWN: Final = (
             "iteration"
         ),
     ),
-    own(
+    kvd_option(
         "watchers-max",
-        Whole(1, 10_000_000),
+        Integer(1, 10_000_000),
         "maximum number of concurrent watchers",
         reached="500 with code 300, etcdserver: too many watchers",
     ),
-    own(
+    kvd_option(
         "event-history",
-        Whole(1, 10_000_000),
+        Integer(1, 10_000_000),
         "number of v2 events kept for waitIndex, up to 32 MiB in total; the history "
         "survives restarts; etcd keeps 1000",
         reached="An older waitIndex gets 400 with code 401, as in etcd",
     ),
-    own(
+    kvd_option(
         "stream-backlog-max",
-        Whole(1, 1_000_000),
+        Integer(1, 1_000_000),
         "maximum number of events that the client of a streaming v2 watch may fall "
         "behind",
         reached="The stream is closed; the client resumes with waitIndex",
     ),
-    own(
+    kvd_option(
         "proposals-pending-max",
-        Whole(1, 10_000_000),
+        Integer(1, 10_000_000),
         "maximum number of writes waiting to be committed",
         reached="500 with code 300, etcdserver: too many requests",
     ),
-    own(
+    kvd_option(
         "outbox-bytes-max",
         in_bytes(1 << 20, 16 * _GIBIBYTE),
         "maximum total size in bytes of writes waiting for a leader to accept them; "
         "in a proxy, of request bodies waiting for a response",
         reached="500 with code 300, etcdserver: too many requests (503 from a proxy)",
     ),
-    own(
+    kvd_option(
         "peer-queue-bytes-max",
         in_bytes(1 << 20, 16 * _GIBIBYTE),
         "maximum size in bytes of the messages queued for one peer; further messages "
         "are dropped",
         reached="No error; dropped messages are sent again",
     ),
-    own(
+    kvd_option(
         "json-depth-max",
-        Whole(4, 500),
+        Integer(4, 500),
         "maximum nesting depth of a JSON request body",
         reached="400 with an error message",
     ),
-    own(
+    kvd_option(
         "auth-cache-max",
-        Whole(1, 10_000_000),
+        Integer(1, 10_000_000),
         "maximum number of valid credentials to cache; the same number of invalid "
         "ones is cached",
         reached=(
@@ -203,31 +210,31 @@ OWN: Final = (
             "again on next use"
         ),
     ),
-    own(
+    kvd_option(
         "auth-checks-running-max",
-        Whole(1, 1000),
+        Integer(1, 1000),
         "maximum number of concurrent password checks; each one uses a CPU core",
         reached="No error; further checks are queued",
     ),
-    own(
+    kvd_option(
         "auth-checks-waiting-max",
-        Whole(1, 1_000_000),
+        Integer(1, 1_000_000),
         "maximum number of queued password checks; clients that recently sent a wrong "
         "password are dropped first",
         reached="500, etcdserver: too many requests (with code 300 for v2 keys)",
     ),
-    own(
+    kvd_option(
         "ui",
         Choice(("off", "view", "edit")),
         "mode of the web UI at /ui/ on the client port: off, view (read-only) or "
         "edit; view is not access control, because the API is served on the same port",
     ),
-    own(
+    kvd_option(
         "ui-title",
         Text(),
         "cluster name shown in the web UI",
     ),
-    own(
+    kvd_option(
         "ui-changes-bytes-max",
         in_bytes(1 << 16, 16 * _GIBIBYTE),
         "maximum memory in bytes for the recent changes shown in the web UI",
@@ -236,38 +243,38 @@ OWN: Final = (
             "discarded"
         ),
     ),
-    own(
+    kvd_option(
         "ui-streams-max",
-        Whole(1, 1_000_000),
+        Integer(1, 1_000_000),
         "maximum number of web UI pages that receive live updates",
         reached="The page polls every five seconds instead",
     ),
-    own(
+    kvd_option(
         "audit-log",
         Text("FILE", path=True),
         "where to write the audit log, which has one line for each write or denied "
         "request: stdout, stderr or a file path; empty disables it",
     ),
-    own(
+    kvd_option(
         "bump-revision",
-        AutoOrWhole(0, 1 << 52),
+        AutoOrInteger(0, 1 << 52),
         "how force-new-cluster raises the v3 revision and the v2 index, marking older "
         "ones as compacted: auto continues above any that clients may hold, a number "
         "adds that many, and 0 keeps the revisions and their history",
     ),
-    own(
+    kvd_option(
         "reported-etcd-version",
         Version(),
         "etcd version reported to clients, for tools that require a minimum version. "
         "It does not change how kvd behaves",
     ),
-    own(
+    kvd_option(
         "join-as-voter",
         Boolean(),
         "make members added through this member voters immediately, as in etcd; by "
         "default they join as learners and are promoted once they have caught up",
     ),
-    own(
+    kvd_option(
         "hang-timeout",
         in_milliseconds(0, 24 * _HOUR),
         "how long the event loop may be blocked, serving neither clients nor peers, "

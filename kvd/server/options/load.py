@@ -15,17 +15,22 @@ import attrs
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.options.advertised_urls import with_reachable_urls
-from kvd.server.options.checks import founding_problems, relation_problems
-from kvd.server.options.config_file import read_document
-from kvd.server.options.option import Setting, problem, shown
+from kvd.server.options.checks import bootstrap_problems, cross_option_problems
+from kvd.server.options.config_file import parse_config_file
+from kvd.server.options.option import Setting, format_problem, quote_for_log
 from kvd.server.options.schemes import scheme_warnings
 from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES, OLD_NAMES, OPTIONS
 from kvd.server.options.unsupported_options import (
-    NO_PART,
-    UNHONOURED_BY_NAME,
-    Unhonoured,
+    NO_SUCH_FEATURE,
+    UNSUPPORTED_BY_NAME,
+    UnsupportedOption,
 )
-from kvd.server.options.values import Milliseconds, UnfitError, ValueType, Whole
+from kvd.server.options.values import (
+    Integer,
+    Milliseconds,
+    UnusableValueError,
+    ValueType,
+)
 
 FILE_FLAGS: Final = ("config", "config-file")
 _FILE_VARIABLES: Final = ("KVD_CONFIG_FILE", "KVD_CONFIG", "ETCD_CONFIG_FILE")
@@ -75,37 +80,39 @@ def load(
         empty string.
     :raises ConfigError: with one line for each problem, followed by any warnings.
     """
-    gathered = _Gathered()
-    path = _file_path(flags, environ, gathered)
+    collector = _SettingsCollector()
+    path = _config_file_path(flags, environ, collector)
     if path:
-        gathered.add_file(path, read_file)
-    gathered.add_environment(environ)
-    gathered.add_flags(flags)
-    config = _config(gathered)
-    given, unsure = gathered.given, gathered.unsure()
+        collector.add_file(path, read_file)
+    collector.add_environment(environ)
+    collector.add_flags(flags)
+    config = _build_config(collector)
+    given, unreliable = collector.given, collector.unreliable_options()
     config, lines = with_reachable_urls(config, given, default_host)
-    gathered.warnings.extend(lines)
-    proxy = config.proxy != "off" or "proxy" in unsure
-    if "data-dir" not in unsure:
+    collector.warnings.extend(lines)
+    proxy = config.proxy != "off" or "proxy" in unreliable
+    if "data-dir" not in unreliable:
         proxy = proxy or is_proxy(config.data_dir)
-    gathered.problems.extend(relation_problems(config, given, unsure, proxy=proxy))
-    gathered.warnings.extend(scheme_warnings(config))
-    if not proxy and "data-dir" not in unsure and is_new(config.data_dir):
-        founding = [*founding_problems(config, given, unsure)]
-        gathered.problems.extend(founding)
-        gathered.may_pass |= bool(founding)
-    gathered.warn_of_noted()
-    if gathered.problems:
-        warnings = (f"warning: {line}" for line in gathered.warnings)
+    collector.problems.extend(
+        cross_option_problems(config, given, unreliable, proxy=proxy)
+    )
+    collector.warnings.extend(scheme_warnings(config))
+    if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
+        first_start_problems = [*bootstrap_problems(config, given, unreliable)]
+        collector.problems.extend(first_start_problems)
+        collector.may_pass |= bool(first_start_problems)
+    collector.warn_about_ignored_options()
+    if collector.problems:
+        warnings = (f"warning: {line}" for line in collector.warnings)
         raise ConfigError(
-            [*gathered.problems, *warnings],
-            unread=gathered.unread,
-            may_pass=gathered.may_pass,
+            [*collector.problems, *warnings],
+            unread=collector.unread,
+            may_pass=collector.may_pass,
         )
-    return Loaded(config, tuple(gathered.warnings), path, gathered.given)
+    return Loaded(config, tuple(collector.warnings), path, collector.given)
 
 
-class _Gathered:
+class _SettingsCollector:
     """The options of all sources, the stronger one last."""
 
     def __init__(self) -> None:
@@ -116,23 +123,23 @@ class _Gathered:
         self.incomplete = False  # a file that may set more was not read
         self.unread = False  # a flag has a text that its option cannot read
         self.may_pass = False  # the disk with the file or the data may not be there yet
-        self._noted: dict[str, Setting] = {}
+        self._ignored: dict[str, Setting] = {}
 
-    def unsure(self) -> frozenset[str]:
+    def unreliable_options(self) -> frozenset[str]:
         """Options whose default stands in for a value that could not be read."""
-        unsure = set(self.bad)
+        unreliable = set(self.bad)
         if self.incomplete:
-            unsure |= BY_NAME.keys() - self.given.keys()
+            unreliable |= BY_NAME.keys() - self.given.keys()
         # The defaults of these two options follow from the name.
-        if "name" in unsure:
-            unsure |= {"data-dir", "initial-cluster"} - self.given.keys()
-        if unsure & {"discovery", "discovery-srv"}:
-            unsure |= {"initial-cluster"} - self.given.keys()
-        return frozenset(unsure)
+        if "name" in unreliable:
+            unreliable |= {"data-dir", "initial-cluster"} - self.given.keys()
+        if unreliable & {"discovery", "discovery-srv"}:
+            unreliable |= {"initial-cluster"} - self.given.keys()
+        return frozenset(unreliable)
 
     def add_file(self, path: str, read_file: Callable[[str], bytes]) -> None:
         try:
-            options, problems = read_document(read_file(path), path)
+            options, problems = parse_config_file(read_file(path), path)
         except OSError as error:
             self.problems.append(f"config-file: {path}: {error.strerror or error}")
             self.incomplete = self.may_pass = True
@@ -155,9 +162,9 @@ class _Gathered:
             ):
                 continue
             name = rest.lower().replace("_", "-")
-            option = BY_NAME.get(name_of_today(name))
+            option = BY_NAME.get(current_option_name(name))
             where = f"environment variable {variable}"
-            if option is not None and option.ours and prefix == "ETCD":
+            if option is not None and option.kvd_only and prefix == "ETCD":
                 self.warnings.append(
                     f"{where} is ignored because this is not an etcd option; set "
                     f"KVD_{rest} instead"
@@ -172,16 +179,18 @@ class _Gathered:
 
     def refuse(self, name: str, error: ValueError, given: Setting) -> None:
         """Record a value that the option cannot have."""
-        self.problems.append(problem({name: given}, name, str(error)))
+        self.problems.append(format_problem({name: given}, name, str(error)))
         self.bad.add(name)
-        if given.flag and not isinstance(error, UnfitError):
+        if given.flag and not isinstance(error, UnusableValueError):
             self.unread = True
 
-    def warn_of_noted(self) -> None:
+    def warn_about_ignored_options(self) -> None:
         """Add one line for all options that have no effect and do no harm."""
-        if self._noted:
-            names = ", ".join(f"{name} ({g.where})" for name, g in self._noted.items())
-            self.warnings.append(f"these options are {NO_PART}: {names}")
+        if self._ignored:
+            names = ", ".join(
+                f"{name} ({g.where})" for name, g in self._ignored.items()
+            )
+            self.warnings.append(f"these options are {NO_SUCH_FEATURE}: {names}")
 
     def _add(self, name: str, given: Setting) -> None:
         if name in DEPRECATED_NAMES:
@@ -189,31 +198,33 @@ class _Gathered:
                 f"option {name} is deprecated and will be removed in kvd 2.0; use "
                 f"{DEPRECATED_NAMES[name]} instead ({given.where})"
             )
-        name = name_of_today(name)
+        name = current_option_name(name)
         if name in BY_NAME:
             before = self.given.get(name)
             if before is not None and "variable" in before.where:
                 self.warnings.append(f"{name}: {given.where} overrides {before.where}")
             self.given[name] = given
-        elif name in UNHONOURED_BY_NAME:
-            self._add_unhonoured(UNHONOURED_BY_NAME[name], given)
+        elif name in UNSUPPORTED_BY_NAME:
+            self._add_unsupported(UNSUPPORTED_BY_NAME[name], given)
         else:
-            self.warnings.append(_unknown(name, given))
+            self.warnings.append(_unknown_option_warning(name, given))
 
-    def _add_unhonoured(self, option: Unhonoured, given: Setting) -> None:
+    def _add_unsupported(self, option: UnsupportedOption, given: Setting) -> None:
         name = option.name
         try:
-            if not given.nested and option.changes_nothing(_text(option.kind, given)):
+            if not given.nested and option.is_no_op_value(
+                _flag_text(option.kind, given)
+            ):
                 return
-            if not option.refused:
+            if not option.is_fatal:
                 read(option.kind, given)
         except ValueError as error:
             self.refuse(name, error, given)
             return
-        if option.refused:
-            self.problems.append(problem({name: given}, name, option.why))
-        elif option.noted:
-            self._noted[name] = given
+        if option.is_fatal:
+            self.problems.append(format_problem({name: given}, name, option.why))
+        elif option.harmless:
+            self._ignored[name] = given
         else:
             self.warnings.append(
                 f"option {name} is not supported and has no effect ({option.why}; "
@@ -229,33 +240,33 @@ def read(kind: ValueType, given: Setting) -> object:
     """
     if given.nested:
         raise ValueError("expected a single value or a list, not a YAML mapping")
-    return kind.read(_text(kind, given))
+    return kind.read(_flag_text(kind, given))
 
 
-def _text(kind: ValueType, given: Setting) -> str:
+def _flag_text(kind: ValueType, given: Setting) -> str:
     """The text as it would stand in a flag: in etcd's files durations are nanoseconds."""
     if given.number and isinstance(kind, Milliseconds):
         return f"{given.number}ns"
-    return given.number if given.number and isinstance(kind, Whole) else given.text
+    return given.number if given.number and isinstance(kind, Integer) else given.text
 
 
-def _config(gathered: _Gathered) -> Config:
+def _build_config(collector: _SettingsCollector) -> Config:
     """
     Make the configuration; defaults stand in for refused values, so that the rest is
     checked too.
     """
     values: dict[str, object] = {}
     for option in OPTIONS:
-        given = gathered.given.get(option.name)
+        given = collector.given.get(option.name)
         if given is None:
             continue
         try:
             values[option.field] = read(option.kind, given)
         except ValueError as error:
             if given.text or given.flag or given.nested:
-                gathered.refuse(option.name, error, given)
+                collector.refuse(option.name, error, given)
             else:  # an empty text in a file, as templates leave them: not set, as for etcd
-                del gathered.given[option.name]
+                del collector.given[option.name]
     name = values.get("name", _DEFAULTS.name)
     values.setdefault("data_dir", f"{name}.kvd")
     urls: object = _DEFAULTS.initial_advertise_peer_urls
@@ -266,26 +277,28 @@ def _config(gathered: _Gathered) -> Config:
     return Config(**values)  # type: ignore[arg-type]  # each read by its own kind
 
 
-def _file_path(
-    flags: Sequence[tuple[str, str]], environ: Mapping[str, str], gathered: _Gathered
+def _config_file_path(
+    flags: Sequence[tuple[str, str]],
+    environ: Mapping[str, str],
+    collector: _SettingsCollector,
 ) -> str:
     named = [text for name, text in flags if name in FILE_FLAGS and text]
     if len(set(named)) > 1:
-        gathered.problems.append(
-            f"config-file: expected one file, got {' and '.join(map(shown, named))}"
+        collector.problems.append(
+            f"config-file: expected one file, got {' and '.join(map(quote_for_log, named))}"
         )
-        gathered.incomplete = True
+        collector.incomplete = True
     named += [environ[name] for name in _FILE_VARIABLES if environ.get(name)]
     return named[0] if named else ""
 
 
-def _unknown(name: str, given: Setting) -> str:
-    near = nearest(name.replace("_", "-").lower())
+def _unknown_option_warning(name: str, given: Setting) -> str:
+    near = closest_option_name(name.replace("_", "-").lower())
     hint = f", did you mean {near}?" if near else ""
-    return f"unknown option {shown(name)} is ignored{hint} ({given.where})"
+    return f"unknown option {quote_for_log(name)} is ignored{hint} ({given.where})"
 
 
-def name_of_today(name: str) -> str:
+def current_option_name(name: str) -> str:
     """
     Find the present name of an option; etcd 3.6 took ``experimental-`` from most that had it.
 
@@ -294,11 +307,13 @@ def name_of_today(name: str) -> str:
     name = DEPRECATED_NAMES.get(name) or OLD_NAMES.get(name, name)
     plain = name.removeprefix(_EXPERIMENTAL)
     option = BY_NAME.get(plain)
-    is_known = plain in UNHONOURED_BY_NAME or (option is not None and not option.ours)
+    is_known = plain in UNSUPPORTED_BY_NAME or (
+        option is not None and not option.kvd_only
+    )
     return plain if is_known else name
 
 
-def nearest(name: str) -> str:
+def closest_option_name(name: str) -> str:
     """Find the option that was probably meant, empty when there is none."""
     names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]  # those that have an effect
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.75)), "")

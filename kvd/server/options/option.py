@@ -7,9 +7,9 @@ from collections.abc import Mapping
 import attrs
 
 from kvd.config import Config
-from kvd.server.options.values import Boolean, ValueType, Whole
+from kvd.server.options.values import Boolean, Integer, ValueType
 
-_SHOWN_MAX = 100
+_LOGGED_CHARS_MAX = 100
 
 
 @attrs.frozen
@@ -18,7 +18,7 @@ class Option:
     One option; the same name in a file, as ``--name`` and as ``KVD_NAME``.
 
     :ivar default: shown, where it follows from other options.
-    :ivar ours: kvd's own, so ``ETCD_`` variables do not set it.
+    :ivar kvd_only: kvd's own, so ``ETCD_`` variables do not set it.
     :ivar difference: difference from etcd 3.4, empty when there is none.
     :ivar old_names: names of the option in older versions of etcd.
     :ivar reached: effect of reaching a limit, and what clients see of it.
@@ -28,7 +28,7 @@ class Option:
     kind: ValueType
     meaning: str
     default: str = ""
-    ours: bool = False
+    kvd_only: bool = False
     difference: str = ""
     old_names: tuple[str, ...] = ()
     reached: str = ""
@@ -48,17 +48,19 @@ class Option:
         return self.default or self.kind.show(getattr(Config(), self.field))
 
 
-def own(name: str, kind: ValueType, meaning: str, *, reached: str = "") -> Option:
+def kvd_option(
+    name: str, kind: ValueType, meaning: str, *, reached: str = ""
+) -> Option:
     """Describe an option that etcd does not have."""
-    return Option(name, kind, meaning, ours=True, reached=reached)
+    return Option(name, kind, meaning, kvd_only=True, reached=reached)
 
 
-def in_bytes(minimum: int, maximum: int) -> Whole:
-    return Whole(minimum, maximum, "bytes")
+def in_bytes(minimum: int, maximum: int) -> Integer:
+    return Integer(minimum, maximum, "bytes")
 
 
-def in_milliseconds(minimum: int, maximum: int) -> Whole:
-    return Whole(minimum, maximum, "ms")
+def in_milliseconds(minimum: int, maximum: int) -> Integer:
+    return Integer(minimum, maximum, "ms")
 
 
 @attrs.frozen
@@ -80,7 +82,7 @@ class Setting:
     number: str = ""
 
 
-def problem(
+def format_problem(
     given: Mapping[str, Setting], option: str, message: str, *, source: str = ""
 ) -> str:
     """
@@ -92,10 +94,10 @@ def problem(
     setting = given.get(source or option)
     if setting is None:
         return f"{option}: {message}"
-    return f"{option}: {message} (got {shown(setting.text)}, {setting.where})"
+    return f"{option}: {message} (got {quote_for_log(setting.text)}, {setting.where})"
 
 
-def shown(text: str) -> str:
+def quote_for_log(text: str) -> str:
     """Quote a text for a log line, without control characters and shortened."""
-    cut = text if len(text) <= _SHOWN_MAX else text[:_SHOWN_MAX] + "..."
+    cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut) + '"'

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvd.config import DEPRECATED_FIELDS
 from kvd.server.options.discovery_types import DiscoveryUrl, Domain, ProxyUrl, SrvSuffix
-from kvd.server.options.kvd_options import OWN
+from kvd.server.options.kvd_options import KVD_OPTIONS
 from kvd.server.options.option import Option, in_bytes, in_milliseconds
 from kvd.server.options.tls import TLS
 from kvd.server.options.values import (
@@ -14,15 +14,15 @@ from kvd.server.options.values import (
     Boolean,
     Choice,
     FeatureGates,
+    Integer,
     MemberName,
     Members,
     Milliseconds,
     PackageLevels,
     Retention,
+    StringList,
     Text,
     Urls,
-    Whole,
-    Words,
 )
 
 _COUNT_MAX: Final = 1_000_000_000
@@ -52,13 +52,13 @@ OPTIONS: Final = (
     ),
     Option(
         "snapshot-count",
-        Whole(0, _COUNT_MAX, zero=100_000),
+        Integer(0, _COUNT_MAX, zero=100_000),
         "number of applied Raft entries that triggers a snapshot, once they also "
         "add up to a quarter of the previous snapshot's size; 0 selects the default",
     ),
     Option(
         "snapshot-catchup-entries",
-        Whole(0, _COUNT_MAX),
+        Integer(0, _COUNT_MAX),
         "number of Raft entries kept after a snapshot, so that slow followers can "
         "catch up without one",
         old_names=("experimental-snapshot-catch-up-entries",),
@@ -78,13 +78,13 @@ OPTIONS: Final = (
     ),
     Option(
         "max-snapshots",
-        Whole(0, 10_000),
+        Integer(0, 10_000),
         "maximum number of snapshot files to keep, or 0 for no limit; more than two "
         "are kept only while all fit in 64 MiB",
     ),
     Option(
         "max-wals",
-        Whole(0, 10_000),
+        Integer(0, 10_000),
         "maximum number of WAL segment files to keep; 0 keeps all",
     ),
     Option(
@@ -169,14 +169,14 @@ OPTIONS: Final = (
     ),
     Option(
         "cors",
-        Words(),
+        StringList(),
         "origins that may read and write through cross-origin (CORS) requests; * lets "
         "any origin read; empty allows none",
         difference="The default in etcd is *, and an empty list also allows all origins",
     ),
     Option(
         "host-whitelist",
-        Words(),
+        StringList(),
         "Host header values accepted over plain HTTP; * or empty accepts all",
     ),
     Option(
@@ -200,7 +200,7 @@ OPTIONS: Final = (
     ),
     Option(
         "log-outputs",
-        Words(),
+        StringList(),
         "where to write the server log: default (standard error, or twistd's "
         "--logfile), stdout, stderr, systemd/journal (same as stderr) or file paths",
         old_names=("log-output",),
@@ -255,13 +255,13 @@ OPTIONS: Final = (
     ),
     Option(
         "max-txn-ops",
-        Whole(0, _COUNT_MAX),
+        Integer(0, _COUNT_MAX),
         "maximum number of operations in each list (compare, success, failure) of a "
         "v3 transaction",
     ),
     Option(
         "quota-backend-bytes",
-        Whole(-(10**18) + 1, 10**18 - 1),
+        Integer(-(10**18) + 1, 10**18 - 1),
         "storage quota of the v3 store in bytes, including history; leases may use a "
         "quarter of it; 0 means 2 GiB, and a negative value means no limit",
         difference=(
@@ -314,7 +314,7 @@ OPTIONS: Final = (
     ),
     Option(
         "max-concurrent-streams",
-        Whole(1, 4_294_967_295),
+        Integer(1, 4_294_967_295),
         "maximum number of concurrent streams (requests) on one HTTP/2 connection",
         difference="The default in etcd is 4294967295",
         reached="The client waits until another request completes",
@@ -373,7 +373,7 @@ OPTIONS: Final = (
     ),
     Option(
         "bcrypt-cost",
-        Whole(4, 31),
+        Integer(4, 31),
         "the bcrypt cost for hashing new passwords; each increment doubles the time of a "
         "password check",
         difference="For v2 users, etcd always uses 10",
@@ -387,11 +387,11 @@ OPTIONS: Final = (
     ),
     Option(
         "auth-token-ttl",
-        Whole(1, _COUNT_MAX),
+        Integer(1, _COUNT_MAX),
         "seconds after its last use at which a simple auth token expires",
     ),
     *TLS,
-    *OWN,
+    *KVD_OPTIONS,
 )
 
 BY_NAME: Final = {option.name: option for option in OPTIONS}

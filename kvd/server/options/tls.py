@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvd.server.options.option import Option
-from kvd.server.options.values import Boolean, Choice, Suites, Text, Words
+from kvd.server.options.values import Boolean, Choice, CipherSuites, StringList, Text
 
 _FILE: Final = Text("FILE", path=True)
 _VERSIONS: Final = Choice(("", "TLS1.2", "TLS1.3"))
 
 
-def _of_port(
+def _port_tls_options(
     port: str, others: str, certificates: str, *, auth: str, allowed_cn: str = ""
 ) -> Iterator[Option]:
     """
@@ -22,54 +22,56 @@ def _of_port(
     :param auth: meaning of ``client-cert-auth``.
     :param allowed_cn: difference of ``cert-allowed-cn`` from etcd's.
     """
-    own = "" if port == "client" else f"{port}-"
+    prefix = "" if port == "client" else f"{port}-"
     yield Option(
-        f"{own}cert-file",
+        f"{prefix}cert-file",
         _FILE,
         f"TLS certificate for https {port} URLs, including its chain",
     )
-    yield Option(f"{own}key-file", _FILE, f"unencrypted private key for {own}cert-file")
-    yield Option(f"{own}client-cert-auth", Boolean(), auth)
     yield Option(
-        f"{own}trusted-ca-file",
+        f"{prefix}key-file", _FILE, f"unencrypted private key for {prefix}cert-file"
+    )
+    yield Option(f"{prefix}client-cert-auth", Boolean(), auth)
+    yield Option(
+        f"{prefix}trusted-ca-file",
         _FILE,
         f"CA certificates used to verify {others}; setting this makes {certificates} "
         "mandatory",
     )
     yield Option(
-        f"{own}ca-file",
+        f"{prefix}ca-file",
         _FILE,
-        f"legacy option that combines {own}trusted-ca-file and {own}client-cert-auth",
+        f"legacy option that combines {prefix}trusted-ca-file and {prefix}client-cert-auth",
         difference="This option exists in etcd 3.2 but not in 3.4",
     )
     yield Option(
-        f"{own}auto-tls",
+        f"{prefix}auto-tls",
         Boolean(),
-        f"if {own}cert-file is not set, generate a self-signed certificate in "
+        f"if {prefix}cert-file is not set, generate a self-signed certificate in "
         f"data-dir/fixtures/{port}",
     )
     yield Option(
         f"{port}-crl-file",
         _FILE,
         f"certificate revocation list (CRL) for {certificates}",
-        difference=f"The CRL must be issued by a CA in {own}trusted-ca-file",
+        difference=f"The CRL must be issued by a CA in {prefix}trusted-ca-file",
     )
     yield Option(
         f"{port}-cert-allowed-cn",
-        Words(),
+        StringList(),
         f"allowed common names (CN) of {certificates}; empty allows any",
         difference=allowed_cn,
     )
     yield Option(
         f"{port}-cert-allowed-hostname",
-        Words(),
+        StringList(),
         f"allowed host names; {certificates} must be valid for one of them; empty "
         "allows any",
     )
 
 
 TLS: Final = (
-    *_of_port(
+    *_port_tls_options(
         "client",
         "clients",
         "client certificates",
@@ -79,7 +81,7 @@ TLS: Final = (
         ),
         allowed_cn="In etcd this can be set only in the configuration file",
     ),
-    *_of_port(
+    *_port_tls_options(
         "peer",
         "peers",
         "peer certificates",
@@ -87,7 +89,7 @@ TLS: Final = (
     ),
     Option(
         "cipher-suites",
-        Suites(),
+        CipherSuites(),
         "allowed TLS 1.2 cipher suites, using Go's names; empty allows those with "
         "forward secrecy and AEAD",
         difference="Suites without forward secrecy, or with RC4 or 3DES, are rejected",

@@ -27,7 +27,7 @@ _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "n", "no", "off"})
 # Control characters, and surrogates: bytes that are no UTF-8, which only a file's name may have.
 _CONTROL = re.compile("[\x00-\x1f\x7f\ud800-\udfff]")
-_NO_PATH = re.compile("[\x00-\x1f\x7f]")
+_INVALID_PATH_CHARS = re.compile("[\x00-\x1f\x7f]")
 _SCHEMES = frozenset({"http", "https", "unix", "unixs"})
 _PORT_MAX = 65535
 _SIMPLE, _SIGNED = "simple", "jwt"
@@ -60,7 +60,7 @@ _GATES = frozenset(
 )
 
 
-class UnfitError(ValueError):
+class UnusableValueError(ValueError):
     """
     A readable value that cannot be used: etcd refuses it later, with another status.
     """
@@ -103,7 +103,7 @@ class Text(ValueType):
     path: bool = False
 
     def read(self, text: str) -> str:
-        if (_NO_PATH if self.path else _CONTROL).search(text):
+        if (_INVALID_PATH_CHARS if self.path else _CONTROL).search(text):
             raise ValueError("expected UTF-8 text without control characters")
         if not text and not self.empty:
             raise ValueError("expected a non-empty value")
@@ -124,7 +124,7 @@ class MemberName(ValueType):
 
 
 @attrs.frozen
-class Whole(ValueType):
+class Integer(ValueType):
     """
     The type of a whole number in decimal digits and nothing else.
 
@@ -151,7 +151,7 @@ class Whole(ValueType):
 
 
 @attrs.frozen
-class AutoOrWhole(ValueType):
+class AutoOrInteger(ValueType):
     """A whole number within bounds, or ``auto``, which is read as None."""
 
     minimum: int
@@ -162,7 +162,7 @@ class AutoOrWhole(ValueType):
         if text == "auto":
             return None
         try:
-            return Whole(self.minimum, self.maximum).read(text)
+            return Integer(self.minimum, self.maximum).read(text)
         except ValueError as error:
             raise ValueError(f"{error}, or auto") from None
 
@@ -213,7 +213,7 @@ class Choice(ValueType):
         if text not in self.words:
             expected = f"expected one of {', '.join(self.words)}"
             if self.unknown:
-                raise UnfitError(f'{self.unknown} "{text}", {expected}')
+                raise UnusableValueError(f'{self.unknown} "{text}", {expected}')
             raise ValueError(expected)
         return text
 
@@ -227,7 +227,7 @@ class Milliseconds(ValueType):
     metavar = "DURATION"
 
     def read(self, text: str) -> int:
-        seconds = _seconds(text)
+        seconds = _parse_duration(text)
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
         return max(round(seconds * 1000), int(seconds > 0))  # 0 may mean never
@@ -250,14 +250,14 @@ class Retention(ValueType):
         return text
 
 
-def _seconds(text: str) -> float:
+def _parse_duration(text: str) -> float:
     try:
         return duration_seconds(text)
     except ValueError:
         raise ValueError("expected a duration such as 5s, 2h45m or 100ms") from None
 
 
-class Words(ValueType):
+class StringList(ValueType):
     """The type of texts between commas; empty pieces are skipped."""
 
     metavar = "LIST"
@@ -267,21 +267,23 @@ class Words(ValueType):
             raise ValueError(
                 "expected a comma-separated list in UTF-8 without control characters"
             )
-        return tuple(piece.strip() for piece in text.split(",") if piece.strip())
+        return tuple(item.strip() for item in text.split(",") if item.strip())
 
 
-class Suites(ValueType):
+class CipherSuites(ValueType):
     """The type of cipher suites by Go's names, between commas."""
 
     metavar = "SUITES"
 
     def read(self, text: str) -> tuple[str, ...]:
-        names = tuple(piece.strip() for piece in text.split(",") if piece.strip())
+        names = tuple(item.strip() for item in text.split(",") if item.strip())
         for name in names:
             if name in INSECURE_SUITES:
-                raise UnfitError(f"cipher suite {name} is insecure and not supported")
+                raise UnusableValueError(
+                    f"cipher suite {name} is insecure and not supported"
+                )
             if name not in SUITES and name not in SUITES_1_3:
-                raise UnfitError(f'unexpected TLS cipher suite "{name}"')
+                raise UnusableValueError(f'unexpected TLS cipher suite "{name}"')
         return names
 
 
@@ -316,7 +318,7 @@ class AuthToken(ValueType):
         public, private = given.get("pub-key", ""), given.get("priv-key", "")
         if not private and (method.startswith("HS") or not public):
             raise ValueError(f"sign-method {method} requires priv-key=FILE")
-        ttl = _seconds(given.get("ttl", "5m"))
+        ttl = _parse_duration(given.get("ttl", "5m"))
         if ttl < 1:
             raise ValueError("expected a token ttl of at least 1s")
         return TokenSigning(method, public, private, ttl)
@@ -332,10 +334,10 @@ class FeatureGates(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, bool], ...]:
         gates: dict[str, bool] = {}
-        for piece in filter(None, map(str.strip, text.split(","))):
-            name, equals, value = piece.partition("=")
+        for item in filter(None, map(str.strip, text.split(","))):
+            name, equals, value = item.partition("=")
             if not equals:
-                raise ValueError(f"expected name=true or name=false, not {piece!r}")
+                raise ValueError(f"expected name=true or name=false, not {item!r}")
             if name not in _GATES:
                 raise ValueError(f"unrecognized feature gate: {name}")
             gates[name] = Boolean().read(value)
@@ -349,13 +351,13 @@ class PackageLevels(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, str], ...]:
         levels: dict[str, str] = {}
-        for piece in filter(None, map(str.strip, text.split(","))):
-            package, equals, word = piece.partition("=")
+        for item in filter(None, map(str.strip, text.split(","))):
+            package, equals, word = item.partition("=")
             level = _LEVELS.get(word.strip().upper())
             if not equals or level is None or not _PACKAGE.fullmatch(package.strip()):
                 raise ValueError(
                     "expected package=LEVEL pairs, where LEVEL is CRITICAL, ERROR, "
-                    f"WARNING, NOTICE, INFO, DEBUG or TRACE, not {piece!r}"
+                    f"WARNING, NOTICE, INFO, DEBUG or TRACE, not {item!r}"
                 )
             levels[package.strip()] = level
         return tuple(levels.items())
@@ -377,7 +379,7 @@ class Urls(ValueType):
     metavar: str = "URLS"
 
     def read(self, text: str) -> tuple[str, ...]:
-        urls = tuple(piece.strip() for piece in text.split(",") if piece.strip())
+        urls = tuple(item.strip() for item in text.split(",") if item.strip())
         if not urls and not self.empty:
             raise ValueError("expected at least one URL, such as http://127.0.0.1:2379")
         for url in urls:
@@ -401,11 +403,11 @@ class Members(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
         members: dict[str, list[str]] = {}
-        for piece in filter(None, map(str.strip, text.split(","))):
-            name, _, url = piece.partition("=")
+        for item in filter(None, map(str.strip, text.split(","))):
+            name, _, url = item.partition("=")
             if not name or not url:
                 raise ValueError(
-                    f'expected a member in the form name=url, not "{piece}"'
+                    f'expected a member in the form name=url, not "{item}"'
                 )
             check_url(url.strip(), bind=False)
             members.setdefault(MemberName().read(name), []).append(url.strip())
@@ -429,11 +431,11 @@ def check_url(url: str, *, bind: bool) -> None:
     if not colon or scheme not in _SCHEMES:
         raise ValueError(f"URL scheme must be http, https, unix, or unixs: {url}")
     if scheme == "unix":
-        raise UnfitError(
+        raise UnusableValueError(
             f"Unix sockets are not supported for this option; use http or https: {url}"
         )
     if scheme not in {"http", "https"}:
-        raise UnfitError(
+        raise UnusableValueError(
             f"URL scheme {scheme} is not supported; use http or https: {url}"
         )
     try:
@@ -448,9 +450,9 @@ def check_url(url: str, *, bind: bool) -> None:
     if port is None or "@" in parts.netloc:
         raise ValueError(f'URL address does not have the form "host:port": {url}')
     if bind and not normalize_ip(host or ""):
-        raise UnfitError(f"expected IP in URL for binding ({url})")
+        raise UnusableValueError(f"expected IP in URL for binding ({url})")
     if not host:
-        raise UnfitError(f'must be "host:port" (unexpected empty host ({url}))')
+        raise UnusableValueError(f'must be "host:port" (unexpected empty host ({url}))')
     if not normalize_ip(host) and not _HOST.fullmatch(host):
         raise ValueError(f"expected a host name or an IP address in URL: {url}")
     if port == 0 and not bind:

@@ -39,20 +39,20 @@ from kvd.net.http_client import (
 )
 from kvd.server.proxy.header_fields import Fields
 
-IDLE_MAX: Final = 128
+IDLE_CONNECTIONS_MAX: Final = 128
 """Unused connections kept for each member."""
 
 IDLE_SECONDS: Final = 30
 """Time for which an unused connection is kept; the member may vanish meanwhile."""
 
 
-SAFE: Final = frozenset({b"GET", b"HEAD"})
+SAFE_METHODS: Final = frozenset({b"GET", b"HEAD"})
 """Methods that may be sent twice; others are not, or a write might be carried out twice."""
 
 KEEPALIVE_SECONDS: Final = 30
 """Silence after which the kernel sends the first probe; as in Go."""
 PROBES_MAX: Final = 9
-_AGAIN_SECONDS: Final = 5
+_PROBE_INTERVAL_SECONDS: Final = 5
 
 
 @attrs.frozen(kw_only=True)
@@ -94,9 +94,11 @@ class MemberClient:
         read_seconds: float,
     ) -> None:
         self._clock: IReactorTime = reactor
-        self._answer_seconds = dial_seconds + read_seconds if read_seconds else None
+        self._response_timeout_seconds = (
+            dial_seconds + read_seconds if read_seconds else None
+        )
         self._pool = connection_pool(reactor)
-        self._pool.maxPersistentPerHost = IDLE_MAX
+        self._pool.maxPersistentPerHost = IDLE_CONNECTIONS_MAX
         self._pool.cachedConnectionTimeout = IDLE_SECONDS
         endpoints = _EndpointFactory(connect, prepare)
         self._agent = Agent.usingEndpointFactory(reactor, endpoints, self._pool)
@@ -114,14 +116,14 @@ class MemberClient:
             headers.addRawHeader(name, value)
         # The pool reads this flag when the request gets its connection, which is now. By default
         # Twisted would send a DELETE twice.
-        self._pool.retryAutomatically = upstream_request.method in SAFE
+        self._pool.retryAutomatically = upstream_request.method in SAFE_METHODS
         pending = self._agent.request(
             upstream_request.method,
             url.encode("ascii") + upstream_request.target,
             headers,
             BytesProducer(upstream_request.body) if upstream_request.body else None,
         )
-        return classify_failures(pending, self._clock, self._answer_seconds)
+        return classify_failures(pending, self._clock, self._response_timeout_seconds)
 
     def close(self) -> Deferred[None]:
         """Close the idle connections."""
@@ -155,16 +157,16 @@ class _MemberEndpoint:
     _prepare: Callable[[object], None]
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        def connected(protocol: IProtocol) -> IProtocol:
+        def on_connected(protocol: IProtocol) -> IProtocol:
             self._prepare(cast(Protocol, protocol).transport)
             return protocol
 
-        def failed(failure: Failure) -> Failure:
+        def on_failure(failure: Failure) -> Failure:
             # A failed handshake, too: its own KvdError would end the request.
             return Failure(RequestNotSentError(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)
-        return cancellable(attempt, failed).addCallback(connected)
+        return cancellable(attempt, on_failure).addCallback(on_connected)
 
 
 def enable_keepalive(transport: object, *, write_milliseconds: int) -> None:
@@ -184,7 +186,7 @@ def enable_keepalive(transport: object, *, write_milliseconds: int) -> None:
     handle = transport.getHandle()  # type: ignore[attr-defined]  # in no interface
     options = [
         (socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS),
-        (socket.TCP_KEEPINTVL, _AGAIN_SECONDS),
+        (socket.TCP_KEEPINTVL, _PROBE_INTERVAL_SECONDS),
         (socket.TCP_KEEPCNT, PROBES_MAX),
     ]
     if write_milliseconds:

@@ -16,14 +16,14 @@ from kvd.replica.storage.etcd_files import refuse_etcd_files
 from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_urls
 
 
-class ProxyFolder:
+class ProxyDataDir:
     """Reads, writes and locks the folder; blocking, for the worker."""
 
-    def __init__(self, disk: Disk, data_folder: str) -> None:
+    def __init__(self, disk: Disk, data_dir: str) -> None:
         self._disk = disk
-        self._data_folder = data_folder
-        self._folder = f"{data_folder}/proxy"
-        self._path = f"{self._folder}/cluster"
+        self._data_dir = data_dir
+        self._proxy_dir = f"{data_dir}/proxy"
+        self._path = f"{self._proxy_dir}/cluster"
         self._lock: Lock | None = None
 
     def open(self) -> tuple[str, ...]:
@@ -45,10 +45,10 @@ class ProxyFolder:
 
     def _open(self) -> tuple[str, ...]:
         disk = self._disk
-        refuse_etcd_files(disk, self._data_folder)
-        disk.make_folder(self._data_folder)
-        self._lock = take_lock(disk, self._data_folder)
-        disk.make_folder(self._folder)
+        refuse_etcd_files(disk, self._data_dir)
+        disk.make_folder(self._data_dir)
+        self._lock = take_lock(disk, self._data_dir)
+        disk.make_folder(self._proxy_dir)
         if not disk.exists(self._path):
             return ()
         data = disk.read(self._path, 0, BYTES_MAX + 1)

@@ -38,8 +38,8 @@ def decode_peer_urls(data: bytes) -> tuple[str, ...]:
 
     :raises ValueError: for anything else, with what is wrong.
     """
-    document = _read(data)
-    urls = _texts(document, _PEER_URLS)
+    document = _parse_json(data)
+    urls = _string_list_field(document, _PEER_URLS)
     for url in urls:
         check_url(url, bind=False)
     return urls
@@ -51,20 +51,22 @@ def decode_members(data: bytes) -> MemberUrls:
 
     :raises ValueError: for anything else, with what is wrong.
     """
-    document = _read(data)
+    document = _parse_json(data)
     if not isinstance(document, list):
         raise ValueError("expected a JSON list of members")  # noqa: TRY004 -- the data is wrong
     return MemberUrls(
-        tuple(url for member in document for url in _texts(member, "peerURLs")),
+        tuple(
+            url for member in document for url in _string_list_field(member, "peerURLs")
+        ),
         tuple(
             url
             for member in document
-            for url in _texts(member, "clientURLs", needed=False)
+            for url in _string_list_field(member, "clientURLs", required=False)
         ),
     )
 
 
-def _read(data: bytes) -> object:
+def _parse_json(data: bytes) -> object:
     if len(data) > BYTES_MAX:
         raise ValueError(f"the JSON document is larger than {BYTES_MAX} bytes")
     try:
@@ -74,10 +76,12 @@ def _read(data: bytes) -> object:
     return document
 
 
-def _texts(document: object, name: str, *, needed: bool = True) -> tuple[str, ...]:
+def _string_list_field(
+    document: object, name: str, *, required: bool = True
+) -> tuple[str, ...]:
     found = document.get(name) if isinstance(document, dict) else None
-    if found is None and not needed and isinstance(document, dict):
+    if found is None and not required and isinstance(document, dict):
         return ()
-    if not isinstance(found, list) or not all(isinstance(each, str) for each in found):
+    if not isinstance(found, list) or not all(isinstance(item, str) for item in found):
         raise ValueError(f'expected {{"{name}":["http://host:port",...]}}')
     return tuple(found)

@@ -21,8 +21,8 @@ from kvd.errors import PeerError, StorageError
 from kvd.server.options.values import check_url
 from kvd.server.proxy.documents import MemberUrls
 
-_LONG_SECONDS: Final = 30.0
-_SHORT_SECONDS: Final = 1.0
+_FAST_RETRY_THRESHOLD_SECONDS: Final = 30.0
+_FAST_RETRY_SECONDS: Final = 1.0
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -45,7 +45,9 @@ class Endpoints:
     _shuffle: Callable[[list[str]], None]
     _failure_wait_seconds: float
     urls: tuple[str, ...] = attrs.field(default=(), init=False)
-    _held: dict[str, float] = attrs.field(factory=dict, init=False)  # until when
+    _unavailable_until: dict[str, float] = attrs.field(
+        factory=dict, init=False
+    )  # until when
 
     def replace(self, urls: Iterable[str]) -> None:
         """Replace all URLs; one that is held for its failure stays so."""
@@ -55,22 +57,26 @@ class Endpoints:
                 "forwarding requests to these endpoints: {urls}",
                 urls=", ".join(listed) or "none",
             )
-        self._held = {url: end for url, end in self._held.items() if url in listed}
+        self._unavailable_until = {
+            url: end for url, end in self._unavailable_until.items() if url in listed
+        }
         self._shuffle(listed)
         self.urls = tuple(listed)
 
     def available(self) -> tuple[str, ...]:
         """Endpoints that are not held, in the order in which they should be tried."""
         now = self._clock.seconds()
-        for url in [url for url, end in self._held.items() if end <= now]:
-            del self._held[url]
-        return tuple(url for url in self.urls if url not in self._held)
+        for url in [url for url, end in self._unavailable_until.items() if end <= now]:
+            del self._unavailable_until[url]
+        return tuple(url for url in self.urls if url not in self._unavailable_until)
 
-    def failed(self, url: str, why: str) -> None:
+    def mark_failed(self, url: str, why: str) -> None:
         """Hold an endpoint for a while: it did not answer."""
-        if url in self._held or url not in self.urls:
+        if url in self._unavailable_until or url not in self.urls:
             return
-        self._held[url] = self._clock.seconds() + self._failure_wait_seconds
+        self._unavailable_until[url] = (
+            self._clock.seconds() + self._failure_wait_seconds
+        )
         self._log.warn(
             "marking endpoint {url} unavailable for {seconds:g} s: {why}",
             url=url,
@@ -98,26 +104,26 @@ class EndpointRefresh:
 
     _clock: IReactorTime
     _endpoints: Endpoints
-    _ask: Callable[[tuple[str, ...]], Awaitable[MemberUrls]]
-    _keep: Callable[[tuple[str, ...]], Awaitable[None]]
+    _fetch_members: Callable[[tuple[str, ...]], Awaitable[MemberUrls]]
+    _save_peer_urls: Callable[[tuple[str, ...]], Awaitable[None]]
     _interval_seconds: float
-    _kept: tuple[str, ...] = attrs.field(default=(), init=False)
+    _saved_peer_urls: tuple[str, ...] = attrs.field(default=(), init=False)
     _running: Deferred[None] = attrs.field(factory=lambda: succeed(None), init=False)
     _stopped: bool = attrs.field(default=False, init=False)
     _problem: str = attrs.field(default="", init=False)
     peer_urls: tuple[str, ...] = attrs.field(default=(), init=False)
 
     def start(
-        self, peer_urls: tuple[str, ...], *, kept: tuple[str, ...]
+        self, peer_urls: tuple[str, ...], *, saved: tuple[str, ...]
     ) -> Deferred[None]:
         """
         Ask for the members now and at each interval; fires after the first time,
         whatever came of it, and at once after :meth:`stop`.
 
-        :param kept: peer URLs that were written down last.
+        :param saved: peer URLs that were written down last.
         """
         self.peer_urls = peer_urls
-        self._kept = kept
+        self._saved_peer_urls = saved
         if self._stopped:
             return succeed(None)
         first: Deferred[None] = Deferred()
@@ -131,10 +137,10 @@ class EndpointRefresh:
     def stop(self) -> Deferred[None]:
         """Stop asking; fires when nothing is under way any more."""
         self._stopped = True
-        over: Deferred[None] = Deferred()
-        self._running.addBoth(lambda _: over.callback(None))
+        stopped: Deferred[None] = Deferred()
+        self._running.addBoth(lambda _: stopped.callback(None))
         self._running.cancel()
-        return over
+        return stopped
 
     async def _run(self, first: Deferred[None]) -> None:
         while True:
@@ -150,21 +156,21 @@ class EndpointRefresh:
 
     def _wait_seconds(self) -> float:
         seconds = self._interval_seconds
-        if seconds >= _LONG_SECONDS and not self._endpoints.available():
-            return _SHORT_SECONDS
+        if seconds >= _FAST_RETRY_THRESHOLD_SECONDS and not self._endpoints.available():
+            return _FAST_RETRY_SECONDS
         return seconds
 
     async def _refresh(self) -> None:
         try:
-            listed = await self._ask(self.peer_urls)
+            listed = await self._fetch_members(self.peer_urls)
         except PeerError as problem:
             self._log_problem(f"cannot fetch the member list: {problem}")
             return
         self._log_problem("")
-        client_urls = self._usable(listed.client_urls)
+        client_urls = self._valid_urls(listed.client_urls)
         if client_urls:
             self._endpoints.replace(client_urls)
-        peer_urls = self._usable(listed.peer_urls)
+        peer_urls = self._valid_urls(listed.peer_urls)
         if not peer_urls:
             return
         if set(peer_urls) != set(self.peer_urls):
@@ -174,21 +180,21 @@ class EndpointRefresh:
                 old=", ".join(self.peer_urls),
             )
         self.peer_urls = peer_urls
-        if peer_urls != self._kept:
-            await self._write(peer_urls)
+        if peer_urls != self._saved_peer_urls:
+            await self._try_save_peer_urls(peer_urls)
 
-    async def _write(self, peer_urls: tuple[str, ...]) -> None:
+    async def _try_save_peer_urls(self, peer_urls: tuple[str, ...]) -> None:
         try:
-            await self._keep(peer_urls)
+            await self._save_peer_urls(peer_urls)
         except StorageError as problem:
             # It matters at the next start only: forwarding goes on.
             self._log.error(
                 "cannot save the peer URLs in the data directory: {why}", why=problem
             )
         else:
-            self._kept = peer_urls
+            self._saved_peer_urls = peer_urls
 
-    def _usable(self, urls: tuple[str, ...]) -> tuple[str, ...]:
+    def _valid_urls(self, urls: tuple[str, ...]) -> tuple[str, ...]:
         usable = []
         for url in urls:
             try:

@@ -23,36 +23,40 @@ from kvd.net.http.exchange import (
 )
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.client import (
-    SAFE,
+    SAFE_METHODS,
     MemberClient,
     UpstreamRequest,
 )
 from kvd.server.proxy.endpoints import Endpoints
 from kvd.server.proxy.header_fields import request_fields
-from kvd.server.proxy.relay import relayed
+from kvd.server.proxy.relay import relay_response
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 _OTHER: Final = "other"  # clients may invent any number of methods
-_BOUNDS: Final = exponential_bounds(0.0005, 13)  # seconds, etcd's
+_LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)  # seconds, etcd's
 # What makes of a GET a watch, whose answer may never come to an end.
-_WAIT: Final = [f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")]
+_WATCH_PARAMETERS: Final = [
+    f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")
+]
 _NO_ENDPOINT: Final = common_responses.message(
     503, "httpproxy: zero endpoints currently available"
 )
-_NO_ROOM: Final = common_responses.message(503, "httpproxy: too many request bodies")
+_TOO_MANY_BODIES: Final = common_responses.message(
+    503, "httpproxy: too many request bodies"
+)
 _TOO_LARGE: Final = common_responses.message(413, "httpproxy: request body too large")
 
 
-class Dropped(Enum):
+class DropReason(Enum):
     """Reasons for which a request, or an attempt to send it, failed."""
 
     NO_BODY = "failed_reading_body"
     NO_ENDPOINT = "zero_endpoints"
     NOT_SENT = "failed_sending_request"
-    NO_ANSWER = "failed_getting_response"
+    NO_RESPONSE = "failed_getting_response"
 
 
-class Counts:
+class ForwardingStats:
     """
     Counts of requests, responses and failures since the start, by method.
 
@@ -62,11 +66,13 @@ class Counts:
     def __init__(self) -> None:
         self.requests = Counter[str]()
         self.handled = Counter[tuple[str, int]]()
-        self.dropped = Counter[tuple[str, Dropped]]()
-        self.taken_seconds = defaultdict[str, Histogram](lambda: Histogram(_BOUNDS))
+        self.dropped = Counter[tuple[str, DropReason]]()
+        self.taken_seconds = defaultdict[str, Histogram](
+            lambda: Histogram(_LATENCY_BUCKETS)
+        )
 
 
-def _label(method: str) -> str:
+def _method_label(method: str) -> str:
     return method if method in _METHODS else _OTHER
 
 
@@ -92,11 +98,11 @@ class Forwarder:
     endpoints: Endpoints
     _upstream: MemberClient
     bodies: ClientShares
-    counts: Counts
+    counts: ForwardingStats
     _clock: IReactorTime
     _read_seconds: float
 
-    def answer(
+    def forward(
         self, request: Request, *, host: bytes | None
     ) -> Response | Deferred[AnyResponse]:
         """
@@ -104,76 +110,78 @@ class Forwarder:
 
         :param host: the one that the client meant, None if it named none.
         """
-        counts, label = self.counts, _label(request.method)
+        counts, label = self.counts, _method_label(request.method)
         counts.requests[label] += 1
         if request.form_problem:
-            counts.dropped[label, Dropped.NO_BODY] += 1
-            return _unreadable(request.form_problem)
+            counts.dropped[label, DropReason.NO_BODY] += 1
+            return _unreadable_body_response(request.form_problem)
         urls = self.endpoints.available()
         if not urls:
-            counts.dropped[label, Dropped.NO_ENDPOINT] += 1
+            counts.dropped[label, DropReason.NO_ENDPOINT] += 1
             return _NO_ENDPOINT
         upstream_request = UpstreamRequest(
             method=request.method.encode("ascii"),
-            target=_target(request),
+            target=_request_target(request),
             fields=request_fields(
                 request.block.fields, client=request.client.address, host=host
             ),
             body=request.body,
         )
         endless = request.method == "GET" and _is_watch(request.query)
-        place = request.client.address, len(request.body)
+        reservation = request.client.address, len(request.body)
         # An address that has more than its share may still read.
-        if request.body and not self.bodies.take(*place):
-            counts.dropped[label, Dropped.NO_BODY] += 1
-            return _NO_ROOM
+        if request.body and not self.bodies.take(*reservation):
+            counts.dropped[label, DropReason.NO_BODY] += 1
+            return _TOO_MANY_BODIES
 
-        def give_back(answer: AnyResponse | Failure) -> AnyResponse | Failure:
-            self.bodies.give_back(*place)
-            return answer
+        def release_body(result: AnyResponse | Failure) -> AnyResponse | Failure:
+            self.bodies.give_back(*reservation)
+            return result
 
-        answering = self._first_answer(urls, upstream_request, endless=endless)
-        return Deferred.fromCoroutine(answering).addBoth(give_back)
+        forwarding = self._try_endpoints(urls, upstream_request, endless=endless)
+        return Deferred.fromCoroutine(forwarding).addBoth(release_body)
 
-    async def _first_answer(
+    async def _try_endpoints(
         self, urls: tuple[str, ...], upstream_request: UpstreamRequest, *, endless: bool
     ) -> AnyResponse:
         method = upstream_request.method.decode("ascii")
-        counts, label = self.counts, _label(method)
-        began = self._clock.seconds()
+        counts, label = self.counts, _method_label(method)
+        started = self._clock.seconds()
         for tried, url in enumerate(urls, start=1):
             try:
                 response = await self._upstream.send(url, upstream_request)
             except (RequestNotSentError, ResponseLostError) as problem:
-                self.endpoints.failed(url, str(problem))
-                counts.dropped[label, Dropped.NOT_SENT] += 1
+                self.endpoints.mark_failed(url, str(problem))
+                counts.dropped[label, DropReason.NOT_SENT] += 1
                 if (
                     isinstance(problem, ResponseLostError)
-                    and upstream_request.method not in SAFE
+                    and upstream_request.method not in SAFE_METHODS
                 ):
-                    counts.dropped[label, Dropped.NO_ANSWER] += 1
-                    return _no_answer(tried, "; the request may have taken effect")
+                    counts.dropped[label, DropReason.NO_RESPONSE] += 1
+                    return _bad_gateway_response(
+                        tried, "; the request may have taken effect"
+                    )
             else:
                 counts.handled[label, response.code] += 1
                 if not endless:
-                    counts.taken_seconds[label].observe(self._clock.seconds() - began)
-                return relayed(
+                    counts.taken_seconds[label].observe(self._clock.seconds() - started)
+                return relay_response(
                     response,
                     method,
                     endless=endless,
                     clock=self._clock,
                     read_seconds=self._read_seconds,
                 )
-        counts.dropped[label, Dropped.NO_ANSWER] += 1
-        return _no_answer(len(urls))
+        counts.dropped[label, DropReason.NO_RESPONSE] += 1
+        return _bad_gateway_response(len(urls))
 
 
 def _is_watch(query: str) -> bool:
     parameters = f"&{query}&"
-    return any(wait in parameters for wait in _WAIT)
+    return any(wait in parameters for wait in _WATCH_PARAMETERS)
 
 
-def _target(request: Request) -> bytes:
+def _request_target(request: Request) -> bytes:
     """Path and query of a request, escaped so that any server takes them."""
     target = strings.escape_path(request.path.encode("utf-8", "surrogateescape"))
     if not request.query:
@@ -182,7 +190,7 @@ def _target(request: Request) -> bytes:
     return f"{target}?{query}".encode("ascii")
 
 
-def _unreadable(problem: str) -> Response:
+def _unreadable_body_response(problem: str) -> Response:
     if problem == TOO_LARGE:
         return _TOO_LARGE
     return common_responses.message(
@@ -190,7 +198,7 @@ def _unreadable(problem: str) -> Response:
     )
 
 
-def _no_answer(tried: int, more: str = "") -> Response:
+def _bad_gateway_response(tried: int, more: str = "") -> Response:
     return common_responses.message(
         502, f"httpproxy: unable to get response from {tried} endpoint(s){more}"
     )

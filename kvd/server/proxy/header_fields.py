@@ -11,7 +11,7 @@ from kvd.base.gocompat import strings
 Fields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
 # What concerns one connection only (RFC 9110 7.6.1, and etcd's list).
-_HOP: Final = frozenset(
+_HOP_BY_HOP: Final = frozenset(
     {
         b"connection",
         b"keep-alive",
@@ -26,16 +26,18 @@ _HOP: Final = frozenset(
     }
 )
 # Made anew for a request whose body has come completely.
-_OWN: Final = frozenset({b"content-length", b"expect", b"host", b"x-forwarded-for"})
+_REGENERATED: Final = frozenset(
+    {b"content-length", b"expect", b"host", b"x-forwarded-for"}
+)
 # What we say ourselves of an answer.
-_ORIGINS: Final = frozenset(
+_CORS_FIELDS: Final = frozenset(
     {
         b"access-control-allow-headers",
         b"access-control-allow-methods",
         b"access-control-allow-origin",
     }
 )
-_NAMES_MAX: Final = 1024  # whose spelling is remembered
+_NAME_CACHE_SIZE: Final = 1024  # whose spelling is remembered
 _FORWARDED: Final = b"X-Forwarded-For"
 
 
@@ -50,11 +52,11 @@ def request_fields(
     :param host: None where an HTTP/1.0 client named none.
     """
     received = tuple(fields)
-    unwanted = _HOP | _OWN | _named(received)
+    unwanted = _HOP_BY_HOP | _REGENERATED | _connection_options(received)
     sent = [
         (spelled, value)
         for name, value in received
-        if name not in unwanted and (spelled := _canonical(name))
+        if name not in unwanted and (spelled := _canonical_name(name))
     ]
     route = [value for name, value in received if name == b"x-forwarded-for"]
     if client:
@@ -66,7 +68,7 @@ def request_fields(
     return tuple(sent)
 
 
-def answer_fields(
+def response_fields(
     fields: Iterable[tuple[bytes, bytes]], *, length: int | None
 ) -> Fields:
     """
@@ -76,19 +78,19 @@ def answer_fields(
     :param length: length of the body, where the response has to state it.
     """
     received = [(name.lower(), value) for name, value in fields]
-    unwanted = _HOP | _ORIGINS | _named(received)
+    unwanted = _HOP_BY_HOP | _CORS_FIELDS | _connection_options(received)
     kept = [
         (spelled, value)
         for name, value in received
-        if name not in unwanted and (spelled := _canonical(name))
+        if name not in unwanted and (spelled := _canonical_name(name))
     ]
     if length is not None:
-        kept = [each for each in kept if each[0] != b"Content-Length"]
+        kept = [field for field in kept if field[0] != b"Content-Length"]
         kept.append((b"Content-Length", b"%d" % length))
-    return tuple(sorted(kept, key=lambda each: each[0]))
+    return tuple(sorted(kept, key=lambda field: field[0]))
 
 
-def _named(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[bytes]:
+def _connection_options(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[bytes]:
     """Names of the fields that ``Connection`` limits to one connection."""
     return frozenset(
         token.strip(b" \t").lower()
@@ -98,8 +100,8 @@ def _named(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[bytes]:
     )
 
 
-@lru_cache(_NAMES_MAX)
-def _canonical(name: bytes) -> bytes:
+@lru_cache(_NAME_CACHE_SIZE)
+def _canonical_name(name: bytes) -> bytes:
     """
     Spell a name as Go does: ``X-Etcd-Index``, and also ``Www-Authenticate``.
 

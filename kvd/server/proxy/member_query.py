@@ -50,9 +50,9 @@ class MemberQuery:
         self._connect = connect
         self._clock = clock
         self._upstream = upstream
-        self._queries: list[_Query] = [self._ask_kvd, self._ask_etcd]
+        self._queries: list[_Query] = [self._query_kvd, self._query_etcd]
 
-    async def ask(self, peer_urls: Sequence[str]) -> MemberUrls:
+    async def fetch_members(self, peer_urls: Sequence[str]) -> MemberUrls:
         """
         Ask one peer after the other; returns the first list with any members.
 
@@ -70,7 +70,7 @@ class MemberQuery:
                 return listed
         raise PeerError("; ".join(problems))
 
-    async def _ask_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
+    async def _query_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
         facts = await ask_members(self._connect, self._clock, peer_urls)
         return MemberUrls(
             tuple(url for member in facts.members for url in member.peer_urls),
@@ -82,23 +82,23 @@ class MemberQuery:
             ),
         )
 
-    async def _ask_etcd(self, peer_urls: Sequence[str]) -> MemberUrls:
+    async def _query_etcd(self, peer_urls: Sequence[str]) -> MemberUrls:
         problems = []
         for url in peer_urls:
             try:
-                return await self._ask_one_etcd(url)
+                return await self._query_etcd_peer(url)
             except PeerError as problem:
                 problems.append(f"{url}/members: {problem}")
         raise PeerError("; ".join(problems) or "no peer URL is known")
 
-    async def _ask_one_etcd(self, url: str) -> MemberUrls:
-        collected = Deferred.fromCoroutine(self._collected(url))
+    async def _query_etcd_peer(self, url: str) -> MemberUrls:
+        collected = Deferred.fromCoroutine(self._fetch_member_list(url))
         try:
             return await collected.addTimeout(ASK_SECONDS, self._clock)
         except DeferredTimeout:
             raise PeerError(f"no response within {ASK_SECONDS:g} seconds") from None
 
-    async def _collected(self, url: str) -> MemberUrls:
+    async def _fetch_member_list(self, url: str) -> MemberUrls:
         try:
             response = await self._upstream.send(url, _MEMBERS)
             collected = collect_body(response, bytes_max=BYTES_MAX)

@@ -29,7 +29,7 @@ from kvd.net.http.port import (
 from kvd.net.http.request_line import CONNECT, RequestLine
 from kvd.server.proxy.forwarder import Forwarder
 
-_LOCAL = "/v2/config/local/proxy"
+_ENDPOINTS_PATH = "/v2/config/local/proxy"
 _READS = frozenset(("GET", "HEAD"))
 
 
@@ -58,7 +58,7 @@ class ProxyPort(HttpPort):
         self._metrics = metrics
         # Only the web page's files are served here; its API is forwarded to the members. An etcd
         # has no such API, and the page does without.
-        self._page = None if config.ui == "off" else PageFiles()
+        self._ui_files = None if config.ui == "off" else PageFiles()
         self._readonly = config.proxy == "readonly"
         self._request_bytes_max = config.request_bytes_max
 
@@ -70,27 +70,27 @@ class ProxyPort(HttpPort):
         routes. Origins come before routes.
         """
         path = line.path
-        own = self._own_answer(line, fields)
+        own = self._local_handler(line, fields)
         if own is not None:
             return path, own, 0
         host = fields.host if line.host is None else line.host
         forward = partial(self._forwarder.answer, host=host)
         return path, forward, self._request_bytes_max
 
-    def _own_answer(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
+    def _local_handler(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
         """Handler of a request that is not forwarded; else None."""
-        refused = self.disallowed_host_handler(line, fields)
-        if refused is not None:
-            return refused
-        elsewhere = self.unclean_path_handler(line)
-        if elsewhere is not None:
-            return _without_cors(elsewhere)
+        rejection = self.disallowed_host_handler(line, fields)
+        if rejection is not None:
+            return rejection
+        redirect = self.unclean_path_handler(line)
+        if redirect is not None:
+            return _without_cors(redirect)
         if line.method == CONNECT:
             return _without_cors(not_found)
         if line.path == "/metrics":
-            return self._metrics_page
+            return self._serve_metrics
         if self._readonly and line.method != "GET":
-            return _reads_only
+            return _reject_write
         if line.method == "OPTIONS":
             return empty
         if (
@@ -99,18 +99,18 @@ class ProxyPort(HttpPort):
             and self.is_cross_origin(line, fields)
         ):
             return reject_cross_origin_write  # also with a password, which nobody here can check
-        if line.path == _LOCAL:
-            return self._local
-        if self._page is None or line.path.startswith(API):
+        if line.path == _ENDPOINTS_PATH:
+            return self._list_endpoints
+        if self._ui_files is None or line.path.startswith(API):
             return None
         if is_entry(line.method, line.path, fields):
             return constant_handler(redirect_to_ui(line.prefix))
-        return self._page.answer if line.path.startswith(PREFIX) else None
+        return self._ui_files.answer if line.path.startswith(PREFIX) else None
 
-    def _metrics_page(self, _request: Request) -> Response:
+    def _serve_metrics(self, _request: Request) -> Response:
         return Response(200, common_responses.METRICS, self._metrics(), cors=False)
 
-    def _local(self, request: Request) -> Response:
+    def _list_endpoints(self, request: Request) -> Response:
         if request.method != "GET":
             return common_responses.method_not_allowed(["GET"])
         urls = list(self._forwarder.endpoints.available())
@@ -121,15 +121,15 @@ class ProxyPort(HttpPort):
 def _without_cors(handler: Handler) -> Handler:
     """Leave out CORS headers, which etcd's proxy adds later than a member does."""
 
-    def answer(request: Request) -> Response:
+    def handle(request: Request) -> Response:
         response = handler(request)
         if not isinstance(response, Response):
             raise TypeError(response)
         return response._replace(cors=False)
 
-    return answer
+    return handle
 
 
-def _reads_only(request: Request) -> Response:
+def _reject_write(request: Request) -> Response:
     """Refuse a write at a read-only proxy; as in Go, HEAD gets no length."""
     return Response(501, b"", b"", framed=request.method != "HEAD", cors=False)

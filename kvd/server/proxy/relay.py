@@ -25,15 +25,15 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from kvd.net.http.exchange import BodyProducer, BodySink, StreamedResponse
 from kvd.net.http.response_framing import REASONS
 from kvd.net.http_client import describe_failure
-from kvd.server.proxy.header_fields import answer_fields
+from kvd.server.proxy.header_fields import response_fields
 
 _BODILESS: Final = frozenset({204, 304})
 _EVENTS: Final = (b"Content-Type", b"text/event-stream")
 # The header field that marks answers of the web page's API, which no other site may read.
-_OURS_ALONE: Final = (b"Cross-Origin-Resource-Policy", b"same-origin")
+_SAME_ORIGIN_ONLY: Final = (b"Cross-Origin-Resource-Policy", b"same-origin")
 
 
-def relayed(
+def relay_response(
     response: IResponse,
     method: str,
     *,
@@ -49,7 +49,7 @@ def relayed(
     """
     length = None if response.length is UNKNOWN_LENGTH else int(response.length)
     bodiless = method == "HEAD" or response.code in _BODILESS
-    fields = answer_fields(
+    fields = response_fields(
         (
             (name, value)
             for name, values in response.headers.getAllRawHeaders()
@@ -73,7 +73,7 @@ def relayed(
         length=length,
         # A load balancer may leave the reason phrase out.
         phrase=response.phrase or REASONS.get(response.code, "Unknown").encode("ascii"),
-        cors=_OURS_ALONE not in fields,
+        cors=_SAME_ORIGIN_ONLY not in fields,
     )
 
 
@@ -108,8 +108,8 @@ class Relay(Protocol, TimeoutMixin):
         self._endless = endless
         self._clock = clock
         self._read_seconds = read_seconds
-        self._begun = False
-        self._over = False
+        self._started = False
+        self._closed = False
         self._finishing = False
         self._between_events = True
 
@@ -117,7 +117,7 @@ class Relay(Protocol, TimeoutMixin):
         """Begin to read the member's response."""
         response.deliverBody(cast(IProtocol, self))
         # deliverBody() resumes reading even if the protocol has paused it, so pause only now.
-        self._begun = True
+        self._started = True
         self._pause_if_blocked()
 
     # -- from the member ------------------------------------------------------------------
@@ -126,47 +126,47 @@ class Relay(Protocol, TimeoutMixin):
         self.setTimeout(self._read_seconds or None)
 
     def dataReceived(self, data: bytes) -> None:
-        if not data or self._over:
+        if not data or self._closed:
             return
         self.resetTimeout()
         self._between_events = data.endswith(b"\n")
         self._outlet.send(data)
         if self._finishing:
-            self._end_if_whole()
+            self._finish_at_event_boundary()
         self._pause_if_blocked()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not reason.check(ResponseDone, PotentialDataLoss):
-            self._break_off(describe_failure(reason))
-        elif not self._over:
-            self._end()
+            self._abort_response(describe_failure(reason))
+        elif not self._closed:
+            self._mark_closed()
             self._outlet.end()
 
     def callLater(self, seconds: float, call: Callable[[], None]) -> IDelayedCall:
         return self._clock.callLater(seconds, call)
 
     def timeoutConnection(self) -> None:
-        self._drop()
-        self._break_off(
+        self._close_upstream()
+        self._abort_response(
             f"no data received for {self._read_seconds:g} s (proxy-read-timeout)"
         )
 
-    def _break_off(self, why: str) -> None:
+    def _abort_response(self, why: str) -> None:
         # The client must see that something lacks, so the body gets no proper end.
-        if not self._over:
-            self._end()
+        if not self._closed:
+            self._mark_closed()
             self._log.info("a member's response was interrupted: {why}", why=why)
             self._outlet.abort()
 
     def _pause_if_blocked(self) -> None:
-        if self._outlet.blocked and self._begun and not self._over:
+        if self._outlet.blocked and self._started and not self._closed:
             self.setTimeout(None)
             cast(IPushProducer, self.transport).pauseProducing()
 
     # -- from the client ------------------------------------------------------------------
 
     def resume(self) -> None:
-        if not self._over:
+        if not self._closed:
             self.setTimeout(self._read_seconds or None)
             cast(IPushProducer, self.transport).resumeProducing()
 
@@ -181,25 +181,25 @@ class Relay(Protocol, TimeoutMixin):
         return 0
 
     def stop(self) -> None:
-        self._end()
-        self._drop()
+        self._mark_closed()
+        self._close_upstream()
 
     def finish(self) -> None:
         # Only a watch has places where it may end; any other body is let come to its
         # own end, or is cut when that takes too long.
         self._finishing = self._endless
-        if self._finishing and not self._over:
-            self._end_if_whole()
+        if self._finishing and not self._closed:
+            self._finish_at_event_boundary()
 
-    def _end_if_whole(self) -> None:
+    def _finish_at_event_boundary(self) -> None:
         if self._between_events:
             self.stop()
             self._outlet.end()
 
-    def _end(self) -> None:
-        self._over = True
+    def _mark_closed(self) -> None:
+        self._closed = True
         self.setTimeout(None)
 
-    def _drop(self) -> None:
+    def _close_upstream(self) -> None:
         if self.transport is not None:
             self.transport.loseConnection()

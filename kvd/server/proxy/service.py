@@ -29,9 +29,9 @@ from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.replica.transport.connector import Connect
 from kvd.server.proxy.client import MemberClient, enable_keepalive
-from kvd.server.proxy.data_dir import ProxyFolder
+from kvd.server.proxy.data_dir import ProxyDataDir
 from kvd.server.proxy.endpoints import EndpointRefresh, Endpoints
-from kvd.server.proxy.forwarder import Counts, Forwarder
+from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector
 from kvd.server.proxy.port import ProxyPort
@@ -83,7 +83,9 @@ class ProxyService(PortService):
         self._find = find
         self._discovery: Deferred[tuple[str, ...]] | None = None
         self._worker = worker
-        self._folder = ProxyFolder(disk or RealDisk(), os.path.abspath(config.data_dir))
+        self._data_dir = ProxyDataDir(
+            disk or RealDisk(), os.path.abspath(config.data_dir)
+        )
         self._ports = ListenerGroup(
             reactor,
             "listen-client-urls",
@@ -106,7 +108,7 @@ class ProxyService(PortService):
             endpoints=self._endpoints,
             ask=MemberQuery(
                 connect=self._tls.connect, clock=reactor, upstream=self._peers
-            ).ask,
+            ).fetch_members,
             keep=self._write_peer_urls,
             interval_seconds=config.proxy_refresh_interval / 1000,
         )
@@ -130,7 +132,7 @@ class ProxyService(PortService):
             endpoints=self._endpoints,
             upstream=self._client,
             bodies=ClientShares(config.outbox_bytes_max),
-            counts=Counts(),
+            counts=ForwardingStats(),
             clock=self.reactor,
             read_seconds=config.proxy_read_timeout / 1000,
         )
@@ -149,24 +151,24 @@ class ProxyService(PortService):
 
     async def _start(self) -> None:
         # A forwarded request has a client at one end and a member at the other.
-        room = self._prepare(sockets_each=2)
-        if room is not None:
-            self._port.limit_connections(room.clients)
+        capacity = self._prepare(sockets_each=2)
+        if capacity is not None:
+            self._port.limit_connections(capacity.clients)
         problems = self._ports.open()
         if problems:
             raise ConfigError(problems)
         self._worker = worker = self._worker or ThreadWorker(self.reactor)
-        kept = await worker.call(self._folder.open)
-        peer_urls = kept or self._peer_urls
+        saved = await worker.call(self._data_dir.open)
+        peer_urls = saved or self._peer_urls
         if not peer_urls and self._find is not None:
             self._discovery = Deferred.fromCoroutine(self._find())
             peer_urls = await self._discovery
         self._log.info(
             "running as a proxy for the cluster at peer URLs {urls}{origin}",
             urls=", ".join(peer_urls),
-            origin=" (read from the data directory)" if kept else "",
+            origin=" (read from the data directory)" if saved else "",
         )
-        await self._endpoint_refresh.start(peer_urls, kept=kept)
+        await self._endpoint_refresh.start(peer_urls, saved=saved)
         if self._stopping:
             return
         self._ports.accept(self._port)
@@ -184,7 +186,7 @@ class ProxyService(PortService):
 
     async def _write_peer_urls(self, peer_urls: tuple[str, ...]) -> None:
         if self._worker is not None:
-            await self._worker.call(partial(self._folder.write, peer_urls))
+            await self._worker.call(partial(self._data_dir.write, peer_urls))
 
     def _lines_about(self, error: BaseException | None) -> Sequence[str]:
         if isinstance(error, StorageError):
@@ -205,5 +207,5 @@ class ProxyService(PortService):
         await self._client.close()
         await self._peers.close()
         if self._worker is not None:
-            await self._worker.call(self._folder.release)
+            await self._worker.call(self._data_dir.release)
             await self._worker.stop()

@@ -15,7 +15,7 @@ from kvd.base.process.host import Embedded, StallWatchdog
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.frontend.admin.password_checks import LowPriorityThreads
-from kvd.server.components import Environment, Parts
+from kvd.server.components import Components, Environment
 from kvd.server.service import KvdService
 from kvd.testing.clock import MachineClock
 from kvd.testing.disk import SimulatedDisk
@@ -63,9 +63,9 @@ class MemoryService(KvdService):
         self._host = host
 
     @property
-    def parts(self) -> Parts | None:
+    def parts(self) -> Components | None:
         """The parts of the member; None: it has not read its data yet."""
-        return self._parts
+        return self._components
 
     def _environment(self) -> Environment:
         random = self._host.random
@@ -124,7 +124,7 @@ class Host:
         return None if self.service is None else self.service.reactor
 
     @property
-    def parts(self) -> Parts | None:
+    def parts(self) -> Components | None:
         """The parts of the member, if it runs and has read its data."""
         return None if self.service is None else self.service.parts
 

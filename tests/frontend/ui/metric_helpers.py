@@ -8,7 +8,7 @@ from kvd.base.histogram import Peak
 from kvd.config import Config
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.endpoints import Query
-from kvd.server.web_ui import WebPage
+from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.client_port import FakeImports
@@ -52,7 +52,7 @@ class Pages:
             clock=self.world.clock,
             wall_time_ns=lambda: self.now_ns(member_id),
         )
-        self.figures[member_id] = figures = WebPage(
+        self.figures[member_id] = figures = WebUi(
             member=member,
             port=None,
             lease_seconds=None,

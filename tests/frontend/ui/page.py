@@ -11,7 +11,7 @@ from twisted.internet.defer import fail, succeed
 from kvd.base.histogram import Peak
 from kvd.errors import PeerError
 from kvd.frontend.ui.change_history import ChangeMemory
-from kvd.server.web_ui import WebPage
+from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import Done
 from kvd.store.v2.commands import Command, Op, encode_command
@@ -34,7 +34,7 @@ def add_page(port: Port) -> ChangeMemory:
     member.driver = SimpleNamespace(is_restoring=False)
     member.room = SimpleNamespace(free_bytes=1 << 30)
     member.call_peer = lambda *_: fail(PeerError("this is the only member"))
-    page = WebPage(
+    page = WebUi(
         member=port.site.member,
         port=lambda: port.site,
         lease_seconds=lambda _lease_id: port.lease,

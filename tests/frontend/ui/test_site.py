@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, fail
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.ui.endpoints import Attachment, EventStream, QueryError, event_bytes
-from kvd.server.web_ui import EARLY
+from kvd.server.web_ui import EARLY_REQUEST_PREFIXES
 from tests.frontend.ui.page import Page
 
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
@@ -210,7 +210,7 @@ def test_the_page_is_told_of_a_proxy_before_the_member(page):
 
 def test_without_a_leader_the_page_tells_of_the_cluster_and_of_no_keys():
     page = Page(is_open=False)
-    page.site.early = EARLY
+    page.site.early = EARLY_REQUEST_PREFIXES
     assert page.get("/ui/").status == 200
     assert page.get("/", BROWSER).status == 302
     assert page.api("me")["member"] == "default"

@@ -19,7 +19,7 @@ from kvd.replica.node.disk_room import (
     required_space,
 )
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.server.components import Parts
+from kvd.server.components import Components
 from kvd.store.membership import codec
 from kvd.store.mvcc import messages as pb
 from kvd.store.v2.accounts import PutRole, PutUser
@@ -100,7 +100,9 @@ def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
     assert {(machine, kind) for machine, kind, _ in SAMPLES} == set(
         REQUIRED_SPACE_BY_PROPOSAL
     )
-    parts = Parts(**dict.fromkeys(attrs.fields_dict(Parts)) | {"config": Config()})
+    parts = Components(
+        **dict.fromkeys(attrs.fields_dict(Components)) | {"config": Config()}
+    )
     machines = {each.name for each in (*parts.machines, parts.cluster)}
     assert {name for name, _ in REQUIRED_SPACE_BY_PROPOSAL} == machines | {
         MEMBERSHIP,

@@ -8,7 +8,7 @@ import pytest
 from kvd.errors import ConfigError
 from kvd.server import service
 from kvd.server.bootstrap.forced_log import replay_membership
-from kvd.server.options.values import AutoOrWhole
+from kvd.server.options.values import AutoOrInteger
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from tests.replica.apply.conftest import NOW, SECOND
@@ -138,4 +138,4 @@ def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
 
 def test_an_invalid_option_value_names_the_alternatives():
     with pytest.raises(ValueError, match="from 0 to 9, or auto"):
-        AutoOrWhole(0, 9).read("-1")
+        AutoOrInteger(0, 9).read("-1")

@@ -6,18 +6,18 @@ import pytest
 from hypothesis import given, settings, strategies
 
 from kvd.errors import ConfigError
-from kvd.server.options.config_file import BYTES_MAX, read_document
+from kvd.server.options.config_file import BYTES_MAX, parse_config_file
 
 
 def refused(data: bytes) -> str:
     with pytest.raises(ConfigError) as caught:
-        read_document(data, "kvd.yml")
+        parse_config_file(data, "kvd.yml")
     (line,) = caught.value.problems
     return line
 
 
 def test_the_text_of_a_value_is_taken_as_it_stands():
-    options, problems = read_document(
+    options, problems = parse_config_file(
         b"name: 0012\nlog-level: on\nwal-dir: 2020-01-01\ncors:\nx: ''\n", "kvd.yml"
     )
     assert {name: given.text for name, given in options.items()} == {
@@ -49,25 +49,25 @@ def test_the_text_of_a_value_is_taken_as_it_stands():
     ],
 )
 def test_a_whole_number_is_known_however_it_is_written(written, digits):
-    options, _ = read_document(f"x: {written}\n".encode(), "kvd.yml")
+    options, _ = parse_config_file(f"x: {written}\n".encode(), "kvd.yml")
     assert options["x"].number == digits
     assert options["x"].text == written.strip("'")
 
 
 def test_a_list_is_joined_by_commas():
-    options, _ = read_document(b"cors: [a, b, null]\n", "kvd.yml")
+    options, _ = parse_config_file(b"cors: [a, b, null]\n", "kvd.yml")
     assert options["cors"].text == "a,b"
     assert not options["cors"].nested
 
 
 def test_json_is_read_too():
-    options, _ = read_document(b'{"name": "a", "cors": ["b"]}', "kvd.json")
+    options, _ = parse_config_file(b'{"name": "a", "cors": ["b"]}', "kvd.json")
     assert options["name"].text == "a"
     assert options["cors"].text == "b"
 
 
 def test_a_mapping_keeps_what_is_set_in_it():
-    options, _ = read_document(
+    options, _ = parse_config_file(
         b"x: [{a: b}]\ny:\n  a:\n  b: false\n  c: d\n", "kvd.yml"
     )
     assert options["x"].nested
@@ -76,7 +76,7 @@ def test_a_mapping_keeps_what_is_set_in_it():
 
 
 def test_the_sections_of_a_file_of_etcds_hold_options():
-    options, problems = read_document(
+    options, problems = parse_config_file(
         b"client-transport-security:\n  cert-file: c\n  auto-tls: false\n  key-file:\n"
         b"  other: 1\npeer-transport-security: {client-cert-auth: true}\n",
         "kvd.yml",
@@ -91,7 +91,7 @@ def test_the_sections_of_a_file_of_etcds_hold_options():
 
 
 def test_mistakes_in_a_section_have_their_places():
-    _, problems = read_document(
+    _, problems = parse_config_file(
         b"peer-cert-file: a\npeer-transport-security:\n  cert-file: b\n  [c]: d\n"
         b"client-transport-security: yes\n",
         "kvd.yml",
@@ -108,11 +108,11 @@ def test_mistakes_in_a_section_have_their_places():
 
 @pytest.mark.parametrize("data", [b"", b"# nothing\n", b"---\n", b"null\n"])
 def test_an_empty_file_sets_nothing(data):
-    assert read_document(data, "kvd.yml") == ({}, [])
+    assert parse_config_file(data, "kvd.yml") == ({}, [])
 
 
 def test_a_byte_order_mark_is_skipped():
-    assert read_document(b"\xef\xbb\xbfname: a", "kvd.yml")[0]["name"].text == "a"
+    assert parse_config_file(b"\xef\xbb\xbfname: a", "kvd.yml")[0]["name"].text == "a"
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ def test_bad_yaml_names_its_place(data, place):
 
 
 def test_every_repeated_or_odd_name_is_reported():
-    options, problems = read_document(b"a: 1\na: 2\n[b]: 3\na: 4\n", "kvd.yml")
+    options, problems = parse_config_file(b"a: 1\na: 2\n[b]: 3\na: 4\n", "kvd.yml")
     assert options["a"].text == "1"
     assert problems == [
         "kvd.yml:2: a is set twice, first at kvd.yml:1",
@@ -169,7 +169,7 @@ def test_every_repeated_or_odd_name_is_reported():
 )
 def test_garbage_is_read_or_refused_cleanly(data):
     try:
-        options, problems = read_document(data, "kvd.yml")
+        options, problems = parse_config_file(data, "kvd.yml")
     except ConfigError as error:
         problems = error.problems
     else:

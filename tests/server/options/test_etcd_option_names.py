@@ -14,7 +14,7 @@ import pytest
 
 from kvd.cli.tap import split_flags
 from kvd.config import Config
-from kvd.server.options.load import name_of_today
+from kvd.server.options.load import current_option_name
 from tests.server.options.test_load import BESIDE, loaded, problems
 
 # Taken: the member does as etcd does.
@@ -212,7 +212,7 @@ def in_file(text: str) -> str:
 def set_in_each_way(name, text):
     """The same option as a flag, as a variable, and in a file."""
     others = {"advertise-client-urls": "http://127.0.0.1:9", **BESIDE}
-    others.pop(name_of_today(name), None)
+    others.pop(current_option_name(name), None)
     beside = list(others.items())
     variable = "ETCD_" + name.upper().replace("-", "_")
     return (
@@ -229,7 +229,7 @@ def told(result):
 
 @pytest.mark.parametrize(("name", "text"), rows(TAKEN))
 def test_an_option_of_etcd_has_its_effect(name, text):
-    today = name_of_today(name)
+    today = current_option_name(name)
     field = today.replace("-", "_")
     values = set()
     for sources in set_in_each_way(name, text):
@@ -250,7 +250,7 @@ def test_an_option_of_etcd_asks_for_what_kvd_does_anyway(name, text):
 def test_an_option_of_etcd_without_effect_gets_a_line(name, text):
     for sources in set_in_each_way(name, text):
         (line,) = told(loaded(**sources))
-        assert name_of_today(name) in line
+        assert current_option_name(name) in line
         assert re.match(r"these options are ignored, because|option .* \(\w", line)
 
 

@@ -8,12 +8,12 @@ import yaml
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.server.options.load import load, nearest
+from kvd.server.options.load import closest_option_name, load
 from kvd.server.options.table import BY_NAME, OPTIONS
 from kvd.server.options.unsupported_options import (
-    NO_PART,
-    UNHONOURED,
-    UNHONOURED_BY_NAME,
+    NO_SUCH_FEATURE,
+    UNSUPPORTED,
+    UNSUPPORTED_BY_NAME,
 )
 from kvd.server.options.values import Boolean, Text
 
@@ -482,7 +482,7 @@ def other_text(option):
     """A text that etcd would accept with another meaning, empty when there is none."""
     for text in ("something", "true", "false", "7", "7s", "gone", "console"):
         try:
-            inert = option.changes_nothing(text)
+            inert = option.is_no_op_value(text)
         except ValueError:
             continue
         if not inert:
@@ -490,16 +490,16 @@ def other_text(option):
     return ""
 
 
-@pytest.mark.parametrize("option", UNHONOURED, ids=lambda option: option.name)
+@pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
 def test_known_options_that_are_not_honoured_are_never_silently_ignored(option):
     text = other_text(option)
     file = f"{option.name}: {text}"
     if not text:
         assert option.inert == ("", "false", "true")
-    elif option.refused:
+    elif option.is_fatal:
         (line,) = problems(file)
         assert line.startswith(f"{option.name}: {option.why}")
-    elif option.noted:
+    elif option.harmless:
         (line,) = loaded(file).warnings
         assert line == f"these options are {option.why}: {option.name} (kvd.yml:1)"
     else:
@@ -517,7 +517,7 @@ def test_one_line_names_all_options_that_have_nothing_to_change():
         environ={"ETCD_BACKEND_BATCH_LIMIT": "9"},
     ).warnings
     assert line == (
-        f"these options are {NO_PART}: compaction-batch-limit (kvd.yml:1), "
+        f"these options are {NO_SUCH_FEATURE}: compaction-batch-limit (kvd.yml:1), "
         "backend-batch-limit (environment variable ETCD_BACKEND_BATCH_LIMIT), "
         "backend-batch-interval (flag --backend-batch-interval)"
     )
@@ -547,7 +547,7 @@ def test_a_value_counts_and_not_how_it_is_written():
     assert loaded("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 
-@pytest.mark.parametrize("option", UNHONOURED, ids=lambda option: option.name)
+@pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
 def test_what_kvd_does_anyway_needs_no_warning(option):
     for text in option.inert:
         result = loaded(yaml.safe_dump({option.name: text}))
@@ -636,7 +636,7 @@ def test_an_older_name_is_the_same_option():
     result = loaded(flags=[("log-output", "stdout")])
     assert result.config.log_outputs == ("stdout",)
     assert result.given["log-outputs"].where == "flag --log-output"
-    assert nearest("log-outptu") == "log-output"
+    assert closest_option_name("log-outptu") == "log-output"
 
 
 def test_only_name_and_advertised_url_are_enough():
@@ -676,7 +676,7 @@ def test_the_table_is_the_configuration():
     assert [option.field for option in OPTIONS if option.field != ""] == [
         field.name for field in attrs.fields(Config)
     ]
-    assert not set(BY_NAME) & set(UNHONOURED_BY_NAME)
+    assert not set(BY_NAME) & set(UNSUPPORTED_BY_NAME)
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)
@@ -777,10 +777,10 @@ def test_a_founding_option_that_is_refused_is_not_checked_further():
 
 
 def test_the_nearest_name_is_found_or_none():
-    assert nearest("lisen-peer-urls") == "listen-peer-urls"
+    assert closest_option_name("lisen-peer-urls") == "listen-peer-urls"
     # Variables that others set beside those of etcd, and none that are mistyped.
     for name in ("port", "service-host", "version", "root-password", "user"):
-        assert nearest(name) == ""
+        assert closest_option_name(name) == ""
 
 
 def test_a_long_or_unprintable_value_is_shown_short_and_clean():

@@ -7,7 +7,7 @@ import pytest
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.options.load import load
-from kvd.server.options.schemes import open_peer_urls
+from kvd.server.options.schemes import unauthenticated_peer_urls
 
 
 def loaded(*flags):
@@ -134,4 +134,4 @@ def test_suites_that_are_weak_or_unknown_are_refused(suite, why):
     ],
 )
 def test_peer_ports_that_are_open_to_others_are_found(urls, tls, found):
-    assert open_peer_urls(Config(listen_peer_urls=urls, **tls)) == found
+    assert unauthenticated_peer_urls(Config(listen_peer_urls=urls, **tls)) == found

@@ -198,7 +198,7 @@ class Case:
     A configuration of somebody's.
 
     :ivar told: options that a line in the log is about.
-    :ivar refused: the option for which the member does not start.
+    :ivar is_fatal: the option for which the member does not start.
     :ivar sets: some of what the member then has.
     """
 
@@ -207,7 +207,7 @@ class Case:
     environ: str = ""
     file: dict[str, object] = attrs.field(factory=dict)
     told: tuple[str, ...] = ()
-    refused: str = ""
+    is_fatal: str = ""
     sets: dict[str, object] = attrs.field(factory=dict)
     has_data: bool = False
 
@@ -309,17 +309,17 @@ CASES = (
     Case(
         "founders that find each other through the v3 API",
         "--discovery-token=t --discovery-endpoints=http://10.0.0.1:2379",
-        refused="discovery-endpoints",
+        is_fatal="discovery-endpoints",
     ),
 )
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_a_member_starts_with_it_or_names_the_option_and_the_reason(case):
-    if case.refused:
+    if case.is_fatal:
         lines = problems(**case.sources())
-        (line,) = (each for each in lines if each.startswith(f"{case.refused}: "))
-        assert len(line) > len(case.refused) + 40
+        (line,) = (each for each in lines if each.startswith(f"{case.is_fatal}: "))
+        assert len(line) > len(case.is_fatal) + 40
         return
     result = loaded(**case.sources())
     assert len(result.warnings) == len(case.told)

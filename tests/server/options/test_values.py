@@ -11,13 +11,13 @@ from kvd.server.options.values import (
     AuthToken,
     Boolean,
     Choice,
+    Integer,
     MemberName,
     Members,
+    StringList,
     Text,
-    UnfitError,
+    UnusableValueError,
     Urls,
-    Whole,
-    Words,
 )
 
 
@@ -27,18 +27,18 @@ from kvd.server.options.values import (
 )
 def test_a_whole_number_is_decimal_digits_within_bounds(text):
     with pytest.raises(ValueError, match="expected a whole number from 0 to 10 ms"):
-        Whole(0, 10, "ms").read(text)
+        Integer(0, 10, "ms").read(text)
 
 
 def test_zero_may_stand_for_another_number():
-    assert Whole(0, 10, zero=7).read("0") == 7
-    assert Whole(0, 10).read("0") == 0
+    assert Integer(0, 10, zero=7).read("0") == 7
+    assert Integer(0, 10).read("0") == 0
     assert BY_NAME["snapshot-count"].kind.read("0") == Config().snapshot_count
 
 
 @given(strategies.integers(min_value=-(10**17), max_value=10**17))
 def test_a_whole_number_reads_what_it_shows(value):
-    kind = Whole(-(10**17), 10**17)
+    kind = Integer(-(10**17), 10**17)
     assert kind.read(kind.show(value)) == value
 
 
@@ -78,10 +78,10 @@ def test_a_name_cannot_confuse_initial_cluster(name):
 
 
 def test_words_skip_empty_pieces():
-    assert Words().read("a, b,,") == ("a", "b")
-    assert Words().show(("a", "b")) == "a,b"
+    assert StringList().read("a, b,,") == ("a", "b")
+    assert StringList().show(("a", "b")) == "a,b"
     with pytest.raises(ValueError, match="control characters"):
-        Words().read("a\tb")
+        StringList().read("a\tb")
 
 
 def test_urls_are_kept_as_given():
@@ -153,7 +153,7 @@ def test_initial_cluster_is_pairs_of_name_and_url(text):
 )
 def test_sockets_in_the_file_system_are_urls_for_clients(url):
     assert Urls(bind=True, unix=True).read(f"http://127.0.0.1:1,{url}")[1] == url
-    with pytest.raises(UnfitError, match="Unix sockets are not supported"):
+    with pytest.raises(UnusableValueError, match="Unix sockets are not supported"):
         Urls(bind=True).read(url)
 
 

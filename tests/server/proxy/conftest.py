@@ -17,7 +17,7 @@ from kvd.config import Config
 from kvd.net.http.client_shares import ClientShares
 from kvd.server.proxy.client import UpstreamRequest
 from kvd.server.proxy.endpoints import Endpoints
-from kvd.server.proxy.forwarder import Counts, Forwarder
+from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.port import ProxyPort
 from tests.client_port import Client, Said, read_answers
 
@@ -140,7 +140,7 @@ class ProxyHouse:
         config = Config(**{"proxy": "on", "cors": ("*",), **options})
         self.clock = Clock()
         self.upstream = FakeUpstream()
-        self.counts = Counts()
+        self.counts = ForwardingStats()
         self.endpoints = Endpoints(
             clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5.0
         )

@@ -12,7 +12,7 @@ from zope.interface import implementer
 
 from kvd.net.tls.port import HandshakeError
 from kvd.server.proxy.client import MemberClient, UpstreamRequest
-from kvd.server.proxy.relay import relayed
+from kvd.server.proxy.relay import relay_response
 
 
 class Wire(StringTransport):
@@ -106,7 +106,7 @@ class Members:
     def send(self, url: str, question: UpstreamRequest) -> Deferred:
         """Fires with the answer, as the proxy passes it on to its client."""
         return self.client.send(url, question).addCallback(
-            relayed,
+            relay_response,
             question.method.decode(),
             endless=True,
             clock=self.clock,

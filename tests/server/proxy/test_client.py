@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvd.net.http_client import HEADER_BYTES_MAX, RequestNotSentError, ResponseLostError
-from kvd.server.proxy.client import IDLE_MAX, IDLE_SECONDS, UpstreamRequest
+from kvd.server.proxy.client import IDLE_CONNECTIONS_MAX, IDLE_SECONDS, UpstreamRequest
 from tests.server.proxy.members import Members, Taken
 
 URL = "http://10.0.0.1:2379"
@@ -232,14 +232,14 @@ def test_a_connection_that_was_closed_before_is_not_used(members):
 
 
 def test_unused_connections_are_bounded_in_number_and_time(members):
-    asked = [results(members.send(URL, GET)) for _ in range(IDLE_MAX + 5)]
+    asked = [results(members.send(URL, GET)) for _ in range(IDLE_CONNECTIONS_MAX + 5)]
     wires = list(members.wires)
-    assert len(wires) == IDLE_MAX + 5
+    assert len(wires) == IDLE_CONNECTIONS_MAX + 5
     for wire, got in zip(wires, asked, strict=True):
         wire.answer(OK)
         body_of(got[0])
     ends = [wire.end for wire in wires]
-    assert ends == ["closed"] * 5 + ["open"] * IDLE_MAX
+    assert ends == ["closed"] * 5 + ["open"] * IDLE_CONNECTIONS_MAX
     members.clock.advance(IDLE_SECONDS)
     assert {wire.end for wire in wires} == {"closed"}
 

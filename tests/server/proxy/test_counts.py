@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
-from kvd.server.proxy.forwarder import Dropped
+from kvd.server.proxy.forwarder import DropReason
 
 
 def test_what_a_member_answered_is_handled(house):
@@ -31,15 +31,15 @@ def test_each_attempt_that_failed_is_told_and_what_got_no_answer(house):
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.fail(ResponseLostError("reset"))
     assert house.counts.dropped == {
-        ("PUT", Dropped.NOT_SENT): 2,
-        ("PUT", Dropped.NO_ANSWER): 1,
+        ("PUT", DropReason.NOT_SENT): 2,
+        ("PUT", DropReason.NO_RESPONSE): 1,
     }
     house.send("GET /v2/keys/a")
     house.upstream.last.fail(ResponseLostError("reset"))
-    assert house.counts.dropped[("GET", Dropped.NOT_SENT)] == 1
-    assert house.counts.dropped[("GET", Dropped.NO_ANSWER)] == 1
+    assert house.counts.dropped[("GET", DropReason.NOT_SENT)] == 1
+    assert house.counts.dropped[("GET", DropReason.NO_RESPONSE)] == 1
     house.ask("DELETE /v2/keys/a")
-    assert house.counts.dropped[("DELETE", Dropped.NO_ENDPOINT)] == 1
+    assert house.counts.dropped[("DELETE", DropReason.NO_ENDPOINT)] == 1
     assert house.counts.requests == {"PUT": 1, "GET": 1, "DELETE": 1}
     assert house.counts.handled == {}
 
@@ -50,8 +50,8 @@ def test_a_body_that_cannot_be_taken_is_told(make_house):
     house.send("PUT /a", b"a" * 1000)
     house.ask("POST /a", b"a" * 1000)
     assert house.counts.dropped == {
-        ("PUT", Dropped.NO_BODY): 1,
-        ("POST", Dropped.NO_BODY): 1,
+        ("PUT", DropReason.NO_BODY): 1,
+        ("POST", DropReason.NO_BODY): 1,
     }
 
 
@@ -65,6 +65,6 @@ def test_methods_that_clients_invent_are_one(house):
     assert house.counts.handled == {("other", 405): 50}
     assert list(house.counts.taken_seconds) == ["other"]
     assert set(house.counts.dropped) == {
-        ("other", Dropped.NOT_SENT),
-        ("other", Dropped.NO_ANSWER),
+        ("other", DropReason.NOT_SENT),
+        ("other", DropReason.NO_RESPONSE),
     }

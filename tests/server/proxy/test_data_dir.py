@@ -8,7 +8,7 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.replica.storage.disk import RealDisk
-from kvd.server.proxy.data_dir import ProxyFolder
+from kvd.server.proxy.data_dir import ProxyDataDir
 from kvd.server.proxy.documents import encode_peer_urls
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.disk import SimulatedDisk
@@ -23,7 +23,7 @@ def disk():
 
 
 def opened(disk):
-    folder = ProxyFolder(disk, "/data")
+    folder = ProxyDataDir(disk, "/data")
     return folder, folder.open()
 
 
@@ -44,7 +44,7 @@ def test_what_was_written_is_there_at_the_next_start(disk):
 
 
 def test_only_its_owner_may_read_it(tmp_path):
-    folder = ProxyFolder(RealDisk(), str(tmp_path / "data"))
+    folder = ProxyDataDir(RealDisk(), str(tmp_path / "data"))
     folder.open()
     folder.write(URLS)
     folder.release()
@@ -105,8 +105,8 @@ def test_an_unreadable_file_is_named_and_leaves_no_lock(disk, data):
 def test_a_disk_that_says_no_is_an_error_of_ours(tmp_path):
     (tmp_path / "data").write_text("a file")
     with pytest.raises(StorageError, match="data"):
-        ProxyFolder(RealDisk(), str(tmp_path / "data")).open()
-    folder = ProxyFolder(RealDisk(), str(tmp_path / "other"))
+        ProxyDataDir(RealDisk(), str(tmp_path / "data")).open()
+    folder = ProxyDataDir(RealDisk(), str(tmp_path / "other"))
     folder.open()
     (tmp_path / "other" / "proxy").rmdir()
     with pytest.raises(StorageError, match="cluster"):

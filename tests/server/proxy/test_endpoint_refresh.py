@@ -43,7 +43,7 @@ class House:
 
     def start(self, kept=()):
         self.first = []
-        self.refreshing.start(PEERS, kept=kept).addCallback(self.first.append)
+        self.refreshing.start(PEERS, saved=kept).addCallback(self.first.append)
         return self
 
     def answer(self, listed=LISTED):
@@ -85,7 +85,7 @@ def test_removed_members_are_not_asked_any_more_and_new_ones_are():
 
 
 def test_what_was_written_before_is_not_written_again():
-    house = House().start(kept=LISTED.peer_urls)
+    house = House().start(saved=LISTED.peer_urls)
     house.answer()
     assert house.kept == []
 

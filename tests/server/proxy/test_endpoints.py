@@ -28,10 +28,10 @@ def test_one_that_failed_is_skipped_for_the_failure_wait():
     clock = Clock()
     made = endpoints(clock)
     made.replace(["http://a:1", "http://b:1"])
-    made.failed("http://a:1", "refused")
+    made.mark_failed("http://a:1", "refused")
     assert made.available() == ("http://b:1",)
     clock.advance(4.9)
-    made.failed("http://a:1", "again, of a request that was under way")
+    made.mark_failed("http://a:1", "again, of a request that was under way")
     assert made.available() == ("http://b:1",)
     clock.advance(0.1)
     assert made.available() == ("http://a:1", "http://b:1")
@@ -40,7 +40,7 @@ def test_one_that_failed_is_skipped_for_the_failure_wait():
 def test_a_refresh_does_not_let_a_failed_one_back():
     made = endpoints(Clock())
     made.replace(["http://a:1", "http://b:1"])
-    made.failed("http://a:1", "refused")
+    made.mark_failed("http://a:1", "refused")
     made.replace(["http://a:1", "http://b:1"])
     assert made.available() == ("http://b:1",)
 
@@ -48,8 +48,8 @@ def test_a_refresh_does_not_let_a_failed_one_back():
 def test_what_is_gone_is_forgotten_with_its_failure():
     made = endpoints(Clock())
     made.replace(["http://a:1"])
-    made.failed("http://a:1", "refused")
+    made.mark_failed("http://a:1", "refused")
     made.replace(["http://b:1"])
-    made.failed("http://a:1", "refused")
+    made.mark_failed("http://a:1", "refused")
     made.replace(["http://a:1"])
     assert made.available() == ("http://a:1",)

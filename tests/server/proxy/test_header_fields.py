@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.server.proxy.header_fields import answer_fields, request_fields
+from kvd.server.proxy.header_fields import request_fields, response_fields
 
 
 def test_what_concerns_one_connection_stays_on_it():
@@ -68,7 +68,7 @@ def test_an_answer_keeps_its_fields_in_the_order_of_their_names():
         (b"Set-Cookie", b"a"),
         (b"bad name", b"1"),
     )
-    assert answer_fields(fields, length=3) == (
+    assert response_fields(fields, length=3) == (
         (b"Content-Length", b"3"),
         (b"Date", b"Tue, 24 Nov 2026 13:06:25 GMT"),
         (b"Set-Cookie", b"b"),
@@ -80,5 +80,5 @@ def test_an_answer_keeps_its_fields_in_the_order_of_their_names():
 
 def test_a_length_of_the_heads_own_stays_where_none_is_given():
     fields = ((b"content-length", b"84"),)
-    assert answer_fields(fields, length=None) == ((b"Content-Length", b"84"),)
-    assert answer_fields(fields, length=84) == ((b"Content-Length", b"84"),)
+    assert response_fields(fields, length=None) == ((b"Content-Length", b"84"),)
+    assert response_fields(fields, length=84) == ((b"Content-Length", b"84"),)

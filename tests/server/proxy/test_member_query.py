@@ -42,9 +42,9 @@ class House:
             upstream=self.upstream,
         )
 
-    def ask(self, urls=URLS):
+    def fetch_members(self, urls=URLS):
         self.result = None
-        self.question = Deferred.fromCoroutine(self.asking.ask(urls))
+        self.question = Deferred.fromCoroutine(self.asking.fetch_members(urls))
 
         def ended(result):
             self.result = getattr(result, "value", result)
@@ -60,7 +60,7 @@ class House:
 
 
 def test_a_kvd_is_asked_by_amp():
-    house = House().ask()
+    house = House().fetch_members()
     assert house.result == MemberUrls(
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
         ("http://m1:2379", "http://m3:2379", "http://x:2379"),
@@ -71,12 +71,12 @@ def test_a_kvd_is_asked_by_amp():
 def test_a_member_that_stays_a_learner_is_sent_no_requests():
     one, _, three = RECORDS
     learner = attrs.evolve(three, learner=True, stays_learner=True)
-    house = House((one, learner)).ask()
+    house = House((one, learner)).fetch_members()
     assert house.result == MemberUrls(one.peer_urls + three.peer_urls, one.client_urls)
 
 
 def test_an_etcd_is_asked_by_http():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     asked = house.upstream.last
     assert asked.url == "http://m1:2380"
     assert (asked.question.method, asked.question.target) == (b"GET", b"/members")
@@ -85,21 +85,21 @@ def test_an_etcd_is_asked_by_http():
 
 
 def test_what_worked_is_tried_first_the_next_time():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     connections = len(house.world.network.connections)
-    house.ask()
+    house.fetch_members()
     house.upstream.last.answer(200, ETCDS)
     assert house.result == LISTED
     assert len(house.world.network.connections) == connections
 
 
 def test_an_etcd_that_became_a_kvd_is_found_again():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     for member in house.world.members:
         member.records = RECORDS
-    house.ask()
+    house.fetch_members()
     for _ in URLS:
         house.upstream.last.fail(ResponseLostError("garbage"))
     house.world.run(0.01)
@@ -107,7 +107,7 @@ def test_an_etcd_that_became_a_kvd_is_found_again():
 
 
 def test_without_an_answer_each_members_error_is_given():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
     assert (
@@ -116,7 +116,7 @@ def test_without_an_answer_each_members_error_is_given():
     ) in house.problem
     assert "http://m1:2380/members: refused" in house.problem
     assert "http://m2:2380/members: unexpected HTTP status 404" in house.problem
-    house.ask(())
+    house.fetch_members(())
     assert "no peer URL is known" in house.problem
 
 
@@ -130,13 +130,13 @@ def test_without_an_answer_each_members_error_is_given():
     ],
 )
 def test_what_is_no_list_of_members_is_none(body, said):
-    house = House(()).ask(URLS[:1])
+    house = House(()).fetch_members(URLS[:1])
     house.upstream.last.answer(200, body)
     assert said in house.problem
 
 
 def test_an_endless_list_is_cut():
-    house = House(()).ask(URLS[:1])
+    house = House(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     for _ in range(BYTES_MAX // 65536):
         source.taker.piece(b" " * 65536)
@@ -148,7 +148,7 @@ def test_an_endless_list_is_cut():
 
 
 def test_a_list_that_breaks_off_is_none():
-    house = House(()).ask(URLS[:1])
+    house = House(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     source.taker.piece(b"[")
     source.taker.broken("reset")
@@ -156,7 +156,7 @@ def test_a_list_that_breaks_off_is_none():
 
 
 def test_each_has_its_time():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     house.upstream.last.answer().taker.piece(b"[")
     house.world.run(ASK_SECONDS - 0.1)
     assert len(house.upstream.asked) == 1
@@ -169,7 +169,7 @@ def test_each_has_its_time():
 
 
 def test_cancelling_gives_up_at_once():
-    house = House(()).ask()
+    house = House(()).fetch_members()
     house.question.cancel()
     assert isinstance(house.result, CancelledError)
     assert house.upstream.last.cancelled
