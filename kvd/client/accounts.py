@@ -9,19 +9,19 @@ from urllib.parse import quote
 from twisted.internet.defer import Deferred
 
 from kvd.client.documents import (
-    done,
-    enabled_of,
-    role_of,
-    roles_of,
-    user_of,
-    users_of,
+    expect_success,
+    parse_auth_enabled,
+    parse_role,
+    parse_roles,
+    parse_user,
+    parse_users,
 )
 from kvd.client.errors import RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.values import Role, User
 from kvd.client.wire import Request, json_request
 
-_SWITCH = "/v2/auth/enable"
+_AUTH_ENABLE_PATH = "/v2/auth/enable"
 
 
 class Auth:
@@ -39,23 +39,33 @@ class Auth:
 
     def enabled(self) -> Deferred[bool]:
         """Check whether authentication is enabled."""
-        return self._failover.read(Request("GET", _SWITCH), enabled_of)
+        return self._failover.send_and_parse(
+            Request("GET", _AUTH_ENABLE_PATH), parse_auth_enabled
+        )
 
     def enable(self) -> Deferred[None]:
         """Enable authentication. The user ``root`` must exist."""
-        return self._failover.read(Request("PUT", _SWITCH), done)
+        return self._failover.send_and_parse(
+            Request("PUT", _AUTH_ENABLE_PATH), expect_success
+        )
 
     def disable(self) -> Deferred[None]:
         """Disable authentication, which gives every client full access."""
-        return self._failover.read(Request("DELETE", _SWITCH), done)
+        return self._failover.send_and_parse(
+            Request("DELETE", _AUTH_ENABLE_PATH), expect_success
+        )
 
     def users(self) -> Deferred[tuple[User, ...]]:
         """List all users, sorted by name."""
-        return self._failover.read(Request("GET", "/v2/auth/users"), users_of)
+        return self._failover.send_and_parse(
+            Request("GET", "/v2/auth/users"), parse_users
+        )
 
     def user(self, name: str) -> Deferred[User]:
         """Read one user."""
-        return self._failover.read(Request("GET", _place("users", name)), user_of)
+        return self._failover.send_and_parse(
+            Request("GET", _auth_path("users", name)), parse_user
+        )
 
     def create_user(
         self, name: str, password: str, roles: Sequence[str] = ()
@@ -71,7 +81,9 @@ class Auth:
         if roles:
             return self._put_user(name, password=password, roles=list(roles))
         return Deferred.fromCoroutine(
-            self._put_if(self.user(name), name, password, there=False)
+            self._set_password_checked(
+                self.user(name), name, password, must_exist=False
+            )
         )
 
     def change_password(self, name: str, password: str) -> Deferred[User]:
@@ -80,8 +92,10 @@ class Auth:
 
         The client checks this first, because the server would create the user.
         """
-        found = self.user(name)
-        return Deferred.fromCoroutine(self._put_if(found, name, password, there=True))
+        lookup = self.user(name)
+        return Deferred.fromCoroutine(
+            self._set_password_checked(lookup, name, password, must_exist=True)
+        )
 
     def grant_roles(self, name: str, roles: Sequence[str]) -> Deferred[User]:
         """Grant more roles to a user."""
@@ -93,15 +107,21 @@ class Auth:
 
     def remove_user(self, name: str) -> Deferred[None]:
         """Remove a user."""
-        return self._failover.read(Request("DELETE", _place("users", name)), done)
+        return self._failover.send_and_parse(
+            Request("DELETE", _auth_path("users", name)), expect_success
+        )
 
     def roles(self) -> Deferred[tuple[Role, ...]]:
         """List all roles, sorted by name."""
-        return self._failover.read(Request("GET", "/v2/auth/roles"), roles_of)
+        return self._failover.send_and_parse(
+            Request("GET", "/v2/auth/roles"), parse_roles
+        )
 
     def role(self, name: str) -> Deferred[Role]:
         """Read one role."""
-        return self._failover.read(Request("GET", _place("roles", name)), role_of)
+        return self._failover.send_and_parse(
+            Request("GET", _auth_path("roles", name)), parse_role
+        )
 
     def create_role(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
@@ -123,46 +143,48 @@ class Auth:
 
     def remove_role(self, name: str) -> Deferred[None]:
         """Remove a role. Users may still list its name among their roles."""
-        return self._failover.read(Request("DELETE", _place("roles", name)), done)
+        return self._failover.send_and_parse(
+            Request("DELETE", _auth_path("roles", name)), expect_success
+        )
 
-    async def _put_if(
-        self, found: Deferred[User], name: str, password: str, *, there: bool
+    async def _set_password_checked(
+        self, lookup: Deferred[User], name: str, password: str, *, must_exist: bool
     ) -> User:
-        """:param there: whether the user must be found, or must not."""
-        if await _exists(found) == there:
+        """:param must_exist: whether the user must be found, or must not."""
+        if await _user_exists(lookup) == must_exist:
             return await self._put_user(name, password=password)
-        if there:
+        if must_exist:
             raise RequestRejected(
                 HTTPStatus.NOT_FOUND, f"auth: User {name} does not exist."
             )
         raise RequestRejected(HTTPStatus.CONFLICT, f"auth: User {name} already exists.")
 
-    def _put_user(self, name: str, **given: object) -> Deferred[User]:
-        target = _place("users", name)
-        request = json_request("PUT", target, {"user": name, **given})
-        return self._failover.read(request, user_of)
+    def _put_user(self, name: str, **fields: object) -> Deferred[User]:
+        target = _auth_path("users", name)
+        request = json_request("PUT", target, {"user": name, **fields})
+        return self._failover.send_and_parse(request, parse_user)
 
     def _put_role(
-        self, name: str, what: str, read: Sequence[str], write: Sequence[str]
+        self, name: str, field: str, read: Sequence[str], write: Sequence[str]
     ) -> Deferred[Role]:
         patterns = {"kv": {"read": list(read), "write": list(write)}}
-        target = _place("roles", name)
-        request = json_request("PUT", target, {"role": name, what: patterns})
-        return self._failover.read(request, role_of)
+        target = _auth_path("roles", name)
+        request = json_request("PUT", target, {"role": name, field: patterns})
+        return self._failover.send_and_parse(request, parse_role)
 
 
-async def _exists(found: Deferred[User]) -> bool:
+async def _user_exists(lookup: Deferred[User]) -> bool:
     """A user with a role that does not exist is answered with 404, too."""
     try:
-        await found
-    except RequestRejected as refused:
-        if refused.status != HTTPStatus.NOT_FOUND:
+        await lookup
+    except RequestRejected as error:
+        if error.status != HTTPStatus.NOT_FOUND:
             raise
-        return refused.message.startswith("auth: Role ")
+        return error.message.startswith("auth: Role ")
     return True
 
 
-def _place(kind: str, name: str) -> str:
+def _auth_path(kind: str, name: str) -> str:
     if name in {"", ".", ".."}:
         raise ValueError(f"{name!r} is not a valid user or role name")
     return f"/v2/auth/{kind}/{quote(name, safe='')}"

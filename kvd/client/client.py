@@ -11,15 +11,15 @@ from twisted.internet.defer import Deferred
 from kvd.client.accounts import Auth
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.documents import (
-    document_of,
-    done,
-    healthy_of,
-    member_of,
-    members_of,
-    response_of,
-    version_of,
+    expect_success,
+    parse_document,
+    parse_health,
+    parse_member,
+    parse_members,
+    parse_response,
+    parse_version,
 )
-from kvd.client.endpoints import endpoint_of
+from kvd.client.endpoints import normalize_endpoint
 from kvd.client.failover import Failover
 from kvd.client.keys import (
     Text,
@@ -33,7 +33,7 @@ from kvd.client.values import Member, Node, Response, Version
 from kvd.client.watch import Watch
 from kvd.client.wire import Request, json_request
 
-_MEMBERS: Final = "/v2/members"
+_MEMBERS_PATH: Final = "/v2/members"
 
 
 class Client(ClusterClient):
@@ -101,7 +101,7 @@ class Client(ClusterClient):
         :param quorum: perform a linearizable read. Otherwise the result may be stale.
         :raises KeyNotFound: the key does not exist.
         """
-        return self._keys(
+        return self._send_keys_request(
             get_request(key, recursive=recursive, sorted=in_order, quorum=quorum)
         )
 
@@ -116,12 +116,12 @@ class Client(ClusterClient):
         :raises KeyNotFound: the path does not exist.
         """
 
-        def listed(response: Response) -> tuple[Node, ...]:
+        def to_nodes(response: Response) -> tuple[Node, ...]:
             node = response.node
             return tuple(node.walk()) if node.dir else (node,)
 
         found = self.get(key, recursive=recursive, in_order=True, quorum=quorum)
-        return found.addCallback(listed)
+        return found.addCallback(to_nodes)
 
     # -- writing --------------------------------------------------------------------------
 
@@ -134,7 +134,7 @@ class Client(ClusterClient):
         :param ttl: the seconds until the key expires. If None, it does not expire.
         :raises NotAFile: the path is a directory.
         """
-        return self._keys(write_request(key, value=value, ttl=ttl))
+        return self._send_keys_request(write_request(key, value=value, ttl=ttl))
 
     def create(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -144,7 +144,9 @@ class Client(ClusterClient):
 
         :raises KeyExists: the key already exists.
         """
-        return self._keys(write_request(key, value=value, ttl=ttl, prevExist=False))
+        return self._send_keys_request(
+            write_request(key, value=value, ttl=ttl, prevExist=False)
+        )
 
     def update(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -154,7 +156,9 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the key does not exist.
         """
-        return self._keys(write_request(key, value=value, ttl=ttl, prevExist=True))
+        return self._send_keys_request(
+            write_request(key, value=value, ttl=ttl, prevExist=True)
+        )
 
     def refresh(
         self,
@@ -172,7 +176,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises CompareFailed: a condition is false.
         """
-        return self._keys(
+        return self._send_keys_request(
             write_request(
                 key,
                 ttl=ttl,
@@ -190,7 +194,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises NotAFile: the path is a directory and ``recursive`` is false.
         """
-        return self._keys(delete_request(key, recursive=recursive))
+        return self._send_keys_request(delete_request(key, recursive=recursive))
 
     def compare_and_swap(
         self,
@@ -208,8 +212,10 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
-        compared = _compared(prev_value, prev_index)
-        return self._keys(write_request(key, value=value, ttl=ttl, **compared))
+        compared = _comparison_fields(prev_value, prev_index)
+        return self._send_keys_request(
+            write_request(key, value=value, ttl=ttl, **compared)
+        )
 
     def compare_and_delete(
         self,
@@ -225,13 +231,17 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
-        return self._keys(delete_request(key, **_compared(prev_value, prev_index)))
+        return self._send_keys_request(
+            delete_request(key, **_comparison_fields(prev_value, prev_index))
+        )
 
     def create_in_order(
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """Create a key whose name sorts after all earlier in-order keys."""
-        return self._keys(write_request(directory, method="POST", value=value, ttl=ttl))
+        return self._send_keys_request(
+            write_request(directory, method="POST", value=value, ttl=ttl)
+        )
 
     def mkdir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -239,7 +249,9 @@ class Client(ClusterClient):
 
         :raises KeyExists: the path already exists.
         """
-        return self._keys(write_request(key, dir=True, prevExist=False, ttl=ttl))
+        return self._send_keys_request(
+            write_request(key, dir=True, prevExist=False, ttl=ttl)
+        )
 
     def set_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -247,7 +259,7 @@ class Client(ClusterClient):
 
         :raises NotAFile: the directory already exists.
         """
-        return self._keys(write_request(key, dir=True, ttl=ttl))
+        return self._send_keys_request(write_request(key, dir=True, ttl=ttl))
 
     def update_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -255,7 +267,9 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the directory does not exist.
         """
-        return self._keys(write_request(key, dir=True, prevExist=True, ttl=ttl))
+        return self._send_keys_request(
+            write_request(key, dir=True, prevExist=True, ttl=ttl)
+        )
 
     def import_node(
         self,
@@ -285,7 +299,7 @@ class Client(ClusterClient):
             createdIndex=created_index,
             modifiedIndex=modified_index,
         )
-        return self._keys(request)
+        return self._send_keys_request(request)
 
     def rmdir(self, key: Text) -> Deferred[Response]:
         """
@@ -293,7 +307,7 @@ class Client(ClusterClient):
 
         :raises DirectoryNotEmpty: the directory is not empty.
         """
-        return self._keys(delete_request(key, dir=True))
+        return self._send_keys_request(delete_request(key, dir=True))
 
     def watch(
         self,
@@ -328,7 +342,9 @@ class Client(ClusterClient):
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
         """Get the version of a member."""
         request = Request("GET", "/version")
-        return self._failover.read(request, version_of, _only(endpoint))
+        return self._failover.send_and_parse(
+            request, parse_version, _endpoint_filter(endpoint)
+        )
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:
         """
@@ -337,7 +353,9 @@ class Client(ClusterClient):
         :raises NoResponse: the member is unreachable.
         """
         request = Request("GET", "/health", final=frozenset({503}))
-        return self._failover.read(request, healthy_of, _only(endpoint))
+        return self._failover.send_and_parse(
+            request, parse_health, _endpoint_filter(endpoint)
+        )
 
     def stats(
         self, what: str = "self", endpoint: str | None = None
@@ -353,26 +371,30 @@ class Client(ClusterClient):
                 f"unknown statistics {what!r}; expected self, store or leader"
             )
         request = Request("GET", f"/v2/stats/{what}")
-        return self._failover.read(request, document_of, _only(endpoint))
+        return self._failover.send_and_parse(
+            request, parse_document, _endpoint_filter(endpoint)
+        )
 
     # -- inside ---------------------------------------------------------------------------
 
     async def _list_members(self) -> Sequence[Member]:
         return await self.members.list()
 
-    def _keys(self, request: Request) -> Deferred[Response]:
-        async def ask() -> Response:
+    def _send_keys_request(self, request: Request) -> Deferred[Response]:
+        async def send() -> Response:
             await self._sync_if_due()
-            return response_of(await self._failover.ask(request))
+            return parse_response(await self._failover.send(request))
 
-        return Deferred.fromCoroutine(ask())
-
-
-def _only(endpoint: str | None) -> tuple[str, ...]:
-    return () if endpoint is None else (endpoint_of(endpoint),)
+        return Deferred.fromCoroutine(send())
 
 
-def _compared(prev_value: Text | None, prev_index: int | None) -> dict[str, Any]:
+def _endpoint_filter(endpoint: str | None) -> tuple[str, ...]:
+    return () if endpoint is None else (normalize_endpoint(endpoint),)
+
+
+def _comparison_fields(
+    prev_value: Text | None, prev_index: int | None
+) -> dict[str, Any]:
     """The form's fields that name the comparison; Any: values of any type, by name."""
     if prev_value is None and not prev_index:
         raise ValueError("prev_value or prev_index is required for the comparison")
@@ -398,7 +420,9 @@ class Members:
 
     def list(self) -> Deferred[tuple[Member, ...]]:
         """List all members, sorted by ID."""
-        return self._failover.read(Request("GET", _MEMBERS), members_of)
+        return self._failover.send_and_parse(
+            Request("GET", _MEMBERS_PATH), parse_members
+        )
 
     def leader(self) -> Deferred[Member]:
         """
@@ -406,22 +430,28 @@ class Members:
 
         :raises kvd.client.NoResponse: no member knows of a leader.
         """
-        return self._failover.read(Request("GET", f"{_MEMBERS}/leader"), member_of)
+        return self._failover.send_and_parse(
+            Request("GET", f"{_MEMBERS_PATH}/leader"), parse_member
+        )
 
     def add(self, peer_urls: Sequence[str]) -> Deferred[Member]:
         """Add a member to the cluster. Start the new member afterward."""
-        request = json_request("POST", _MEMBERS, {"peerURLs": list(peer_urls)})
-        return self._failover.read(request, member_of)
+        request = json_request("POST", _MEMBERS_PATH, {"peerURLs": list(peer_urls)})
+        return self._failover.send_and_parse(request, parse_member)
 
     def update(self, member_id: str, peer_urls: Sequence[str]) -> Deferred[None]:
         """Change a member's peer URLs."""
         urls = {"peerURLs": list(peer_urls)}
-        return self._failover.read(json_request("PUT", _one(member_id), urls), done)
+        return self._failover.send_and_parse(
+            json_request("PUT", _member_path(member_id), urls), expect_success
+        )
 
     def remove(self, member_id: str) -> Deferred[None]:
         """Remove a member from the cluster permanently."""
-        return self._failover.read(Request("DELETE", _one(member_id)), done)
+        return self._failover.send_and_parse(
+            Request("DELETE", _member_path(member_id)), expect_success
+        )
 
 
-def _one(member_id: str) -> str:
-    return f"{_MEMBERS}/{quote(member_id, safe='')}"
+def _member_path(member_id: str) -> str:
+    return f"{_MEMBERS_PATH}/{quote(member_id, safe='')}"

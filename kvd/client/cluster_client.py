@@ -19,10 +19,10 @@ from kvd.client.limits import Limits
 from kvd.client.retries import Retries
 from kvd.client.tls import TLS
 from kvd.client.values import Member
-from kvd.client.wire import Http, Request, Wire
+from kvd.client.wire import HttpClientLike, HttpTransport, Request
 
 
-def _or_usual(limits: Limits | None) -> Limits:
+def _limits_or_default(limits: Limits | None) -> Limits:
     return limits or Limits()
 
 
@@ -41,19 +41,21 @@ class ClusterClient:
     """True if each request carries the password, as Basic authentication."""
 
     _reactor: Reactor
-    _given: Sequence[str] = attrs.field(alias="endpoints")
+    _initial_endpoints: Sequence[str] = attrs.field(alias="endpoints")
     _tls: TLS | None = attrs.field(default=None, kw_only=True)
     _auth: tuple[str, str] | None = attrs.field(default=None, kw_only=True)
-    _limits: Limits = attrs.field(default=None, converter=_or_usual, kw_only=True)
+    _limits: Limits = attrs.field(
+        default=None, converter=_limits_or_default, kw_only=True
+    )
     _sync_seconds: float | None = attrs.field(default=None, kw_only=True)
-    _http: Http | None = attrs.field(default=None, kw_only=True)
+    _http: HttpClientLike | None = attrs.field(default=None, kw_only=True)
     _observe: Callable[[str, Request], None] | None = attrs.field(
         default=None, kw_only=True
     )
 
     def __attrs_post_init__(self) -> None:
         self.clock: IReactorTime = self._reactor
-        self._wire = Wire(
+        self._wire = HttpTransport(
             reactor=self._reactor,
             limits=self._limits,
             tls=self._tls,
@@ -63,7 +65,7 @@ class ClusterClient:
         self.retries = Retries(self.clock, self._limits.release_seconds)
         self._failover = Failover(
             wire=self._wire,
-            endpoints=Endpoints(self._given, self._limits),
+            endpoints=Endpoints(self._initial_endpoints, self._limits),
             limits=self._limits,
             observe=self._observe,
         )
@@ -99,7 +101,7 @@ class ClusterClient:
     async def _sync(self) -> tuple[str, ...]:
         self._synced_seconds = self.clock.seconds()
         members = await self._list_members()
-        self._failover.endpoints.discovered(
+        self._failover.endpoints.set_discovered(
             url
             for member in members
             if not member.is_learner

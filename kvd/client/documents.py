@@ -8,182 +8,194 @@ from typing import Any, Final, TypeVar
 
 from kvd.client.errors import BadResponse, KeysError, RequestRejected, keys_error
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
-from kvd.client.wire import Answer
+from kvd.client.wire import RawResponse
 
 T = TypeVar("T")
 _Document = Mapping[str, Any]  # JSON: what a key holds is checked where it is taken
 
 
-def response_of(answer: Answer) -> Response:
+def parse_response(response: RawResponse) -> Response:
     """
     Parse the answer to a request about a key.
 
     :raises KeysError: what the server says instead.
     :raises BadResponse:
     """
-    if answer.status not in {200, 201}:
-        raise _refusal(answer)
-    return _read(answer, lambda found: _response(found, answer))
+    if response.status not in {200, 201}:
+        raise _parse_error(response)
+    return _parse_json(
+        response, lambda document: _response_from_json(document, response)
+    )
 
 
-def event_of(answer: Answer) -> Event | None:
+def parse_event(response: RawResponse) -> Event | None:
     """Parse an event of a watch; None: the server ended the watch."""
-    if answer.status != 200:
-        raise _refusal(answer)
-    return _read(answer, _event) if answer.body.strip() else None
+    if response.status != 200:
+        raise _parse_error(response)
+    return _parse_json(response, _event_from_json) if response.body.strip() else None
 
 
-def index_of(answer: Answer) -> int:
+def parse_etcd_index(response: RawResponse) -> int:
     """The store's index when the request was understood; 0: the answer has none."""
-    said = answer.headers.get("x-etcd-index", "")
-    return int(said) if said.isdecimal() else 0
+    header = response.headers.get("x-etcd-index", "")
+    return int(header) if header.isdecimal() else 0
 
 
-def accepted(answer: Answer) -> Answer:
+def check_status(response: RawResponse) -> RawResponse:
     """
     Check that an answer of the APIs beside the keys is no refusal, and return it.
 
     :raises RequestRejected:
     """
-    if answer.status // 100 != 2:
-        raise RequestRejected(answer.status, _message(answer))
-    return answer
+    if response.status // 100 != 2:
+        raise RequestRejected(response.status, _error_message(response))
+    return response
 
 
-def done(answer: Answer) -> None:
+def expect_success(response: RawResponse) -> None:
     """
     Check that a change was made.
 
     :raises RequestRejected:
     """
-    accepted(answer)
+    check_status(response)
 
 
-def healthy_of(answer: Answer) -> bool:
+def parse_health(response: RawResponse) -> bool:
     """True if a member says that it is healthy."""
-    return _read(answer, lambda found: found["health"] in {"true", True})
+    return _parse_json(response, lambda document: document["health"] in {"true", True})
 
 
-def _read(answer: Answer, take: Callable[[_Document], T]) -> T:
+def _parse_json(response: RawResponse, parse: Callable[[_Document], T]) -> T:
     try:
-        return take(json.loads(answer.body))
+        return parse(json.loads(response.body))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise BadResponse(
-            answer.endpoint, "the response is not a valid v2 API response"
+            response.endpoint, "the response is not a valid v2 API response"
         ) from None
 
 
-def _refusal(answer: Answer) -> KeysError | RequestRejected:
+def _parse_error(response: RawResponse) -> KeysError | RequestRejected:
     try:
-        found = json.loads(answer.body)
+        document = json.loads(response.body)
         return keys_error(
-            int(found["errorCode"]),
-            _text(found["message"]),
-            _text(found.get("cause", "")),
-            int(found["index"]),
+            int(document["errorCode"]),
+            _require_str(document["message"]),
+            _require_str(document.get("cause", "")),
+            int(document["index"]),
         )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        return RequestRejected(answer.status, _message(answer))
+        return RequestRejected(response.status, _error_message(response))
 
 
-def _message(answer: Answer) -> str:
+def _error_message(response: RawResponse) -> str:
     try:
-        return _text(json.loads(answer.body)["message"])
+        return _require_str(json.loads(response.body)["message"])
     except (ValueError, TypeError, KeyError, RecursionError):
-        return answer.body[:200].decode(errors="replace").strip()
+        return response.body[:200].decode(errors="replace").strip()
 
 
-def _response(found: _Document, answer: Answer) -> Response:
-    number = answer.headers.get
+def _response_from_json(document: _Document, response: RawResponse) -> Response:
+    header = response.headers.get
     return Response(
-        event=_event(found),
-        created=answer.status == 201,
-        etcd_index=int(number("x-etcd-index", "0")),
-        raft_index=int(number("x-raft-index", "0")),
-        raft_term=int(number("x-raft-term", "0")),
-        cluster_id=number("x-etcd-cluster-id", ""),
-        endpoint=answer.endpoint,
+        event=_event_from_json(document),
+        created=response.status == 201,
+        etcd_index=int(header("x-etcd-index", "0")),
+        raft_index=int(header("x-raft-index", "0")),
+        raft_term=int(header("x-raft-term", "0")),
+        cluster_id=header("x-etcd-cluster-id", ""),
+        endpoint=response.endpoint,
     )
 
 
-def _event(found: _Document) -> Event:
-    before = found.get("prevNode")
+def _event_from_json(document: _Document) -> Event:
+    before = document.get("prevNode")
     return Event(
-        _text(found["action"]),
-        _node(found["node"]),
-        None if before is None else _node(before),
+        _require_str(document["action"]),
+        _node_from_json(document["node"]),
+        None if before is None else _node_from_json(before),
     )
 
 
-def _node(found: _Document) -> Node:
-    value = found.get("value")
-    ttl = found.get("ttl")
+def _node_from_json(document: _Document) -> Node:
+    value = document.get("value")
+    ttl = document.get("ttl")
     return Node(
-        key=_text(found.get("key", "/")),
-        value=None if value is None else _text(value),
-        dir=found.get("dir", False) is True,
-        expiration=found.get("expiration"),
+        key=_require_str(document.get("key", "/")),
+        value=None if value is None else _require_str(value),
+        dir=document.get("dir", False) is True,
+        expiration=document.get("expiration"),
         ttl=None if ttl is None else int(ttl),
-        nodes=_all(_node, found.get("nodes")),
-        modified_index=int(found.get("modifiedIndex", 0)),
-        created_index=int(found.get("createdIndex", 0)),
+        nodes=_parse_list(_node_from_json, document.get("nodes")),
+        modified_index=int(document.get("modifiedIndex", 0)),
+        created_index=int(document.get("createdIndex", 0)),
     )
 
 
-def _member(found: _Document) -> Member:
+def _member_from_json(document: _Document) -> Member:
     return Member(
-        _text(found["id"]),
-        _text(found["name"]),
-        _all(_text, found["peerURLs"]),
-        _all(_text, found["clientURLs"]),
+        _require_str(document["id"]),
+        _require_str(document["name"]),
+        _parse_list(_require_str, document["peerURLs"]),
+        _parse_list(_require_str, document["clientURLs"]),
     )
 
 
-def _user(found: _Document) -> User:
+def _user_from_json(document: _Document) -> User:
     """A user's roles are names in some answers, and whole roles in others."""
     return User(
-        _text(found["user"]),
+        _require_str(document["user"]),
         tuple(
-            each if isinstance(each, str) else _text(each["role"])
-            for each in found.get("roles") or ()
+            each if isinstance(each, str) else _require_str(each["role"])
+            for each in document.get("roles") or ()
         ),
     )
 
 
-def _role(found: _Document) -> Role:
-    kept = (found.get("permissions") or {}).get("kv") or {}
+def _role_from_json(document: _Document) -> Role:
+    permissions = (document.get("permissions") or {}).get("kv") or {}
     return Role(
-        _text(found["role"]),
-        _all(_text, kept.get("read")),
-        _all(_text, kept.get("write")),
+        _require_str(document["role"]),
+        _parse_list(_require_str, permissions.get("read")),
+        _parse_list(_require_str, permissions.get("write")),
     )
 
 
-def _all(take: Callable[[Any], T], found: Sequence[object] | None) -> tuple[T, ...]:
+def _parse_list(
+    parse: Callable[[Any], T], document: Sequence[object] | None
+) -> tuple[T, ...]:
     """Parse a list, which may be null; Any: of documents or texts."""
-    return tuple(map(take, found or ()))
+    return tuple(map(parse, document or ()))
 
 
-def _text(found: object) -> str:
-    if not isinstance(found, str):
+def _require_str(document: object) -> str:
+    if not isinstance(document, str):
         raise TypeError("expected a JSON string")
-    return found
+    return document
 
 
-def _parser(take: Callable[[_Document], T]) -> Callable[[Answer], T]:
+def _make_parser(parse: Callable[[_Document], T]) -> Callable[[RawResponse], T]:
     """Make the parser of an answer of the APIs beside the keys, which may be a refusal."""
-    return lambda answer: _read(accepted(answer), take)
+    return lambda response: _parse_json(check_status(response), parse)
 
 
-document_of: Final = _parser(dict[str, Any])
+parse_document: Final = _make_parser(dict[str, Any])
 """Parses a JSON document as it is, such as the statistics."""
-member_of: Final = _parser(_member)
-members_of: Final = _parser(lambda found: _all(_member, found["members"]))
-user_of: Final = _parser(_user)
-users_of: Final = _parser(lambda found: _all(_user, found["users"]))
-role_of: Final = _parser(_role)
-roles_of: Final = _parser(lambda found: _all(_role, found["roles"]))
-enabled_of: Final = _parser(lambda found: found["enabled"] is True)
-version_of: Final = _parser(
-    lambda found: Version(_text(found["etcdserver"]), _text(found["etcdcluster"]))
+parse_member: Final = _make_parser(_member_from_json)
+parse_members: Final = _make_parser(
+    lambda document: _parse_list(_member_from_json, document["members"])
+)
+parse_user: Final = _make_parser(_user_from_json)
+parse_users: Final = _make_parser(
+    lambda document: _parse_list(_user_from_json, document["users"])
+)
+parse_role: Final = _make_parser(_role_from_json)
+parse_roles: Final = _make_parser(
+    lambda document: _parse_list(_role_from_json, document["roles"])
+)
+parse_auth_enabled: Final = _make_parser(lambda document: document["enabled"] is True)
+parse_version: Final = _make_parser(
+    lambda document: Version(
+        _require_str(document["etcdserver"]), _require_str(document["etcdcluster"])
+    )
 )

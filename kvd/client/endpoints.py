@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from kvd.client.limits import Limits
 
 
-def endpoint_of(url: str) -> str:
+def normalize_endpoint(url: str) -> str:
     """
     Normalize an endpoint's URL for comparison; without a scheme it is http, as for
     etcdctl.
@@ -28,16 +28,16 @@ def endpoint_of(url: str) -> str:
         host = parts.hostname.encode("idna").decode("ascii")
     except ValueError:
         raise ValueError(f"endpoint {url!r} has an invalid host or port") from None
-    place = f"[{host}]" if ":" in host else host
-    return f"{parts.scheme}://{place}:{port}"
+    authority_host = f"[{host}]" if ":" in host else host
+    return f"{parts.scheme}://{authority_host}:{port}"
 
 
-def endpoints_of(urls: Iterable[str]) -> tuple[str, ...]:
+def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:
     """Normalize a member's URLs, each once; those that are no endpoints are left out."""
     found: dict[str, None] = {}
     for url in urls:
         with suppress(ValueError):  # a socket in the file system, for example
-            found[endpoint_of(url)] = None
+            found[normalize_endpoint(url)] = None
     return tuple(found)
 
 
@@ -52,38 +52,40 @@ class Endpoints:
     :raises ValueError: none, too many, or one that is not a URL.
     """
 
-    def __init__(self, given: Sequence[str], limits: Limits) -> None:
-        if isinstance(given, str):
-            raise TypeError(f"endpoints must be a list of URLs, such as [{given!r}]")
-        self._given = tuple(dict.fromkeys(map(endpoint_of, given)))
+    def __init__(self, configured: Sequence[str], limits: Limits) -> None:
+        if isinstance(configured, str):
+            raise TypeError(
+                f"endpoints must be a list of URLs, such as [{configured!r}]"
+            )
+        self._configured = tuple(dict.fromkeys(map(normalize_endpoint, configured)))
         self._max = limits.endpoints_max
-        if not self._given:
+        if not self._configured:
             raise ValueError("at least one endpoint is required")
-        if len(self._given) > self._max:
+        if len(self._configured) > self._max:
             raise ValueError(
                 f"more than {self._max} endpoints; raise Limits.endpoints_max"
             )
-        self._order = list(self._given)
-        self._secure = all(each.startswith("https:") for each in self._given)
+        self._order = list(self._configured)
+        self._secure = all(each.startswith("https:") for each in self._configured)
 
     @property
     def in_order(self) -> tuple[str, ...]:
         """All endpoints, in the order in which they are tried."""
         return tuple(self._order)
 
-    def answered(self, endpoint: str) -> None:
+    def mark_responsive(self, endpoint: str) -> None:
         """Move an endpoint that answered to the front."""
         if endpoint in self._order and self._order[0] != endpoint:
             self._order.remove(endpoint)
             self._order.insert(0, endpoint)
 
-    def failed(self, endpoint: str) -> None:
+    def mark_failed(self, endpoint: str) -> None:
         """Move an endpoint that failed to the end."""
         if endpoint in self._order and self._order[-1] != endpoint:
             self._order.remove(endpoint)
             self._order.append(endpoint)
 
-    def discovered(self, urls: Iterable[str]) -> None:
+    def set_discovered(self, urls: Iterable[str]) -> None:
         """
         Replace the discovered endpoints; the given ones stay.
 
@@ -92,9 +94,9 @@ class Endpoints:
         """
         found = [
             each
-            for each in endpoints_of(urls)
+            for each in normalize_endpoints(urls)
             if each.startswith("https:") or not self._secure
         ]
-        kept = [each for each in self._order if each in (*found, *self._given)]
+        kept = [each for each in self._order if each in (*found, *self._configured)]
         new = [each for each in found if each not in kept]
         self._order = (kept + new)[: self._max]

@@ -33,7 +33,7 @@ class Attempt:
         return f"{self.endpoint}: {self.problem}"
 
 
-class _Tried(KvdError):
+class _ErrorWithAttempts(KvdError):
     """An error with the endpoints that were tried; no ClientError, for all of those are public."""
 
     def __init__(self, attempts: Sequence[Attempt]) -> None:
@@ -41,7 +41,7 @@ class _Tried(KvdError):
         self.attempts = tuple(attempts)
 
 
-class NoResponse(_Tried, ClientError):
+class NoResponse(_ErrorWithAttempts, ClientError):
     """
     No endpoint responded, and the request had no effect.
 
@@ -51,7 +51,7 @@ class NoResponse(_Tried, ClientError):
     """
 
 
-class OutcomeUnknown(_Tried, ClientError):
+class OutcomeUnknown(_ErrorWithAttempts, ClientError):
     """
     A write was sent, and may have been applied or may be applied later.
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.documents import index_of
+from kvd.client.documents import parse_etcd_index
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import (
     Attempt,
@@ -18,9 +18,9 @@ from kvd.client.errors import (
     NoResponse,
     Unacknowledged,
 )
-from kvd.client.hold import closing
+from kvd.client.hold import with_cleanup
 from kvd.client.limits import Limits
-from kvd.client.wire import Answer, Request, Wire
+from kvd.client.wire import HttpTransport, RawResponse, Request
 from kvd.net.http_client import (
     RequestNotSentError,
     ResponseLostError,
@@ -49,12 +49,12 @@ class Failover:
         existed. A watch that starts above it may be waiting for the future.
     """
 
-    _wire: Wire
+    _wire: HttpTransport
     endpoints: Endpoints
     _limits: Limits
     _observe: Callable[[str, Request], None] | None
     _pending: int = attrs.field(default=0, init=False)
-    _long_polls: set[Deferred[Answer]] = attrs.field(factory=set, init=False)
+    _long_polls: set[Deferred[RawResponse]] = attrs.field(factory=set, init=False)
     closed: bool = attrs.field(default=False, init=False)
     highest_revision: int = attrs.field(default=0, init=False)
 
@@ -62,7 +62,7 @@ class Failover:
         """Record that the cluster has reached a v3 revision or v2 index."""
         self.highest_revision = max(self.highest_revision, revision)
 
-    async def ask(self, request: Request, only: Sequence[str] = ()) -> Answer:
+    async def send(self, request: Request, only: Sequence[str] = ()) -> RawResponse:
         """
         Send a request; fires with the first answer.
 
@@ -82,13 +82,16 @@ class Failover:
         finally:
             self._pending -= 1
 
-    def read(
-        self, request: Request, reader: Callable[[Answer], T], only: Sequence[str] = ()
+    def send_and_parse(
+        self,
+        request: Request,
+        parse: Callable[[RawResponse], T],
+        only: Sequence[str] = (),
     ) -> Deferred[T]:
         """Send a request; fires with what the reader makes of its answer."""
-        return Deferred.fromCoroutine(self.ask(request, only)).addCallback(reader)
+        return Deferred.fromCoroutine(self.send(request, only)).addCallback(parse)
 
-    def long_poll(self, request: Request, endpoint: str) -> Deferred[Answer]:
+    def long_poll(self, request: Request, endpoint: str) -> Deferred[RawResponse]:
         """
         Send a request to one endpoint, whose answer may come at any time; ends with the
         client.
@@ -99,50 +102,52 @@ class Failover:
             raise LimitExceeded(
                 f"{len(self._long_polls)} watches are already open (Limits.watches_max)"
             )
-        answer = Deferred.fromCoroutine(self._try_endpoints(request, (endpoint,)))
-        self._long_polls.add(answer)
-        return closing(lambda: self._long_polls.discard(answer), answer)
+        response = Deferred.fromCoroutine(self._try_endpoints(request, (endpoint,)))
+        self._long_polls.add(response)
+        return with_cleanup(lambda: self._long_polls.discard(response), response)
 
     def close(self) -> None:
         """Send no more requests, and end those whose answers may never come."""
         self.closed = True
-        for answer in tuple(self._long_polls):
-            answer.cancel()
+        for response in tuple(self._long_polls):
+            response.cancel()
 
-    async def _try_endpoints(self, request: Request, only: Sequence[str]) -> Answer:
+    async def _try_endpoints(
+        self, request: Request, only: Sequence[str]
+    ) -> RawResponse:
         attempts: list[Attempt] = []
-        may_be_done = False
+        may_be_applied = False
         for endpoint in only or self.endpoints.in_order:
             if self.closed:
                 raise Closed("the client is closed")
             if self._observe is not None:
                 self._observe(endpoint, request)
             try:
-                answer = await self._wire.ask(endpoint, request)
-            except RequestNotSentError as problem:
-                self.endpoints.failed(endpoint)
-                attempts.append(Attempt(endpoint, str(problem)))
+                response = await self._wire.send(endpoint, request)
+            except RequestNotSentError as error:
+                self.endpoints.mark_failed(endpoint)
+                attempts.append(Attempt(endpoint, str(error)))
                 continue
-            except ResponseTooLargeError as problem:
-                raise BadResponse(endpoint, str(problem)) from None
-            except ResponseLostError as problem:
-                self.endpoints.failed(endpoint)
-                attempts.append(Attempt(endpoint, str(problem)))
+            except ResponseTooLargeError as error:
+                raise BadResponse(endpoint, str(error)) from None
+            except ResponseLostError as error:
+                self.endpoints.mark_failed(endpoint)
+                attempts.append(Attempt(endpoint, str(error)))
             else:
-                is_final = answer.status < 500 or answer.status in request.final
+                is_final = response.status < 500 or response.status in request.final
                 if is_final:
-                    self.endpoints.answered(endpoint)
-                    self.note_revision(index_of(answer))
+                    self.endpoints.mark_responsive(endpoint)
+                    self.note_revision(parse_etcd_index(response))
                     # A refusal does not tell whether an earlier attempt took effect.
-                    if answer.status == 200 or not may_be_done:
-                        return answer
+                    if response.status == 200 or not may_be_applied:
+                        return response
                 else:
-                    self.endpoints.failed(endpoint)
-                body = answer.body[:200].decode(errors="replace").strip()
-                attempts.append(Attempt(endpoint, f"status {answer.status}: {body}"))
+                    self.endpoints.mark_failed(endpoint)
+                body = response.body[:200].decode(errors="replace").strip()
+                attempts.append(Attempt(endpoint, f"status {response.status}: {body}"))
                 if is_final:
                     break
-            may_be_done = request.changes
+            may_be_applied = request.changes
             if not request.idempotent:
                 raise Unacknowledged(attempts)
-        raise (Unacknowledged if may_be_done else NoResponse)(attempts)
+        raise (Unacknowledged if may_be_applied else NoResponse)(attempts)

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
-class Listeners(Generic[T]):
+class Waiters(Generic[T]):
     """Deferreds that wait for the same; a cancelled one waits no more."""
 
     _waiting: list[Deferred[T]] = attrs.field(factory=list, init=False)
@@ -43,7 +43,7 @@ class Listeners(Generic[T]):
 
 
 # Any, Any: what is sent into a coroutine is not used.
-def run_to_end(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
+def run_shielded(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
     """
     Run a coroutine to its end, even if the Deferred, which fires then, is cancelled.
     """
@@ -53,7 +53,7 @@ def run_to_end(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
 
 
 # Any, Any: what is sent into a coroutine is not used.
-def closing(
+def with_cleanup(
     close: Callable[[], object], used: Deferred[T] | Coroutine[Any, Any, T]
 ) -> Deferred[T]:
     """
@@ -63,27 +63,27 @@ def closing(
     Not in a ``finally``, which the garbage collector may run, too.
     """
 
-    def over(result: T) -> T:
+    def clean_up(result: T) -> T:
         close()
         return result
 
-    return ensureDeferred(used).addBoth(over)
+    return ensureDeferred(used).addBoth(clean_up)
 
 
 @attrs.define(eq=False, repr=False)
-class Tenure:
+class Ownership:
     """
     Something that the client holds until it is lost or released.
 
     :param backing: the renewed key or lease in the cluster that it relies on.
     """
 
-    _backing: Renewal
-    _why: str | None = attrs.field(default=None, init=False)
-    _listeners: Listeners[str] = attrs.field(factory=Listeners, init=False)
+    _renewal: Renewal
+    _loss_reason: str | None = attrs.field(default=None, init=False)
+    _listeners: Waiters[str] = attrs.field(factory=Waiters, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._backing.lost = self.end
+        self._renewal.on_lost = self.end
 
     @property
     def is_held(self) -> bool:
@@ -93,14 +93,14 @@ class Tenure:
         This property checks the clock, so it is correct even if the process was just
         resumed and :meth:`when_lost` has not fired yet.
         """
-        self._backing.check()
-        return self._why is None
+        self._renewal.check()
+        return self._loss_reason is None
 
     def when_lost(self) -> Deferred[str]:
         """Fire with the reason when the lock, claim or lease is lost or released."""
-        self._backing.check()
-        if self._why is not None:
-            return succeed(self._why)
+        self._renewal.check()
+        if self._loss_reason is not None:
+            return succeed(self._loss_reason)
         return self._listeners.add()
 
     def release(self) -> Deferred[None]:
@@ -112,9 +112,9 @@ class Tenure:
         expires or the client is closed. It fires immediately if the client is closed or
         permission is denied. Canceling the Deferred does not stop the release.
         """
-        self._backing.check()
+        self._renewal.check()
         self.end("released by this client")
-        return run_to_end(self._backing.withdraw())
+        return run_shielded(self._renewal.withdraw())
 
     def end(self, why: str) -> None:
         """
@@ -122,14 +122,14 @@ class Tenure:
 
         :meta private:
         """
-        if self._why is not None:
+        if self._loss_reason is not None:
             return
-        self._why = why
+        self._loss_reason = why
         self._listeners.fire(why)
 
 
 @attrs.define(eq=False, repr=False)
-class Held(Tenure):
+class Held(Ownership):
     """
     A lock, leadership or claim that is held until it is lost or released.
 
@@ -140,9 +140,9 @@ class Held(Tenure):
     .. versionadded:: 1.0
     """
 
-    _backing: KeyRenewal
+    _renewal: KeyRenewal
     token: int
 
     @property
     def key(self) -> str:
-        return self._backing.key
+        return self._renewal.key

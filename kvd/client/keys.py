@@ -14,7 +14,7 @@ Field: TypeAlias = str | bytes | int | bool | None
 """A field of a form; None is left out."""
 
 
-def target_of(key: Text) -> str:
+def key_target(key: Text) -> str:
     """
     The request target of a key: every byte escaped that could mean anything else.
 
@@ -48,23 +48,23 @@ def write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request
     Build a PUT or POST of a key; all fields are in the body, which may be longer than a
     line.
     """
-    return Request(method, target_of(key), _form(fields).encode("ascii"), FORM)
+    return Request(method, key_target(key), _encode_form(fields).encode("ascii"), FORM)
 
 
 def import_request(key: Text, **fields: Field) -> Request:
     """Build a PUT to ``/v2/import``, which only kvd serves."""
-    target = target_of(key).replace("/v2/keys/", "/v2/import/", 1)
-    return Request("PUT", target, _form(fields).encode("ascii"), FORM)
+    target = key_target(key).replace("/v2/keys/", "/v2/import/", 1)
+    return Request("PUT", target, _encode_form(fields).encode("ascii"), FORM)
 
 
-def concerns(watched: Text, key: str) -> bool:
+def is_visible_to_watch(watched: Text, key: str) -> bool:
     """
     True if a live watch of the one key would have seen an event at the other.
 
     From its history a member also tells of hidden keys, and of directories whose names
     the watched one only begins with.
     """
-    above, path = _parts(watched), _parts(key)
+    above, path = _path_components(watched), _path_components(key)
     if any("\ufffd" in each for each in (*path, *above)):
         return True  # an answer does not show which bytes they are
     if above[: len(path)] == path:
@@ -75,22 +75,28 @@ def concerns(watched: Text, key: str) -> bool:
     )
 
 
-def _parts(key: Text) -> tuple[str, ...]:
+def _path_components(key: Text) -> tuple[str, ...]:
     text = key if isinstance(key, str) else key.decode(errors="replace")
     return tuple(each for each in text.split("/") if each)
 
 
 def _target_with_query(key: Text, **fields: Field) -> str:
     """Add the fields to a key's target, without flags that are off, as they are by default."""
-    form = _form({name: value for name, value in fields.items() if value is not False})
-    return f"{target_of(key)}?{form}" if form else target_of(key)
+    form = _encode_form(
+        {name: value for name, value in fields.items() if value is not False}
+    )
+    return f"{key_target(key)}?{form}" if form else key_target(key)
 
 
-def _form(fields: dict[str, Field]) -> str:
+def _encode_form(fields: dict[str, Field]) -> str:
     return urlencode(
-        [(name, _shown(value)) for name, value in fields.items() if value is not None]
+        [
+            (name, _form_value(value))
+            for name, value in fields.items()
+            if value is not None
+        ]
     )
 
 
-def _shown(value: Field) -> Field:
+def _form_value(value: Field) -> Field:
     return str(value).lower() if isinstance(value, bool) else value

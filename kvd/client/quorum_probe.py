@@ -14,7 +14,7 @@ from kvd.client.wire import Request
 
 # A store that is full is still read, watched and emptied.
 _PROBE: Final = Request("GET", "/health?exclude=NOSPACE", final=frozenset({503}))
-_NOBODY: Final = "", 0.0
+_NO_SUCCESS: Final = "", 0.0
 
 
 class QuorumProbe:
@@ -28,7 +28,7 @@ class QuorumProbe:
     def __init__(self, failover: Failover, clock: IReactorTime) -> None:
         self._failover = failover
         self._clock = clock
-        self._last_success = _NOBODY
+        self._last_success = _NO_SUCCESS
         self._probed_seconds: float | None = None
 
     def is_due(self, seconds: float) -> bool:
@@ -50,20 +50,22 @@ class QuorumProbe:
         Forget earlier results after a failure: the next member that answers may know
         less.
         """
-        self._last_success = _NOBODY
+        self._last_success = _NO_SUCCESS
 
     async def probe(self, endpoint: str) -> tuple[Attempt, ...]:
         """Probe a member; the reason why it is of no use, or empty."""
-        self._probed_seconds = begun_seconds = self._clock.seconds()
+        self._probed_seconds = start_seconds = self._clock.seconds()
         try:
-            answer = await self._failover.ask(_PROBE, (endpoint,))
+            response = await self._failover.send(_PROBE, (endpoint,))
         except LimitExceeded:
             return ()  # the client has much to do; so it is asked later
         except NoResponse as problem:
             return problem.attempts
-        if answer.status == 503:
-            self._failover.endpoints.failed(endpoint)  # it answers, but cannot serve
+        if response.status == 503:
+            self._failover.endpoints.mark_failed(
+                endpoint
+            )  # it answers, but cannot serve
             return (Attempt(endpoint, "the member has no quorum"),)
-        if answer.status == 200:
-            self._last_success = endpoint, begun_seconds
+        if response.status == 200:
+            self._last_success = endpoint, start_seconds
         return ()

@@ -24,13 +24,13 @@ from kvd.client.errors import (
     NoResponse,
     OutcomeUnknown,
 )
-from kvd.client.retries import AGAIN_SECONDS, Retries
+from kvd.client.retries import RETRY_DELAY_SECONDS, Retries
 
 _NOT_RENEWED = "the TTL could not be renewed in time"
 
 
 @attrs.frozen
-class Times:
+class TtlSettings:
     """
     The time to live of a key or a lease, and the safety margin of its owner.
 
@@ -43,7 +43,7 @@ class Times:
     margin_seconds: float
 
     @classmethod
-    def of(cls, ttl: int, margin_seconds: float | None = None) -> Times:
+    def from_ttl(cls, ttl: int, margin_seconds: float | None = None) -> TtlSettings:
         """
         :param margin_seconds: None: a tenth of ``ttl``.
         :raises ValueError: times that leave nothing to hold.
@@ -64,33 +64,35 @@ class Renewal:
     The cluster counts that time from when it takes a renewal, the owner from when it was
     sent.
 
-    :ivar why: reason for which it can no longer be relied on; empty: it can.
-    :ivar lost: called once, with that reason.
+    :ivar loss_reason: reason for which it can no longer be relied on; empty: it can.
+    :ivar on_lost: called once, with that reason.
     """
 
-    _gone: ClassVar[str]
+    _missing_reason: ClassVar[str]
     """The reason that is given for the loss when the key or lease does not exist any more."""
 
     _retries: Retries
-    _times: Times
-    why: str = attrs.field(default="", init=False)
-    lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
-    _relied_seconds: float = attrs.field(default=0.0, init=False)
+    _times: TtlSettings
+    loss_reason: str = attrs.field(default="", init=False)
+    on_lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
+    _valid_until_seconds: float = attrs.field(default=0.0, init=False)
     """Clock time until which the key or lease may be relied on; its timer may be late."""
 
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
-    _keeping: Deferred[str] | None = attrs.field(default=None, init=False)
+    _renewal_loop: Deferred[str] | None = attrs.field(default=None, init=False)
 
-    def begin(self, begun_seconds: float) -> None:
+    def start(self, start_seconds: float) -> None:
         """
         Rely on it from now on, and renew it.
 
-        :param begun_seconds: clock time at which it was asked for.
+        :param start_seconds: clock time at which it was asked for.
         """
-        self._renewed(begun_seconds)
-        self._keeping = Deferred.fromCoroutine(self._keep(begun_seconds))
-        self._keeping.addCallbacks(
-            self._lose, lambda failure: failure.trap(CancelledError)
+        self._extend_deadline(start_seconds)
+        self._renewal_loop = Deferred.fromCoroutine(
+            self._renew_until_lost(start_seconds)
+        )
+        self._renewal_loop.addCallbacks(
+            self._mark_lost, lambda failure: failure.trap(CancelledError)
         )
 
     def check(self) -> None:
@@ -98,8 +100,8 @@ class Renewal:
         Notice now if it was lost: after a pause of the program its timers may be late.
         """
         now = self._retries.clock.seconds()
-        if self._deadline is not None and now >= self._relied_seconds:
-            self._lose(_NOT_RENEWED)
+        if self._deadline is not None and now >= self._valid_until_seconds:
+            self._mark_lost(_NOT_RENEWED)
 
     async def withdraw(self) -> None:
         """Stop renewing and remove it, waiting at most ``release_seconds``."""
@@ -108,7 +110,7 @@ class Renewal:
         await self._retries.with_release_deadline(removing)
 
     async def _remove_until_expired(self) -> None:
-        await remove(self._retries, self._times.ttl, self._remove)
+        await remove_with_retries(self._retries, self._times.ttl, self._remove)
 
     async def _renew(self) -> bool:
         """Renew it; False: it is gone."""
@@ -118,63 +120,65 @@ class Renewal:
         """Remove it; may be called several times."""
         raise NotImplementedError
 
-    async def _keep(self, begun_seconds: float) -> str:
+    async def _renew_until_lost(self, start_seconds: float) -> str:
         """Renew it until there is a reason why that is over."""
-        due_seconds = begun_seconds + self._times.ttl / 3
+        due_seconds = start_seconds + self._times.ttl / 3
         while True:
             now = self._retries.clock.seconds()
             await deferLater(self._retries.clock, max(0.0, due_seconds - now))
-            begun_seconds = self._retries.clock.seconds()
+            start_seconds = self._retries.clock.seconds()
             try:
                 if not await self._renew():
-                    return self._gone
+                    return self._missing_reason
             except Closed:
                 return "the client was closed"
             except ClientError:
-                due_seconds = self._retries.clock.seconds() + AGAIN_SECONDS
+                due_seconds = self._retries.clock.seconds() + RETRY_DELAY_SECONDS
                 continue
-            due_seconds = begun_seconds + self._times.ttl / 3
-            self._renewed(begun_seconds)
+            due_seconds = start_seconds + self._times.ttl / 3
+            self._extend_deadline(start_seconds)
 
-    def _renewed(self, begun_seconds: float) -> None:
+    def _extend_deadline(self, start_seconds: float) -> None:
         clock = self._retries.clock
-        self._relied_seconds = (
-            begun_seconds + self._times.ttl - self._times.margin_seconds
+        self._valid_until_seconds = (
+            start_seconds + self._times.ttl - self._times.margin_seconds
         )
         if self._deadline is not None:
             self._deadline.cancel()
         self._deadline = clock.callLater(
-            max(0.0, self._relied_seconds - clock.seconds()), self._lose, _NOT_RENEWED
+            max(0.0, self._valid_until_seconds - clock.seconds()),
+            self._mark_lost,
+            _NOT_RENEWED,
         )
 
-    def _lose(self, why: str) -> None:
+    def _mark_lost(self, loss_reason: str) -> None:
         self._stop()
-        self.why = why
-        self.lost(why)
+        self.loss_reason = loss_reason
+        self.on_lost(loss_reason)
 
     def _stop(self) -> None:
         deadline, self._deadline = self._deadline, None
         if deadline is not None and deadline.active():
             deadline.cancel()
-        if self._keeping is not None:
-            self._keeping.cancel()
+        if self._renewal_loop is not None:
+            self._renewal_loop.cancel()
 
 
-async def remove(
+async def remove_with_retries(
     retries: Retries,
     ttl: int,
-    ask: Callable[[], Awaitable[object]],
+    request: Callable[[], Awaitable[object]],
 ) -> None:
     """
     Remove a key or a lease; returns at the latest when it has run out by itself.
 
     It also does if the permission is gone, or the client is closed.
 
-    :param ask: asks the cluster to do it.
+    :param request: asks the cluster to do it.
     """
     with suppress(ClientError):
         await retries.until_response(
-            ask,
+            request,
             retry_if=lambda problem: isinstance(
                 problem, NoResponse | OutcomeUnknown | LimitExceeded
             ),

@@ -22,13 +22,13 @@ from kvd.client.errors import (
 )
 
 T = TypeVar("T")
-AGAIN_SECONDS: Final = 0.2
+RETRY_DELAY_SECONDS: Final = 0.2
 """Pause between a request that failed and the next one like it."""
-_PAUSES_SECONDS: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 5.0)
+_BACKOFF_SECONDS: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 5.0)
 _LOG_SECONDS: Final = 600.0
 
 
-def is_unanswered(problem: ClientError) -> bool:
+def is_no_response_error(problem: ClientError) -> bool:
     """True if no member answered, so that waiting helps."""
     return isinstance(problem, NoResponse | Unacknowledged)
 
@@ -63,7 +63,7 @@ class Retries:
         self,
         request: Callable[[], Awaitable[T]],
         *,
-        retry_if: Callable[[ClientError], bool] = is_unanswered,
+        retry_if: Callable[[ClientError], bool] = is_no_response_error,
         deadline_seconds: float = inf,
     ) -> T:
         """
@@ -75,26 +75,26 @@ class Retries:
         :raises kvd.client.Unacknowledged: retrying stopped, and one of the attempts may
             have been applied.
         """
-        doubt: ClientError | None = None
+        unacknowledged: ClientError | None = None
         while True:
             try:
                 result = await request()
             except ClientError as problem:
                 if isinstance(problem, Unacknowledged):
-                    doubt = problem
+                    unacknowledged = problem
                 if isinstance(problem, KeysError | RequestRejected):
-                    self.answered()
+                    self.record_response()
                 if not retry_if(problem) or self.clock.seconds() >= deadline_seconds:
-                    if doubt is None or not is_unanswered(problem):
+                    if unacknowledged is None or not is_no_response_error(problem):
                         raise
-                    raise doubt from None
+                    raise unacknowledged from None
                 await self.wait(problem)
             else:
-                self.answered()
+                self.record_response()
                 return result
 
     def wait(
-        self, problem: ClientError | None = None, seconds: float = AGAIN_SECONDS
+        self, problem: ClientError | None = None, seconds: float = RETRY_DELAY_SECONDS
     ) -> Deferred[None]:
         """
         Wait before the next attempt.
@@ -104,7 +104,7 @@ class Retries:
         """
         now, logged = self.clock.seconds(), self._logged_seconds
         is_due = logged is None or now - logged >= _LOG_SECONDS
-        if problem is not None and is_unanswered(problem) and is_due:
+        if problem is not None and is_no_response_error(problem) and is_due:
             self._logged_seconds = now
             self._log.warn(
                 "the cluster is not responding, retrying: {problem}", problem=problem
@@ -124,12 +124,12 @@ class Retries:
         """
         waiter: Deferred[None] = Deferred()
 
-        def missed() -> None:
+        def on_deadline() -> None:
             self._overdue.add(releasing)
             self._is_unreachable = True
             waiter.callback(None)
 
-        def completed(result: Failure | None) -> Failure | None:
+        def on_completed(result: Failure | None) -> Failure | None:
             if deadline.active():
                 deadline.cancel()
                 waiter.callback(result)
@@ -140,8 +140,8 @@ class Retries:
             return None if is_cancelled else result
 
         seconds = 0.0 if self._is_unreachable else self._release_seconds
-        deadline = self.clock.callLater(seconds, missed)
-        releasing.addBoth(completed)
+        deadline = self.clock.callLater(seconds, on_deadline)
+        releasing.addBoth(on_completed)
         return waiter
 
     def cancel_overdue(self) -> None:
@@ -153,7 +153,7 @@ class Retries:
         for releasing in tuple(self._overdue):
             releasing.cancel()
 
-    def answered(self) -> None:
+    def record_response(self) -> None:
         """
         Record that a retried request got a response.
 
@@ -175,10 +175,10 @@ class Backoff:
     def reset(self) -> None:
         """Begin with the shortest again: the watch goes on."""
         self._failures = 0
-        self._retries.answered()
+        self._retries.record_response()
 
     def wait(self, problem: ClientError | None = None) -> Deferred[None]:
         """Wait before the next try, which begins with another endpoint."""
-        seconds = _PAUSES_SECONDS[min(self._failures, len(_PAUSES_SECONDS) - 1)]
+        seconds = _BACKOFF_SECONDS[min(self._failures, len(_BACKOFF_SECONDS) - 1)]
         self._failures += 1
         return self._retries.wait(problem, seconds)

@@ -78,18 +78,18 @@ class Stream(Generic[Item]):
                 await done
 
     # What is sent into a coroutine is not used.
-    def _until_closed(self, asked: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def _until_closed(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Wait for a coroutine, which a close of the stream cancels."""
-        running = Deferred.fromCoroutine(asked)
+        running = Deferred.fromCoroutine(coroutine)
         self._running.add(running)
 
-        def over(result: T | Failure) -> T | Failure:
+        def on_finished(result: T | Failure) -> T | Failure:
             self._running.discard(running)
             if isinstance(result, Failure) and result.check(CancelledError, Closed):
                 self._check_open()
             return result
 
-        return running.addBoth(over)
+        return running.addBoth(on_finished)
 
     def _is_closed(self) -> bool:
         return self._closed

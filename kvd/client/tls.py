@@ -59,7 +59,7 @@ class TLS:
 
 
 @implementer(IPolicyForHTTPS)
-class Policy:
+class ClientTlsPolicy:
     """
     Makes Twisted's TLS context for each host from these settings.
 
@@ -72,8 +72,8 @@ class Policy:
                 "a client certificate and its private key must be given together"
             )
         try:
-            self._trust = _trust(tls.ca_certificates)
-            self._own = _own(tls) if tls.key else None
+            self._trust = _trust_root(tls.ca_certificates)
+            self._own = _client_certificate_options(tls) if tls.key else None
         except (ValueError, TypeError, UnsupportedAlgorithm, Error) as problem:
             raise ValueError(
                 f"invalid PEM certificate or private key: {problem}"
@@ -91,7 +91,7 @@ class Policy:
         return HostnameVerifier(options, host)
 
 
-def _own(tls: TLS) -> dict[str, Any]:
+def _client_certificate_options(tls: TLS) -> dict[str, Any]:
     """The pair, as options of OpenSSL's context."""
     first, *others = load_pem_x509_certificates(tls.certificate)
     key = load_pem_private_key(tls.key, None)
@@ -100,7 +100,7 @@ def _own(tls: TLS) -> dict[str, Any]:
     return {"certificate": first, "privateKey": key, "extraCertChain": others}
 
 
-def _trust(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private type of Twisted's
+def _trust_root(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private type of Twisted's
     if not ca_certificates:
         return platformTrust()
     found = load_pem_x509_certificates(ca_certificates)

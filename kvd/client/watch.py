@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from kvd.client.documents import event_of, index_of, response_of
+from kvd.client.documents import parse_etcd_index, parse_event, parse_response
 from kvd.client.errors import (
     Attempt,
     ClientError,
@@ -27,13 +27,13 @@ from kvd.client.errors import (
     WatcherCleared,
 )
 from kvd.client.failover import Failover
-from kvd.client.hold import closing
-from kvd.client.keys import Text, concerns, get_request, watch_request
+from kvd.client.hold import with_cleanup
+from kvd.client.keys import Text, get_request, is_visible_to_watch, watch_request
 from kvd.client.quorum_probe import QuorumProbe
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.values import Event, Node
-from kvd.client.wire import Answer, Request
+from kvd.client.wire import RawResponse, Request
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
 _PROBES_MAX: Final = 10
@@ -159,49 +159,52 @@ class Watch(Stream[Change]):
         while self.index is None:
             self._check_open()
             try:
-                _, self.index = await self._listed(quorum=False)
+                _, self.index = await self._read_nodes(quorum=False)
             except (NoResponse, Unacknowledged) as problem:
                 await self._backoff.wait(problem)
         return self.index
 
     async def _next(self) -> Change:
         while True:
-            change = await self._once(await self._start())
+            change = await self._poll_once(await self._start())
             if change is not None:
                 return change
 
-    async def _once(self, index: int) -> Change | None:
+    async def _poll_once(self, index: int) -> Change | None:
         """Send one request of the watch; None: it has to be sent again."""
         self._check_open()
         request = watch_request(self._key, recursive=self._recursive, index=index + 1)
         request = attrs.evolve(request, wants_body=self._continues_history)
         accepted, endpoint = 0, self._failover.endpoints.in_order[0]
-        trouble: ClientError | None = None
+        error: ClientError | None = None
         try:
-            answer = await self._long_poll(request, endpoint)
-            if self._continues_history(answer.headers):
-                event, accepted = event_of(answer), index_of(answer)
+            http_response = await self._long_poll(request, endpoint)
+            if self._continues_history(http_response.headers):
+                event, accepted = (
+                    parse_event(http_response),
+                    parse_etcd_index(http_response),
+                )
             else:
-                await self._check_not_restored(answer, index)
+                await self._check_not_restored(http_response, index)
                 event = None
         except EventIndexCleared:
             if not self._relists:
                 raise
-            return await self._relisted()
+            return await self._relist()
         except (NoResponse, Unacknowledged, WatcherCleared) as problem:
-            event, trouble = None, problem
+            event, error = None, problem
             self._quorum_probe.reset()
         if event is None or event.index <= index:
             # No event, or one that was delivered already: the member dropped the watch.
-            await self._backoff.wait(trouble)
+            await self._backoff.wait(error)
             return None
         self._backoff.reset()
         self.index = event.index
         self._failover.note_revision(event.index)
         if 0 < accepted <= event.index:
             # The event is new, not from the member's history, in which more might follow.
-            self._is_known_to(endpoint)
-        return event if concerns(self._key, event.node.key) else None
+            self._mark_up_to_date(endpoint)
+        return event if is_visible_to_watch(self._key, event.node.key) else None
 
     def _continues_history(self, headers: dict[str, str]) -> bool:
         """Return False for a member of another cluster, or one behind the watch."""
@@ -213,17 +216,17 @@ class Watch(Stream[Change]):
         reached = min(self.index or 0, self._failover.highest_revision)
         return not index.isdecimal() or int(index) >= reached
 
-    async def _check_not_restored(self, answer: Answer, index: int) -> None:
+    async def _check_not_restored(self, http_response: RawResponse, index: int) -> None:
         """
         Tell a lagging member from a restored cluster with a linearizable read.
 
         :raises EventIndexCleared: the cluster lacks the history up to ``index``.
         """
-        current = index_of(answer)
-        if answer.headers.get(_CLUSTER_ID) in {None, self._cluster_id}:
+        current = parse_etcd_index(http_response)
+        if http_response.headers.get(_CLUSTER_ID) in {None, self._cluster_id}:
             try:
-                found = await self._failover.ask(get_request(self._key, quorum=True))
-                current = response_of(found).etcd_index
+                found = await self._failover.send(get_request(self._key, quorum=True))
+                current = parse_response(found).etcd_index
             except (KeyNotFound, NotADirectory) as absent:
                 current = absent.index
             if current >= min(index, self._failover.highest_revision):
@@ -231,10 +234,10 @@ class Watch(Stream[Change]):
         message = "the cluster was restored or replaced"
         raise EventIndexCleared(EventIndexCleared.CODE, message, "", current)
 
-    async def _relisted(self) -> Relisted | None:
+    async def _relist(self) -> Relisted | None:
         before_seconds = self.current_seconds
         try:
-            node, index = await self._listed(quorum=True)
+            node, index = await self._read_nodes(quorum=True)
         except (NoResponse, Unacknowledged) as problem:
             await self._backoff.wait(problem)
             return None
@@ -244,25 +247,25 @@ class Watch(Stream[Change]):
             return Relisted(node, index)
         return Relisted(node, index, self._clock.seconds() - before_seconds)
 
-    async def _listed(self, *, quorum: bool) -> tuple[Node | None, int]:
+    async def _read_nodes(self, *, quorum: bool) -> tuple[Node | None, int]:
         """Read the present nodes and the index they are of."""
         found: tuple[Node | None, int]
-        begun_seconds = self._clock.seconds()
+        start_seconds = self._clock.seconds()
         is_deep = self._recursive and quorum
         request = get_request(
             self._key, quorum=quorum, recursive=is_deep, sorted=is_deep
         )
         try:
-            answer = await self._failover.ask(request)
-            response = response_of(answer)
+            http_response = await self._failover.send(request)
+            response = parse_response(http_response)
             found = response.node, response.etcd_index
         except KeyNotFound as absent:
             found = None, absent.index
         if quorum:
-            self.current_seconds = begun_seconds
+            self.current_seconds = start_seconds
         return found
 
-    async def _long_poll(self, request: Request, endpoint: str) -> Answer:
+    async def _long_poll(self, request: Request, endpoint: str) -> RawResponse:
         """
         Wait any time for an answer, unless the member that owes it is gone.
 
@@ -270,35 +273,37 @@ class Watch(Stream[Change]):
         happens, and so is a member that hears nothing of the others. So it is asked now
         and then whether it could serve a write.
         """
-        gone: list[Attempt] = []
+        failures: list[Attempt] = []
         if self._quorum_probe.is_due(self._watch_idle_seconds / 2):
             # A watch with frequent events is never silent, but must probe all the same.
-            gone.extend(await self._quorum_probe.probe(endpoint))
-        if gone:
-            raise NoResponse(gone)
-        asked = self._failover.long_poll(request, endpoint)
+            failures.extend(await self._quorum_probe.probe(endpoint))
+        if failures:
+            raise NoResponse(failures)
+        poll = self._failover.long_poll(request, endpoint)
 
-        async def look() -> None:
+        async def probe_periodically() -> None:
             probes = 0
-            while not gone:
+            while not failures:
                 await deferLater(self._clock, self._watch_idle_seconds)
-                gone.extend(await self._quorum_probe.probe(endpoint))
-                self._is_known_to(endpoint)
+                failures.extend(await self._quorum_probe.probe(endpoint))
+                self._mark_up_to_date(endpoint)
                 probes += 1
                 if probes == _PROBES_MAX:
-                    gone.append(Attempt(endpoint, "the watch was idle for too long"))
-            asked.cancel()
+                    failures.append(
+                        Attempt(endpoint, "the watch was idle for too long")
+                    )
+            poll.cancel()
 
-        looking = Deferred.fromCoroutine(look())
-        looking.addErrback(lambda failure: failure.trap(CancelledError, ClientError))
+        probing = Deferred.fromCoroutine(probe_periodically())
+        probing.addErrback(lambda failure: failure.trap(CancelledError, ClientError))
         try:
-            return await closing(looking.cancel, asked)
+            return await with_cleanup(probing.cancel, poll)
         except CancelledError:
-            if gone:
-                raise NoResponse(gone) from None
+            if failures:
+                raise NoResponse(failures) from None
             raise
 
-    def _is_known_to(self, endpoint: str) -> None:
+    def _mark_up_to_date(self, endpoint: str) -> None:
         """
         Note that there are no newer events, as far as the member's last successful
         probe shows: a live watch tells of everything until then. A member without one

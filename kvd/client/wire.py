@@ -25,7 +25,7 @@ from twisted.web.iweb import IPolicyForHTTPS, IResponse
 from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
-from kvd.client.tls import TLS, Policy
+from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.net.http_client import (
     BytesProducer,
     classify_failures,
@@ -79,7 +79,7 @@ class Request:
     )
 
     @idempotent.default
-    def _changes_nothing(self) -> bool:
+    def _is_read_only(self) -> bool:
         return self.method == "GET"
 
 
@@ -89,7 +89,7 @@ def json_request(method: str, target: str, document: object) -> Request:
 
 
 @attrs.frozen
-class Answer:
+class RawResponse:
     """An endpoint's answer to a request."""
 
     endpoint: str
@@ -98,7 +98,7 @@ class Answer:
     body: bytes = attrs.field(repr=False)
 
 
-class Http(Protocol):
+class HttpClientLike(Protocol):
     """The part of treq that a client uses, so that a test may replace it."""
 
     # treq's options have many types.
@@ -125,7 +125,7 @@ class _HttpClient(HTTPClient):
         return super().request(method, _Url.from_text(url), **more)
 
 
-class Wire:
+class HttpTransport:
     """
     Sends HTTP requests and keeps the connections of one client.
 
@@ -140,18 +140,20 @@ class Wire:
         limits: Limits,
         tls: TLS | None,
         auth: tuple[str, str] | None,
-        http: Http | None,
+        http: HttpClientLike | None,
     ) -> None:
         self._clock: IReactorTime = reactor
         self._limits = limits
         self._headers = {"User-Agent": "kvd-client", "Accept": JSON}
         if auth is not None:
-            named = base64.b64encode(":".join(auth).encode()).decode("ascii")
-            self._headers["Authorization"] = f"Basic {named}"
+            credentials = base64.b64encode(":".join(auth).encode()).decode("ascii")
+            self._headers["Authorization"] = f"Basic {credentials}"
         self._pool: HTTPConnectionPool | None = None
-        self._http: Http = self._treq(reactor, tls or TLS()) if http is None else http
+        self._http: HttpClientLike = (
+            self._make_treq_client(reactor, tls or TLS()) if http is None else http
+        )
 
-    def _treq(self, reactor: Reactor, tls: TLS) -> Http:
+    def _make_treq_client(self, reactor: Reactor, tls: TLS) -> HttpClientLike:
         pool = self._pool = connection_pool(reactor)
         # Whether a request may be sent again is decided here, and not by its method.
         pool.retryAutomatically = False
@@ -159,13 +161,15 @@ class Wire:
         pool.cachedConnectionTimeout = cast(int, self._limits.idle_seconds)
         agent = Agent(
             reactor,
-            contextFactory=cast(IPolicyForHTTPS, Policy(tls)),
+            contextFactory=cast(IPolicyForHTTPS, ClientTlsPolicy(tls)),
             connectTimeout=self._limits.connect_seconds,
             pool=pool,
         )
-        return cast(Http, _HttpClient(agent, data_to_body_producer=BytesProducer))
+        return cast(
+            HttpClientLike, _HttpClient(agent, data_to_body_producer=BytesProducer)
+        )
 
-    async def ask(self, endpoint: str, request: Request) -> Answer:
+    async def send(self, endpoint: str, request: Request) -> RawResponse:
         """
         Send a request once, to one endpoint.
 
@@ -174,13 +178,13 @@ class Wire:
         """
         clock = self._clock
         seconds = min(request.response_seconds, self._limits.request_seconds)
-        begun_seconds = clock.seconds()
+        start_seconds = clock.seconds()
         headers = dict(self._headers)
         if request.content_type:
             headers["Content-Type"] = request.content_type
         if request.authorization:
             headers["Authorization"] = request.authorization
-        asked = self._http.request(
+        pending = self._http.request(
             request.method,
             endpoint + request.target,
             headers=headers,
@@ -189,15 +193,15 @@ class Wire:
             unbuffered=True,
             reactor=clock,
         )
-        response = await classify_failures(asked, clock, seconds)
+        response = await classify_failures(pending, clock, seconds)
         if request.read_body is not None and response.code == 200:
             reading = request.read_body(response)
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
-        fields = _fields(response)
+        fields = _header_dict(response)
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
-            return Answer(endpoint, response.code, fields, b"")
+            return RawResponse(endpoint, response.code, fields, b"")
         # The body of a stream may take for ever; the body of a stream's refusal may not.
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
@@ -206,9 +210,9 @@ class Wire:
             reading,
             clock,
             None if is_endless else seconds,
-            spent_seconds=clock.seconds() - begun_seconds,
+            spent_seconds=clock.seconds() - start_seconds,
         )
-        return Answer(endpoint, response.code, fields, body)
+        return RawResponse(endpoint, response.code, fields, body)
 
     def close(self) -> Deferred[None]:
         """Close unused connections; fires when they are closed."""
@@ -218,7 +222,7 @@ class Wire:
         return cast("Deferred[None]", closing.addCallback(lambda _: None))
 
 
-def _fields(response: IResponse) -> dict[str, str]:
+def _header_dict(response: IResponse) -> dict[str, str]:
     return {
         name.decode("latin-1").lower(): values[-1].decode("latin-1")
         for name, values in response.headers.getAllRawHeaders()

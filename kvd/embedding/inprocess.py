@@ -19,7 +19,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from zope.interface import implementer
 
-from kvd.client.endpoints import endpoint_of
+from kvd.client.endpoints import normalize_endpoint
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED, Call, CallRequest, header_lines
 from kvd.net.http.exchange import Client, Response
@@ -58,7 +58,7 @@ class InProcess:
     _user: str | None = attrs.field(default=ROOT, kw_only=True)
 
     def __attrs_post_init__(self) -> None:
-        self._endpoints = tuple(map(endpoint_of, self._endpoints))
+        self._endpoints = tuple(map(normalize_endpoint, self._endpoints))
 
     def request(
         self,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from kvd.client import Client, Limits, Request
-from kvd.client.endpoints import endpoints_of
+from kvd.client.endpoints import normalize_endpoints
 from kvd.client.v3 import Client as V3Client
 from kvd.embedding.inprocess import ENDPOINT, InProcess
 from kvd.server.service import KvdService
@@ -66,7 +66,7 @@ def _make_client(
     **options: Any,  # noqa: ANN401 -- of several types
 ) -> AnyClient:
     # As ``client.sync()`` finds them in the members' list.
-    endpoints = endpoints_of(service.config.advertise_client_urls) or (ENDPOINT,)
+    endpoints = normalize_endpoints(service.config.advertise_client_urls) or (ENDPOINT,)
     http = InProcess(
         service.calls, clock=service.reactor, endpoints=endpoints, user=user
     )

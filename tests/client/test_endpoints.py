@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.testing import MemoryReactorClock
 
 from kvd.client import Client, Limits
-from kvd.client.endpoints import Endpoints, endpoint_of
+from kvd.client.endpoints import Endpoints, normalize_endpoint
 from tests.client.cluster import A, B, C, event, result
 
 
@@ -18,7 +18,7 @@ from tests.client.cluster import A, B, C, event, result
     ],
 )
 def test_an_endpoint_is_a_scheme_a_host_and_a_port(url, endpoint):
-    assert endpoint_of(url) == endpoint
+    assert normalize_endpoint(url) == endpoint
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_an_endpoint_is_a_scheme_a_host_and_a_port(url, endpoint):
 )
 def test_what_leads_nowhere_is_not_taken(url):
     with pytest.raises(ValueError, match="http"):
-        endpoint_of(url)
+        normalize_endpoint(url)
 
 
 def test_there_is_at_least_one_and_no_more_than_the_limit():

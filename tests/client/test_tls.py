@@ -6,7 +6,7 @@ from twisted.internet.task import Clock
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from kvd.client import TLS, Client
-from kvd.client.tls import Policy
+from kvd.client.tls import ClientTlsPolicy
 from tests.certificates import make_certificates
 from tests.client.cluster import Cluster
 from tests.net.tls.world import ADDRESS, Certificates, Echo, Wire
@@ -79,7 +79,9 @@ def test_a_server_must_have_a_certificate_for_its_host(hosts, is_taken):
             outcome.append(reason.getErrorMessage())
 
     port = made.port(made.settings("server"), clock)
-    options = Policy(TLS(made.read("ca.pem"))).creatorForNetloc(b"localhost", 1)
+    options = ClientTlsPolicy(TLS(made.read("ca.pem"))).creatorForNetloc(
+        b"localhost", 1
+    )
     speaker = Factory.forProtocol(Speaker)
     wire = Wire(
         port.accept(Factory.forProtocol(lambda: Echo([]))).buildProtocol(ADDRESS),

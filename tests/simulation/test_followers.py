@@ -289,7 +289,7 @@ def test_a_member_that_comes_back_does_not_hide_what_ran_out(cluster):
 
 
 def test_a_topic_that_never_says_so_is_found_out(monkeypatch):
-    monkeypatch.setattr(Retention, "may_have_taken", lambda *_, **__: False)
+    monkeypatch.setattr(Retention, "may_have_dropped", lambda *_, **__: False)
     with InMemoryCluster(3, seed=0) as cluster:
         _, _, dozing = run(cluster, 0, retain_seconds=RETAIN_SECONDS)
     assert any("skipped" in said for each in dozing for said in each.problems())

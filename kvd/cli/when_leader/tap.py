@@ -16,7 +16,7 @@ from kvd.cli.when_leader.program import Program, load_program
 from kvd.cli.when_leader.service import Settings
 from kvd.client import TLS, Client
 from kvd.client.endpoints import Endpoints
-from kvd.client.tls import Policy
+from kvd.client.tls import ClientTlsPolicy
 from kvd.client.v3 import Client as V3Client
 
 _PROGRAM = "kvd-when-leader"
@@ -132,7 +132,7 @@ class Options(usage.Options):
             auth=self._auth(),
         )
         Endpoints(settings.endpoints, settings.limits)
-        Policy(settings.tls)
+        ClientTlsPolicy(settings.tls)
         if ttl != settings.ttl or not 0 < margin_seconds <= ttl / 2:
             raise usage.UsageError(
                 "--ttl must be a whole number of seconds, at least 1, and --margin "

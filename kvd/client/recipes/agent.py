@@ -27,14 +27,14 @@ from zope.interface import implementer
 
 from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, LimitExceeded
-from kvd.client.hold import Listeners
+from kvd.client.hold import Waiters
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
 from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
 from kvd.net.http_client import cancellable, was_not_sent
 
 T = TypeVar("T")
 SCHEME: Final = b"service"
-FAILING: Final = frozenset({502, 503, 504})
+DEFAULT_FAILURE_STATUSES: Final = frozenset({502, 503, 504})
 """HTTP statuses with which an instance says that it cannot serve requests."""
 
 
@@ -93,13 +93,15 @@ class ServiceAgent:
     _agent: IAgent
     _picker: Callable[[], Picker] = attrs.field(default=RoundRobin, kw_only=True)
     _outliers: Outliers | None = attrs.field(default=None, kw_only=True)
-    _failure_statuses: frozenset[int] = attrs.field(default=FAILING, kw_only=True)
+    _failure_statuses: frozenset[int] = attrs.field(
+        default=DEFAULT_FAILURE_STATUSES, kw_only=True
+    )
     _response_seconds: float | None = attrs.field(default=None, kw_only=True)
     _ready_seconds: float = attrs.field(default=5.0, kw_only=True)
     _attempts_max: int = attrs.field(default=3, kw_only=True)
     _services_max: int = attrs.field(default=100, kw_only=True)
     _pending_max: int = attrs.field(default=1000, kw_only=True)
-    _services: dict[str, _Service] = attrs.field(factory=dict, init=False)
+    _services: dict[str, _TrackedService] = attrs.field(factory=dict, init=False)
     _pending: int = attrs.field(default=0, init=False)
 
     def request(
@@ -127,8 +129,8 @@ class ServiceAgent:
                 )
             )
         self._pending += 1
-        asked = self._in_turn(method, uri, headers, bodyProducer)
-        return Deferred.fromCoroutine(asked).addBoth(self._over)
+        pending = self._request_with_failover(method, uri, headers, bodyProducer)
+        return Deferred.fromCoroutine(pending).addBoth(self._on_request_finished)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
         """Return a service's known instances. Empty before its first request."""
@@ -141,11 +143,11 @@ class ServiceAgent:
         for each in services.values():
             each.instances.close()
 
-    def _over(self, result: T) -> T:
+    def _on_request_finished(self, result: T) -> T:
         self._pending -= 1
         return result
 
-    async def _in_turn(
+    async def _request_with_failover(
         self,
         method: bytes,
         uri: bytes,
@@ -154,18 +156,20 @@ class ServiceAgent:
     ) -> IResponse:
         parts = URI.fromBytes(uri)
         name = parts.netloc.decode("ascii")
-        service = await self._known(name)
-        offered = None if body is None else RepeatableBody(body)
+        service = await self._get_ready_service(name)
+        repeatable_body = None if body is None else RepeatableBody(body)
         tried: list[Load] = []
         while (load := service.balancer.pick(tried)) is not None:
             tried.append(load)
-            url = _base(load.instance) + parts.originForm
+            url = _base_url(load.instance) + parts.originForm
             try:
-                return await self._asked(load, method, url, headers, offered)
+                return await self._request_instance(
+                    load, method, url, headers, repeatable_body
+                )
             except Exception:
-                begun = offered is not None and offered.begun
+                started = repeatable_body is not None and repeatable_body.started
                 if (
-                    begun
+                    started
                     or len(tried) >= self._attempts_max
                     or not was_not_sent(Failure())
                 ):
@@ -175,7 +179,7 @@ class ServiceAgent:
             problem.raiseException()
         raise NoInstance(f"no instance of {name} is registered")
 
-    async def _asked(
+    async def _request_instance(
         self,
         load: Load,
         method: bytes,
@@ -185,12 +189,12 @@ class ServiceAgent:
     ) -> IResponse:
         load.begin()
         try:
-            asked = cancellable(self._agent.request(method, url, headers, body))
+            pending = cancellable(self._agent.request(method, url, headers, body))
             if self._response_seconds is not None:
-                asked.addTimeout(
-                    self._response_seconds, self._registry.clock, _too_late
+                pending.addTimeout(
+                    self._response_seconds, self._registry.clock, _response_timeout
                 )
-            response = await asked
+            response = await pending
         except Exception as problem:
             load.end()
             if not isinstance(problem, CancelledError):
@@ -200,9 +204,9 @@ class ServiceAgent:
             load.failed()
         else:
             load.succeeded()
-        return CountedResponse(response, url, load.end)
+        return CompletionTrackingResponse(response, url, load.end)
 
-    async def _known(self, name: str) -> _Service:
+    async def _get_ready_service(self, name: str) -> _TrackedService:
         """Wait for the service's first list of instances."""
         service = self._services.get(name)
         if service is None:
@@ -214,10 +218,10 @@ class ServiceAgent:
             clock, outliers = self._registry.clock, self._outliers or Outliers()
             instances = self._registry.instances(name)
             balancer = Balancer(lambda: instances.now, self._picker(), outliers, clock)
-            service = _Service(instances, balancer, clock)
+            service = _TrackedService(instances, balancer, clock)
             self._services[name] = service
         try:
-            await service.ready(self._ready_seconds)
+            await service.when_ready(self._ready_seconds)
         except ClientError:
             if service.problem is not None and self._services.get(name) is service:
                 del self._services[name]  # the next request begins anew
@@ -226,19 +230,19 @@ class ServiceAgent:
 
 
 @attrs.define(eq=False)
-class _Service:
+class _TrackedService:
     """The followed list of instances of one service."""
 
     instances: Instances
     balancer: Balancer
     _clock: IReactorTime
     problem: Failure | None = attrs.field(default=None, init=False)
-    _waiting: Listeners[None] = attrs.field(factory=Listeners, init=False)
+    _waiting: Waiters[None] = attrs.field(factory=Waiters, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.instances.start().addBoth(self._settle)
+        self.instances.start().addBoth(self._on_started)
 
-    def ready(self, seconds: float) -> Deferred[None]:
+    def when_ready(self, seconds: float) -> Deferred[None]:
         """
         Fires once there is a list of instances.
 
@@ -249,32 +253,32 @@ class _Service:
         if self.instances.age_seconds < math.inf:
             return succeed(None)
 
-        def late(_: object, __: float) -> Failure:
+        def on_timeout(_: object, __: float) -> Failure:
             return Failure(
                 NoInstance("timed out loading the service's list of instances")
             )
 
-        return self._waiting.add().addTimeout(seconds, self._clock, late)
+        return self._waiting.add().addTimeout(seconds, self._clock, on_timeout)
 
-    def _settle(self, result: Failure | None) -> None:
+    def _on_started(self, result: Failure | None) -> None:
         if isinstance(result, Failure):
             self.problem = result
         self._waiting.fire(result)
 
 
-def _base(instance: Instance) -> bytes:
+def _base_url(instance: Instance) -> bytes:
     scheme = "" if "://" in instance.address else "http://"
     return f"{scheme}{instance.address}".rstrip("/").encode()
 
 
-def _too_late(_: object, seconds: float) -> Failure:
+def _response_timeout(_: object, seconds: float) -> Failure:
     return Failure(DeferredTimeout(f"no response within {seconds:g} s"))
 
 
 # Proxies are classes that are made when this is loaded: no type checker knows them.
 
 
-class CountedResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
+class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
     """
     An answer that reports when its body is complete, or is no longer wanted.
 
@@ -291,7 +295,7 @@ class CountedResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
         super().__init__(response)
         self.over = weakref.finalize(self, over)
         self.over.atexit = False
-        self.headers = _placed(response.headers, url)
+        self.headers = _with_absolute_location(response.headers, url)
         if response.length == 0:
             self.over()
 
@@ -302,7 +306,9 @@ class CountedResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
 class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
     """Passes a body on and reports its end; till then the answer is wanted."""
 
-    def __init__(self, protocol: IProtocol, counted: CountedResponse) -> None:
+    def __init__(
+        self, protocol: IProtocol, counted: CompletionTrackingResponse
+    ) -> None:
         super().__init__(protocol)
         self._counted = counted
 
@@ -315,24 +321,24 @@ class RepeatableBody(proxyForInterface(IBodyProducer)):  # type: ignore[misc]
     """
     A request body that may be sent again, as long as its reading has not begun.
 
-    :ivar begun: whether its reading has begun.
+    :ivar started: whether its reading has begun.
     """
 
-    begun = False
+    started = False
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
-        self.begun = True
+        self.started = True
         return cast("Deferred[None]", self.original.startProducing(consumer))
 
 
-def _placed(headers: Headers, url: bytes) -> Headers:
+def _with_absolute_location(headers: Headers, url: bytes) -> Headers:
     found = headers.getRawHeaders(b"location")
     if not found:
         return headers
-    made = headers.copy()
+    copy = headers.copy()
     base = url.decode("latin-1")
-    made.setRawHeaders(
+    copy.setRawHeaders(
         b"location",
         [urljoin(base, each.decode("latin-1")).encode("latin-1") for each in found],
     )
-    return made
+    return copy

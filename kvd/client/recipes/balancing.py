@@ -74,27 +74,27 @@ class Load:
     _clock: IReactorTime
     _failures: int = attrs.field(default=0, init=False)
     _until_seconds: float = attrs.field(default=0.0, init=False)
-    _is_tried: bool = attrs.field(default=False, init=False)
+    _is_on_trial: bool = attrs.field(default=False, init=False)
     in_flight: int = attrs.field(default=0, init=False)
 
     @property
     def is_ejected(self) -> bool:
         """True if the instance is ejected or is receiving trial requests."""
-        return self._is_tried or self._clock.seconds() < self._until_seconds
+        return self._is_on_trial or self._clock.seconds() < self._until_seconds
 
     def begin(self) -> None:
         """Record the start of a request."""
         self.in_flight += 1
-        self._is_tried = self._outliers.seconds(self._failures) > 0.0
+        self._is_on_trial = self._outliers.seconds(self._failures) > 0.0
 
     def end(self) -> None:
         """Record the end of a request. Report its success or failure separately."""
         self.in_flight -= 1
-        self._is_tried = False
+        self._is_on_trial = False
 
     def succeeded(self) -> None:
         """Report a successful request."""
-        self._failures, self._until_seconds, self._is_tried = 0, 0.0, False
+        self._failures, self._until_seconds, self._is_on_trial = 0, 0.0, False
 
     def failed(self) -> None:
         """Report a failed request. Requests that predate an ejection are ignored."""
@@ -143,11 +143,13 @@ class LeastRequests:
     """
 
     def __init__(self) -> None:
-        self._among = RoundRobin()
+        self._tie_breaker = RoundRobin()
 
     def pick(self, loads: Sequence[Load]) -> Load:
         fewest = min(each.in_flight for each in loads)
-        return self._among.pick([each for each in loads if each.in_flight == fewest])
+        return self._tie_breaker.pick(
+            [each for each in loads if each.in_flight == fewest]
+        )
 
 
 @attrs.define(eq=False)
@@ -171,22 +173,22 @@ class Balancer:
 
         If all are left out, all are used: one of them may work again.
         """
-        loads = [each for each in self._current() if each not in tried]
-        fit = [each for each in loads if not each.is_ejected]
-        return self._picker.pick(fit or loads) if loads else None
+        loads = [each for each in self._current_loads() if each not in tried]
+        healthy = [each for each in loads if not each.is_ejected]
+        return self._picker.pick(healthy or loads) if loads else None
 
-    def _current(self) -> list[Load]:
+    def _current_loads(self) -> list[Load]:
         """
         The loads of the present instances; those of others are dropped when their
         requests are done.
         """
-        there = {(each.id, each.address): each for each in self._instances()}
+        listed = {(each.id, each.address): each for each in self._instances()}
         self._loads = {
             key: load
             for key, load in self._loads.items()
-            if key in there or load.in_flight
+            if key in listed or load.in_flight
         }
-        for key, instance in there.items():
+        for key, instance in listed.items():
             if key not in self._loads:
                 self._loads[key] = Load(instance, self._outliers, self._clock)
-        return [self._loads[key] for key in there]
+        return [self._loads[key] for key in listed]

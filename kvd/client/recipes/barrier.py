@@ -8,12 +8,12 @@ from functools import partial
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.hold import Held, closing
+from kvd.client.hold import Held, with_cleanup
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, first_change, tree_of
+from kvd.client.recipes.keys import Tree, tree_of, wait_for_change
 from kvd.client.recipes.lock import Ticket, TicketedDirectory
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
-from kvd.client.recipes.renewed_key import Gone, unique_text
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
+from kvd.client.recipes.renewed_key import KeyLost, unique_text
 from kvd.client.values import Node
 
 _BLOCKED = "blocked"
@@ -54,11 +54,11 @@ class Barrier:
 
     def block(self) -> Deferred[None]:
         """Block the barrier, retrying until that succeeds."""
-        return Deferred.fromCoroutine(self._become(_BLOCKED))
+        return Deferred.fromCoroutine(self._set_state(_BLOCKED))
 
     def release(self) -> Deferred[None]:
         """Open the barrier, retrying until that succeeds."""
-        return Deferred.fromCoroutine(self._become(_OPEN))
+        return Deferred.fromCoroutine(self._set_state(_OPEN))
 
     def is_blocked(self) -> Deferred[bool]:
         """Check with a linearizable read whether the barrier is blocked."""
@@ -68,7 +68,7 @@ class Barrier:
         """Wait until the barrier is open. Cancel the Deferred to stop waiting."""
         return Deferred.fromCoroutine(self._wait())
 
-    async def _become(self, wanted: str) -> None:
+    async def _set_state(self, wanted: str) -> None:
         """
         Write the state, even if it is that already: a write of another client that is
         still under way, compared with the state before, then fails.
@@ -76,30 +76,34 @@ class Barrier:
         while True:
             seen = await self._register.read()
             try:
-                made = await self._register.change(seen, f"{wanted} {self._unique()}")
+                written = await self._register.change(
+                    seen, f"{wanted} {self._unique()}"
+                )
             except AmbiguousWrite:
                 continue  # another client came after it, and may have changed it back
-            if made is not None:
+            if written is not None:
                 return
 
     async def _is_blocked(self) -> bool:
-        return _blocks((await self._register.read()).value)
+        return _is_blocking_value((await self._register.read()).value)
 
     async def _wait(self) -> None:
         seen = await self._register.read()
-        if _blocks(seen.value):
-            await first_change(
+        if _is_blocking_value(seen.value):
+            await wait_for_change(
                 self._client.watch(self._key, after_index=seen.etcd_index),
-                lambda change: change.node is None or not _blocks(change.node.value),
+                lambda change: (
+                    change.node is None or not _is_blocking_value(change.node.value)
+                ),
             )
 
 
-def _blocks(value: str | None) -> bool:
+def _is_blocking_value(value: str | None) -> bool:
     """True if this value of the barrier's key blocks it; none, or any other's, means open."""
     return (value or "").partition(" ")[0] == _BLOCKED
 
 
-def _passing(node: Node | None) -> frozenset[str]:
+def _round_participants(node: Node | None) -> frozenset[str]:
     """
     The names of the clients that pass the barrier together, as the key of their round has them.
     """
@@ -118,7 +122,7 @@ class Entered(Held):
     """
 
     round: int
-    _all_left: Callable[[], Awaitable[None]]
+    _wait_all_left: Callable[[], Awaitable[None]]
 
     def leave(self) -> Deferred[None]:
         """
@@ -130,7 +134,7 @@ class Entered(Held):
 
     async def _leave(self) -> None:
         await self.release()
-        await self._all_left()
+        await self._wait_all_left()
 
 
 @attrs.define(eq=False, repr=False)
@@ -174,14 +178,16 @@ class DoubleBarrier(TicketedDirectory):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        folder = f"{self._path}/present"
-        return self._queue(folder, self._unique, self._met, self._entered)
+        directory = f"{self._path}/present"
+        return self._wait_in_queue(
+            directory, self._unique, self._wait_for_round, self._make_entered
+        )
 
-    def _entered(self, ticket: Ticket, node: Node) -> Entered:
-        left = partial(self._left, _passing(node))
+    def _make_entered(self, ticket: Ticket, node: Node) -> Entered:
+        left = partial(self._wait_until_left, _round_participants(node))
         return Entered(ticket, ticket.token, node.modified_index, left)
 
-    async def _met(self, ticket: Ticket) -> Node:
+    async def _wait_for_round(self, ticket: Ticket) -> Node:
         """
         Wait until this client belongs to a round; return the key of that.
 
@@ -190,45 +196,45 @@ class DoubleBarrier(TicketedDirectory):
 
         :raises Gone: the ticket is not there any more.
         """
-        followed = DirectoryView(self._client, self._path, deep=True)
-        return await closing(followed.close, self._joined(ticket, followed))
+        view = DirectoryView(self._client, self._path, deep=True)
+        return await with_cleanup(view.close, self._join_round(ticket, view))
 
-    async def _joined(self, ticket: Ticket, followed: DirectoryView) -> Node:
-        await followed.begin()
+    async def _join_round(self, ticket: Ticket, view: DirectoryView) -> Node:
+        await view.load()
         while True:
-            node = followed.nodes.get(f"{self._path}/round")
-            passing = _passing(node)
-            if node is not None and ticket.name in passing:
+            node = view.nodes.get(f"{self._path}/round")
+            participants = _round_participants(node)
+            if node is not None and ticket.name in participants:
                 return node
-            present = self._present(followed.nodes)
+            present = self._present_clients(view.nodes)
             if ticket.name not in present:
-                raise Gone("this client's barrier key expired or was deleted")
+                raise KeyLost("this client's barrier key expired or was deleted")
             oldest = present[: self._size]
             if (
                 len(oldest) == self._size
                 and ticket.name in oldest
-                and passing.isdisjoint(present)
+                and participants.isdisjoint(present)
             ):
-                await self._begin_round(node, oldest)
-            await followed.change()
+                await self._start_round(node, oldest)
+            await view.change()
 
-    async def _begin_round(self, node: Node | None, names: list[str]) -> None:
-        seen = ABSENT if node is None else Seen.of(node)
+    async def _start_round(self, node: Node | None, names: list[str]) -> None:
+        seen = ABSENT if node is None else KeyState.from_node(node)
         register = Register(self._client, f"{self._path}/round")
         try:
             await register.change(seen, " ".join([self._unique(), *names]))
         except AmbiguousWrite:
             return  # another client did; what it wrote is read next
 
-    async def _left(self, passing: frozenset[str]) -> None:
+    async def _wait_until_left(self, participants: frozenset[str]) -> None:
         """Wait until no client of the round is present."""
-        await DirectoryView(self._client, self._path, deep=True).first(
-            lambda nodes: passing.isdisjoint(self._present(nodes)) or None
+        await DirectoryView(self._client, self._path, deep=True).wait_for(
+            lambda nodes: participants.isdisjoint(self._present_clients(nodes)) or None
         )
 
-    def _present(self, nodes: Mapping[str, Node]) -> list[str]:
+    def _present_clients(self, nodes: Mapping[str, Node]) -> list[str]:
         """The names of the present clients, the oldest first."""
-        folder = f"{self._path}/present/"
-        found = [node for key, node in nodes.items() if key.startswith(folder)]
+        directory = f"{self._path}/present/"
+        found = [node for key, node in nodes.items() if key.startswith(directory)]
         found.sort(key=lambda node: node.created_index)
         return [node.name for node in found]

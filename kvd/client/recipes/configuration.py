@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from kvd.base.deprecation import renamed
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
-from kvd.client.recipes.keys import Rooted
+from kvd.client.recipes.keys import ClientOrTree
 from kvd.client.values import Event, LastEvent, Node
 from kvd.client.watch import Change
 
@@ -103,7 +103,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
     def __init__(
         self,
-        client: Rooted,
+        client: ClientOrTree,
         path: str,
         *,
         decode: Callable[[str], T] | None = None,
@@ -121,7 +121,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         self._changed = changed
         self._on_rejected = rejected
         self._nodes: dict[str, Node] = {}
-        self._good: dict[str, T] = {}
+        self._valid: dict[str, T] = {}
         self._rejected: dict[str, str] = {}
         self.settings = Settings(MappingProxyType(dict(self._defaults)), 0)
 
@@ -146,30 +146,30 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         """The settings whose stored value is invalid, with the reason for each."""
         return MappingProxyType(self._rejected)
 
-    def _take(self, followed: DirectoryView, change: Change | None) -> None:
+    def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
         Take the state of another index, completely, before any listener is called.
         """
-        before, self._nodes = self._nodes, dict(followed.nodes)
+        before, self._nodes = self._nodes, dict(view.nodes)
         keys: Iterable[str] = before.keys() | self._nodes.keys()
         if isinstance(change, Event) and not isinstance(change, LastEvent):
             keys = [change.node.key] if change.node.key in self._nodes else keys
         names = []
         for key in sorted(keys):
             node = self._nodes.get(key)
-            if _written(node) == _written(before.get(key)):
+            if _last_write(node) == _last_write(before.get(key)):
                 continue
-            names.append(self._name(key))
-            self._take_value(names[-1], node)
-        self._publish(names, followed.index)
+            names.append(self._setting_name(key))
+            self._update_setting(names[-1], node)
+        self._publish(names, view.index)
         for name in names:
             if name in self._rejected:
-                self._report(name)
+                self._report_rejected(name)
 
-    def _take_value(self, name: str, node: Node | None) -> None:
+    def _update_setting(self, name: str, node: Node | None) -> None:
         self._rejected.pop(name, None)
         if node is None:
-            self._good.pop(name, None)
+            self._valid.pop(name, None)
             return
         try:
             value = self._decode(node.value or "")
@@ -178,7 +178,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         except Exception as problem:  # noqa: BLE001 -- whatever they mean by it: no
             self._rejected[name] = f"{type(problem).__name__}: {problem}"
         else:
-            self._good[name] = value
+            self._valid[name] = value
 
     def _publish(self, names: Iterable[str], index: int) -> None:
         values = self.settings.values
@@ -188,15 +188,15 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
             if (new := self._value(name)) != values.get(name, Absent.ABSENT)
         ]
         if changes:
-            values = MappingProxyType({**self._defaults, **self._good})
+            values = MappingProxyType({**self._defaults, **self._valid})
         self.settings = Settings(values, index)
         if changes and self._changed is not None:
             call_listener(self._changed, self.settings, tuple(changes))
 
     def _value(self, name: str) -> T | Absent:
-        return self._good.get(name, self._defaults.get(name, Absent.ABSENT))
+        return self._valid.get(name, self._defaults.get(name, Absent.ABSENT))
 
-    def _report(self, name: str) -> None:
+    def _report_rejected(self, name: str) -> None:
         if self._on_rejected is not None:
             call_listener(self._on_rejected, name, self._rejected[name])
         else:
@@ -206,10 +206,10 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
                 path=self._path,
             )
 
-    def _name(self, key: str) -> str:
+    def _setting_name(self, key: str) -> str:
         return key[len(self._path.rstrip("/")) + 1 :]
 
 
-def _written(node: Node | None) -> tuple[int, str | None] | None:
+def _last_write(node: Node | None) -> tuple[int, str | None] | None:
     """Identify a key's last write. A restored cluster may reuse an index."""
     return None if node is None else (node.modified_index, node.value)

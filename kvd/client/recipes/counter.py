@@ -96,36 +96,36 @@ class Counter:
 
     async def _value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
-        return _Count.read((await self._register.read(until)).value).number
+        return _CounterState.read((await self._register.read(until)).value).number
 
     async def _add(self, amount: int, operation: str) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
         while True:
             seen = await self._register.read(until)
-            before = _Count.read(seen.value)
+            before = _CounterState.read(seen.value)
             if operation in before.operations:
                 return before.number
-            after = before.added(amount, operation, self._history_max)
+            after = before.with_addition(amount, operation, self._history_max)
             try:
-                made = await self._register.change(
+                written = await self._register.change(
                     seen, after.text, until_seconds=until
                 )
-            except AmbiguousWrite as doubt:
+            except AmbiguousWrite as ambiguous:
                 try:
-                    now = _Count.read((await self._register.read(until)).value)
+                    now = _CounterState.read((await self._register.read(until)).value)
                 except ClientError as problem:
-                    raise doubt from problem
+                    raise ambiguous from problem
                 if operation in now.operations:
                     return after.number
-                if not now.remembers_all_since(before):
+                if not now.has_all_operations_since(before):
                     raise
             else:
-                if made is not None:
+                if written is not None:
                     return after.number
 
 
 @attrs.frozen
-class _Count:
+class _CounterState:
     """
     The parsed value of the counter's key: ``number serial operation operation ...``.
 
@@ -138,7 +138,7 @@ class _Count:
     operations: tuple[str, ...] = ()
 
     @classmethod
-    def read(cls, value: str | None) -> _Count:
+    def read(cls, value: str | None) -> _CounterState:
         if value is None:
             return cls()
         number, *rest = value.split() or [""]
@@ -152,9 +152,11 @@ class _Count:
     def text(self) -> str:
         return " ".join((str(self.number), str(self.serial), *self.operations))
 
-    def added(self, amount: int, operation: str, history_max: int) -> _Count:
+    def with_addition(
+        self, amount: int, operation: str, history_max: int
+    ) -> _CounterState:
         kept = (*self.operations, operation)[-history_max:]
-        return _Count(self.number + amount, self.serial + 1, kept)
+        return _CounterState(self.number + amount, self.serial + 1, kept)
 
-    def remembers_all_since(self, before: _Count) -> bool:
+    def has_all_operations_since(self, before: _CounterState) -> bool:
         return 0 <= self.serial - before.serial <= len(self.operations)

@@ -19,14 +19,14 @@ from kvd.client.errors import (
     KeyNotFound,
     LimitExceeded,
 )
-from kvd.client.hold import closing
-from kvd.client.recipes.keys import Tree, TreeWatch, folder_of, tree_of
+from kvd.client.hold import with_cleanup
+from kvd.client.recipes.keys import Tree, TreeWatch, normalize_directory, tree_of
 from kvd.client.values import Event, LastEvent, Node, Response
 from kvd.client.watch import Change, Relisted
 
 T = TypeVar("T")
 NODES_MAX: Final = 100_000
-TROUBLE_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 5.0
 """Time between a refusal and the next attempt to follow."""
 _log = Logger()
 
@@ -59,7 +59,7 @@ class DirectoryView:
     nodes: dict[str, Node] = attrs.field(factory=dict, init=False)
 
     @property
-    def begun(self) -> bool:
+    def is_started(self) -> bool:
         """True if the first state was read."""
         return self._watch is not None
 
@@ -74,7 +74,7 @@ class DirectoryView:
         seconds = self._watch.current_seconds if self._watch is not None else None
         return self._listed_seconds if seconds is None else seconds
 
-    async def begin(self) -> None:
+    async def load(self) -> None:
         """
         Read the present state, no older than the newest change that any client was told
         of.
@@ -82,22 +82,22 @@ class DirectoryView:
         :raises Closed: it or its client was closed.
         :raises LimitExceeded: keys.
         """
-        folder = f"{self._path}/"
+        prefix = f"{self._path}/"
 
-        async def listed() -> Response:
+        async def list_directory() -> Response:
             if self._closed:
                 raise Closed("the directory watch is closed")
             self._listed_seconds = self._client.clock.seconds()
-            return await self._client.get(folder, recursive=self._deep, quorum=True)
+            return await self._client.get(prefix, recursive=self._deep, quorum=True)
 
         try:
-            found = await self._client.retries.until_response(listed)
+            found = await self._client.retries.until_response(list_directory)
         except KeyNotFound as absent:
             index = absent.index
         else:
             index = found.etcd_index
-            self._list(found.node)
-        self._watch = self._client.watch(folder, recursive=True, after_index=index)
+            self._load_listing(found.node)
+        self._watch = self._client.watch(prefix, recursive=True, after_index=index)
         if self._closed:
             self._watch.close()
 
@@ -110,22 +110,22 @@ class DirectoryView:
         """
         if self._watch is None:
             raise RuntimeError("the directory watch has not been started")
-        return self._watch.next().addCallback(self._take)
+        return self._watch.next().addCallback(self._apply_change)
 
-    async def first(self, find: Callable[[dict[str, Node]], T | None]) -> T:
+    async def wait_for(self, find: Callable[[dict[str, Node]], T | None]) -> T:
         """
         Follow the directory until something is found in it, and then no longer.
 
         :param find: looks for it among the nodes; None: it is not there yet.
         """
 
-        async def found() -> T:
-            await self.begin()
+        async def search() -> T:
+            await self.load()
             while (result := find(self.nodes)) is None:
                 await self.change()
             return result
 
-        return await closing(self.close, found())
+        return await with_cleanup(self.close, search())
 
     def close(self) -> None:
         """Stop following; a waiting :meth:`change` fails."""
@@ -133,27 +133,27 @@ class DirectoryView:
         if self._watch is not None:
             self._watch.close()
 
-    def _take(self, change: Change) -> Change:
+    def _apply_change(self, change: Change) -> Change:
         if isinstance(change, Relisted):
-            self._list(change.node)
+            self._load_listing(change.node)
             return change
         if isinstance(change, LastEvent):
             for earlier in change.earlier:
-                self._take_event(earlier)
-        self._take_event(change)
-        self._check()
+                self._apply_event(earlier)
+        self._apply_event(change)
+        self._check_size()
         return change
 
-    def _take_event(self, event: Event) -> None:
+    def _apply_event(self, event: Event) -> None:
         if event.node.dir and event.action == "update":
             # Only the directory's time to live has changed, not its contents.
             pass
         elif event.removed or event.node.dir:
-            self._forget(event.node.key)
-        elif self._is_seen(event.node):
+            self._remove_subtree(event.node.key)
+        elif self._is_tracked(event.node):
             self.nodes[event.node.key] = event.node
 
-    def _forget(self, key: str) -> None:
+    def _remove_subtree(self, key: str) -> None:
         """A key, a directory with all below it, or one above; or it became one."""
         if self.nodes.pop(key, None) is None:
             below = f"{key}/" if key != "/" else key
@@ -163,20 +163,20 @@ class DirectoryView:
                 if not name.startswith(below)
             }
 
-    def _list(self, directory: Node | None) -> None:
+    def _load_listing(self, directory: Node | None) -> None:
         found = directory.walk() if directory is not None else ()
         self.nodes = {
-            each.key: each for each in found if not each.dir and self._is_seen(each)
+            each.key: each for each in found if not each.dir and self._is_tracked(each)
         }
-        self._check()
+        self._check_size()
 
-    def _check(self) -> None:
+    def _check_size(self) -> None:
         if len(self.nodes) > self._nodes_max:
             raise LimitExceeded(
                 f"the watched directory has more than {self._nodes_max} keys"
             )
 
-    def _is_seen(self, node: Node) -> bool:
+    def _is_tracked(self, node: Node) -> bool:
         return self._deep or node.key.rpartition("/")[0] == self._path
 
 
@@ -209,14 +209,14 @@ class LiveDirectory:
     _deep: bool
     _nodes_max: int
     problem: ClientError | None = attrs.field(default=None, init=False)
-    _followed: DirectoryView | None = attrs.field(default=None, init=False)
+    _view: DirectoryView | None = attrs.field(default=None, init=False)
     _current_seconds: float | None = attrs.field(default=None, init=False)
     _running: Deferred[None] | None = attrs.field(default=None, init=False)
     _ready: Deferred[None] | None = attrs.field(default=None, init=False)
-    _telling: bool = attrs.field(default=False, init=False)
+    _is_notifying: bool = attrs.field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._path = folder_of(self._client, self._path).rstrip("/")
+        self._path = normalize_directory(self._client, self._path).rstrip("/")
 
     @property
     def age_seconds(self) -> float:
@@ -228,8 +228,8 @@ class LiveDirectory:
         """
         if self._current_seconds is None:
             return float("inf")
-        if self._followed is not None and self._followed.begun:
-            self._current_seconds = self._followed.current_seconds
+        if self._view is not None and self._view.is_started:
+            self._current_seconds = self._view.current_seconds
         return max(0.0, self._client.clock.seconds() - self._current_seconds)
 
     def start(self) -> Deferred[None]:
@@ -252,9 +252,9 @@ class LiveDirectory:
     def close(self) -> None:
         """Stop tracking, and keep the last state. A pending :meth:`start` fails."""
         self._stop()
-        self._settle(Closed("the directory watch is closed"))
+        self._fire_started(Closed("the directory watch is closed"))
 
-    def _take(self, followed: DirectoryView, change: Change | None) -> None:
+    def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
         Take over the present state; must not raise.
 
@@ -265,12 +265,12 @@ class LiveDirectory:
 
     def _stop(self) -> None:
         running, self._running = self._running, None
-        if self._followed is not None:
-            self._followed.close()
-        if running is not None and not self._telling:
+        if self._view is not None:
+            self._view.close()
+        if running is not None and not self._is_notifying:
             running.cancel()
 
-    def _settle(self, problem: ClientError | None) -> None:
+    def _fire_started(self, problem: ClientError | None) -> None:
         ready, self._ready = self._ready, None
         if ready is not None and not ready.called:
             if problem is None:
@@ -280,23 +280,23 @@ class LiveDirectory:
 
     async def _run(self) -> None:
         while True:
-            self._followed = followed = DirectoryView(
+            self._view = view = DirectoryView(
                 self._client, self._path, deep=self._deep, nodes_max=self._nodes_max
             )
             try:
-                await self._follow(followed)
+                await self._follow(view)
             except Closed as problem:
                 # This coroutine is the running one, and must not be cancelled by itself.
                 self._running = None
-                self._settle(problem)
+                self._fire_started(problem)
                 return
             except ClientError as problem:
-                followed.close()
-                if followed.begun:
-                    self._current_seconds = followed.current_seconds
+                view.close()
+                if view.is_started:
+                    self._current_seconds = view.current_seconds
                 if self._ready is not None:
                     self._running = None
-                    self._settle(problem)
+                    self._fire_started(problem)
                     return
                 if self.problem is None:
                     _log.warn(
@@ -305,20 +305,20 @@ class LiveDirectory:
                         problem=problem,
                     )
                 self.problem = problem
-                await deferLater(self._client.clock, TROUBLE_SECONDS)
+                await deferLater(self._client.clock, RETRY_SECONDS)
 
-    async def _follow(self, followed: DirectoryView) -> None:
-        await followed.begin()
-        self._current_seconds = followed.current_seconds
+    async def _follow(self, view: DirectoryView) -> None:
+        await view.load()
+        self._current_seconds = view.current_seconds
         self.problem = None
-        self._tell(followed, None)
-        self._settle(None)
+        self._notify(view, None)
+        self._fire_started(None)
         while True:
-            self._tell(followed, await followed.change())
+            self._notify(view, await view.change())
 
-    def _tell(self, followed: DirectoryView, change: Change | None) -> None:
-        self._telling = True
+    def _notify(self, view: DirectoryView, change: Change | None) -> None:
+        self._is_notifying = True
         try:
-            self._take(followed, change)
+            self._apply_change(view, change)
         finally:
-            self._telling = False
+            self._is_notifying = False

@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client.hold import Held
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, keys_in, text_of
+from kvd.client.recipes.keys import Tree, decode_owned_value, list_keys
 from kvd.client.recipes.lock import FairLock
 from kvd.client.stream import Stream
 from kvd.client.values import Node
@@ -86,8 +86,8 @@ class Election(FairLock):
 
     def leader(self) -> Deferred[Leader | None]:
         """Get the current leader, if there is one, with a linearizable read."""
-        nodes = Deferred.fromCoroutine(keys_in(self._client, self._path))
-        return nodes.addCallback(partial(_oldest, self._client))
+        nodes = Deferred.fromCoroutine(list_keys(self._client, self._path))
+        return nodes.addCallback(partial(_oldest_candidate, self._client))
 
     def observe(self) -> Observer:
         """Return a stream of leaders, starting with the current one."""
@@ -105,7 +105,7 @@ class Election(FairLock):
         while True:
             held = await self.campaign(name)
             working = Deferred.fromCoroutine(work(held))
-            held.when_lost().addCallback(_cancel, working)
+            held.when_lost().addCallback(_cancel_work, working)
             try:
                 result = await working
             except Exception as problem:
@@ -129,7 +129,7 @@ class Observer(Stream[Leader | None]):
     """
 
     _tree: Tree
-    _followed: DirectoryView
+    _view: DirectoryView
     _last_leader: list[Leader | None] = attrs.field(factory=list, init=False)
 
     def next(self) -> Deferred[Leader | None]:
@@ -142,26 +142,26 @@ class Observer(Stream[Leader | None]):
 
     def close(self) -> None:
         """Close the observer. An ``async for`` loop over it exits."""
-        self._followed.close()
+        self._view.close()
 
     async def _next(self) -> Leader | None:
-        if not self._followed.begun:
-            await self._followed.begin()
+        if not self._view.is_started:
+            await self._view.load()
         while True:
-            leader = _oldest(self._tree, self._followed.nodes.values())
+            leader = _oldest_candidate(self._tree, self._view.nodes.values())
             if [leader] != self._last_leader:
                 self._last_leader = [leader]
                 return leader
-            await self._followed.change()
+            await self._view.change()
 
 
-def _cancel(_: str, working: Deferred[Any]) -> None:
+def _cancel_work(_: str, working: Deferred[Any]) -> None:
     working.cancel()
 
 
-def _oldest(tree: Tree, nodes: Iterable[Node]) -> Leader | None:
+def _oldest_candidate(tree: Tree, nodes: Iterable[Node]) -> Leader | None:
     candidates = [each for each in nodes if not each.dir]
     if not candidates:
         return None
     first = min(candidates, key=lambda each: each.created_index)
-    return Leader(text_of(tree, first.value or ""), first.created_index)
+    return Leader(decode_owned_value(tree, first.value or ""), first.created_index)

@@ -8,7 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 from kvd.client.errors import KeyNotFound
-from kvd.client.hold import closing
+from kvd.client.hold import with_cleanup
 from kvd.client.values import Node, Response
 
 if TYPE_CHECKING:
@@ -27,16 +27,16 @@ A key with a slash at its end stands for all below it. In the v2 API that is the
 without.
 """
 TreeWatch: TypeAlias = "Watch | v3.TreeWatch"
-Rooted: TypeAlias = "Tree | V3Client"
+ClientOrTree: TypeAlias = "Tree | V3Client"
 """A client of either API, or the tree of one."""
 
 
-def tree_of(client: Rooted) -> Tree:
+def tree_of(client: ClientOrTree) -> Tree:
     """Take the keys of a client of either API."""
     return client.tree
 
 
-def folder_of(tree: Tree, path: str) -> str:
+def normalize_directory(tree: Tree, path: str) -> str:
     """
     Write a directory's path as its keys begin, before the slash that follows.
 
@@ -48,7 +48,7 @@ def folder_of(tree: Tree, path: str) -> str:
     return "/" + "/".join(each for each in path.split("/") if each)
 
 
-def marked(tree: Tree, mark: str, text: str) -> str:
+def encode_owned_value(tree: Tree, mark: str, text: str) -> str:
     """
     Write the value of a key that is one client's own.
 
@@ -60,12 +60,12 @@ def marked(tree: Tree, mark: str, text: str) -> str:
     return f"{mark} {text}" if text else mark
 
 
-def text_of(tree: Tree, value: str) -> str:
-    """Take the text out of a value that :func:`marked` made."""
+def decode_owned_value(tree: Tree, value: str) -> str:
+    """Take the text out of a value that :func:`encode_owned_value` made."""
     return value if tree.lease_name else value.partition(" ")[2]
 
 
-async def read(
+async def read_linearizable(
     tree: Tree, key: str, *, recursive: bool = False, until_seconds: float = inf
 ) -> Response:
     """
@@ -81,8 +81,8 @@ async def read(
     )
 
 
-async def keys_in(
-    tree: Tree, folder: str, *, recursive: bool = False
+async def list_keys(
+    tree: Tree, directory: str, *, recursive: bool = False
 ) -> tuple[Node, ...]:
     """
     Read the keys in a directory, in the order in which they were created; none if it does not
@@ -91,24 +91,24 @@ async def keys_in(
     :param recursive: True: all below it.
     """
     try:
-        found = await tree.get(f"{folder}/", recursive=recursive, quorum=True)
+        found = await tree.get(f"{directory}/", recursive=recursive, quorum=True)
     except KeyNotFound:
         return ()
     keys = [each for each in found.node.walk() if not each.dir]
     return tuple(sorted(keys, key=lambda each: each.created_index))
 
 
-async def first_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:
+async def wait_for_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:
     """Wait for the first wanted change, then close the watch."""
 
-    async def found() -> None:
+    async def wait() -> None:
         while not wanted(await watch.next()):
             pass
 
-    await closing(watch.close, found())
+    await with_cleanup(watch.close, wait())
 
 
-async def forget(tree: Tree, key: str) -> None:
+async def delete_if_exists(tree: Tree, key: str) -> None:
     """Remove a key, if it exists."""
     with suppress(KeyNotFound):
         await tree.delete(key)

@@ -17,10 +17,14 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
-from kvd.client.hold import Held, run_to_end
-from kvd.client.recipes.keys import first_change, marked, read
+from kvd.client.hold import Held, run_shielded
+from kvd.client.recipes.keys import (
+    encode_owned_value,
+    read_linearizable,
+    wait_for_change,
+)
 from kvd.client.recipes.renewed_key import (
-    Gone,
+    KeyLost,
     RenewedDirectory,
     RenewedKey,
 )
@@ -42,11 +46,11 @@ class Ticket(RenewedKey):
 
     The key has a unique value, so that a creation whose answer was lost can be found.
 
-    :param folder: the directory.
+    :param directory: the directory.
     :ivar key: the ticket's key, once it was entered.
     """
 
-    _folder: str
+    _directory: str
     token: int = attrs.field(default=0, init=False)
 
     @property
@@ -61,20 +65,20 @@ class Ticket(RenewedKey):
         :raises Gone: it is unknown whether the key exists; if it does, it is not used,
             and runs out by itself.
         """
-        begun_seconds = self.tree.clock.seconds()
+        start_seconds = self.tree.clock.seconds()
         if self.tree.lease_name:
-            self.key = f"{self._folder}/{self.tree.lease_name}"
+            self.key = f"{self._directory}/{self.tree.lease_name}"
         try:
-            made = await self.tree.create_in_order(
-                self._folder, self._value, ttl=self._times.ttl
+            response = await self.tree.create_in_order(
+                self._directory, self._value, ttl=self._times.ttl
             )
-            node: Node | None = made.node
+            node: Node | None = response.node
         except Unacknowledged:
-            node = await self._own()
+            node = await self._find_own_node()
         if node is None:
-            raise Gone("the request to create the lock key was not acknowledged")
+            raise KeyLost("the request to create the lock key was not acknowledged")
         self.token = node.created_index
-        self.created(node.key, node.modified_index, begun_seconds)
+        self.start_renewing(node.key, node.modified_index, start_seconds)
 
     async def turn(self) -> None:
         """
@@ -84,18 +88,18 @@ class Ticket(RenewedKey):
         """
         while True:
             try:
-                listed = await read(self.tree, f"{self._folder}/")
+                listed = await read_linearizable(self.tree, f"{self._directory}/")
             except KeyNotFound:
-                raise Gone("the lock's directory was deleted") from None
+                raise KeyLost("the lock's directory was deleted") from None
             nodes = [each for each in listed.node.nodes if not each.dir]
             if not any(map(self._is_own, nodes)):
-                raise Gone("this client's lock key expired or was deleted")
+                raise KeyLost("this client's lock key expired or was deleted")
             before = [each for each in nodes if each.created_index < self.token]
             if not before:
                 return
             last = max(before, key=lambda each: each.created_index)
             # Wait until the key just before ours is removed, or replaced.
-            await first_change(
+            await wait_for_change(
                 self.tree.watch(last.key, after_index=listed.etcd_index),
                 lambda change: (
                     not isinstance(change, Event)
@@ -108,7 +112,7 @@ class Ticket(RenewedKey):
         if not self.key:
             until = self.tree.clock.seconds() + self._times.ttl
             try:
-                node = await self._own(until)
+                node = await self._find_own_node(until)
             except ClientError:
                 # Reads are refused now, or the client is closed: the ticket expires by itself.
                 return
@@ -119,11 +123,13 @@ class Ticket(RenewedKey):
     def _is_own(self, node: Node) -> bool:
         return node.key == self.key if self.key else node.value == self._value
 
-    async def _own(self, until_seconds: float = math.inf) -> Node | None:
+    async def _find_own_node(self, until_seconds: float = math.inf) -> Node | None:
         """Its key; None: there is none now."""
-        folder = f"{self._folder}/"
+        directory = f"{self._directory}/"
         try:
-            found = await read(self.tree, folder, until_seconds=until_seconds)
+            found = await read_linearizable(
+                self.tree, directory, until_seconds=until_seconds
+            )
         except KeyNotFound:
             return None
         return next(filter(self._is_own, found.node.nodes), None)
@@ -132,7 +138,7 @@ class Ticket(RenewedKey):
 class TicketedDirectory(RenewedDirectory):
     """The base of recipes whose clients queue in a directory, each with a ticket."""
 
-    _giving_up: Deferred[None] | None = None
+    _withdrawal: Deferred[None] | None = None
 
     def withdrawn(self) -> Deferred[None]:
         """
@@ -141,12 +147,12 @@ class TicketedDirectory(RenewedDirectory):
         This takes at most ``release_seconds``. Await it before exiting. Otherwise other
         clients may have to wait for the TTL.
         """
-        return self._giving_up or succeed(None)
+        return self._withdrawal or succeed(None)
 
     # Any, Any: what is sent into a coroutine is not used.
-    def _queue(
+    def _wait_in_queue(
         self,
-        folder: str,
+        directory: str,
         value: Callable[[], str],
         wait: Callable[[Ticket], Coroutine[Any, Any, T]],
         hold: Callable[[Ticket, T], H],
@@ -154,46 +160,48 @@ class TicketedDirectory(RenewedDirectory):
         """
         Wait with a ticket, and with another one if it was lost; cancelling gives it up.
 
-        :param folder: directory of the tickets.
+        :param directory: directory of the tickets.
         :param value: makes the unique value of a ticket.
-        :param wait: waits for the ticket's turn; raises :class:`Gone` if the ticket is lost.
+        :param wait: waits for the ticket's turn; raises :class:`KeyLost` if the ticket is lost.
         :param hold: makes what is held then.
         """
         queueing = self._client.retries.until_response(
-            lambda: self._once(folder, value(), wait, hold),
-            retry_if=lambda problem: isinstance(problem, NoResponse | Gone),
+            lambda: self._wait_with_ticket(directory, value(), wait, hold),
+            retry_if=lambda problem: isinstance(problem, NoResponse | KeyLost),
         )
         return Deferred.fromCoroutine(queueing)
 
-    async def _once(
+    async def _wait_with_ticket(
         self,
-        folder: str,
+        directory: str,
         value: str,
         wait: Callable[[Ticket], Coroutine[Any, Any, T]],
         hold: Callable[[Ticket, T], H],
     ) -> H:
         """Wait with one ticket; :raises Gone: it was lost before."""
-        ticket = Ticket(self._client.retries, self._times, self._client, value, folder)
+        ticket = Ticket(
+            self._client.retries, self._times, self._client, value, directory
+        )
         try:
             await ticket.enter()
             waiting = Deferred.fromCoroutine(wait(ticket))
-            ticket.lost = lambda _: waiting.cancel()
-            came = await waiting
+            ticket.on_lost = lambda _: waiting.cancel()
+            result = await waiting
             ticket.check()
-            if ticket.why:
-                raise Gone(ticket.why)
+            if ticket.loss_reason:
+                raise KeyLost(ticket.loss_reason)
         except NoResponse:  # nothing was created
             raise
         except CancelledError:
-            self._giving_up = giving_up = run_to_end(ticket.withdraw())
-            if not ticket.why:
+            self._withdrawal = withdrawal = run_shielded(ticket.withdraw())
+            if not ticket.loss_reason:
                 raise
-            await giving_up
-            raise Gone(ticket.why) from None
+            await withdrawal
+            raise KeyLost(ticket.loss_reason) from None
         except ClientError:
             await ticket.withdraw()
             raise
-        return hold(ticket, came)
+        return hold(ticket, result)
 
 
 class FairLock(TicketedDirectory):
@@ -211,9 +219,9 @@ class FairLock(TicketedDirectory):
 
         :param text: text for others to read in the key's value; not what is unique in it.
         """
-        return self._queue(
+        return self._wait_in_queue(
             self._path,
-            lambda: marked(self._client, self._unique(), text),
+            lambda: encode_owned_value(self._client, self._unique(), text),
             lambda ticket: ticket.turn(),
             lambda ticket, _: Held(ticket, ticket.token),
         )

@@ -26,10 +26,10 @@ from kvd.client.errors import (
 )
 from kvd.client.hold import Held
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, forget, keys_in, read
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
-from kvd.client.recipes.renewed_key import Gone, RenewedDirectory, RenewedKey
-from kvd.client.retries import is_unanswered
+from kvd.client.recipes.keys import Tree, delete_if_exists, list_keys, read_linearizable
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
+from kvd.client.recipes.renewed_key import KeyLost, RenewedDirectory, RenewedKey
+from kvd.client.retries import is_no_response_error
 from kvd.client.values import Node
 
 _ENTRY = re.compile(r"([0-9]{1,18}) ([0-9]{1,18}) (\S+) (.*)", re.DOTALL)
@@ -70,7 +70,7 @@ class Item:
 
 
 @attrs.frozen
-class Entry:
+class ItemRecord:
     """
     The parsed value of an item's key: ``attempts token mark text``.
 
@@ -84,7 +84,7 @@ class Entry:
     text: str
 
     @classmethod
-    def read(cls, value: str) -> Entry:
+    def read(cls, value: str) -> ItemRecord:
         """Parse a value; one that was written by other means is all text."""
         found = _ENTRY.fullmatch(value)
         if found is None:
@@ -142,11 +142,11 @@ class Claim(Held):
             self.end("the queue item was completed")
         finally:
             if not self.is_held:
-                await self._backing.withdraw()
+                await self._renewal.withdraw()
 
 
 @attrs.define(eq=False)
-class Claiming:
+class ClaimAttempt:
     """
     One attempt to claim one item. ::
 
@@ -190,7 +190,7 @@ class Claiming:
         if made is None:
             return None
         token = made.created_index
-        counted = await self._counted(token)
+        counted = await self._record_claim(token)
         if counted is None:
             await self._renewed_key.withdraw()
             return None
@@ -198,11 +198,11 @@ class Claiming:
         if not is_attempt:
             await self._set_aside(entry, index)
             return None
-        remove = partial(self._removed, index)
+        remove = partial(self._remove_item, index)
         item = entry.item(self._node.name)
         return Claim(self._renewed_key, token, item, remove)
 
-    async def _counted(self, token: int) -> tuple[Entry, int, bool] | None:
+    async def _record_claim(self, token: int) -> tuple[ItemRecord, int, bool] | None:
         """
         Write into the item that this claim is its latest; None: there is no item.
 
@@ -213,12 +213,12 @@ class Claiming:
         """
         node = self._node
         register = Register(self._client, node.key)
-        seen = Seen.of(node)
+        seen = KeyState.from_node(node)
         while seen.value is not None:
-            before = Entry.read(seen.value)
+            before = ItemRecord.read(seen.value)
             # A token that is no older than the item's last change is from another cluster.
             if token < before.token < seen.index:
-                raise Gone("another client claimed the queue item")
+                raise KeyLost("another client claimed the queue item")
             is_attempt = (
                 self._attempts_max is None or before.attempts < self._attempts_max
             )
@@ -229,15 +229,15 @@ class Claiming:
             except AmbiguousWrite:
                 made = None
             self._renewed_key.check()
-            if self._renewed_key.why:
-                raise Gone(self._renewed_key.why)
+            if self._renewed_key.loss_reason:
+                raise KeyLost(self._renewed_key.loss_reason)
             if made is not None:
                 return after, made.index, is_attempt
             # A worker with an older, lost claim has counted an attempt, or the item is done.
             seen = await register.read()
         return None
 
-    async def _set_aside(self, entry: Entry, index: int) -> None:
+    async def _set_aside(self, entry: ItemRecord, index: int) -> None:
         """
         Move an item that failed too often to where no worker takes it.
 
@@ -247,21 +247,23 @@ class Claiming:
         register = Register(self._client, f"{self._path}/failed/{self._node.name}")
         try:
             await register.change(ABSENT, entry.value)
-            await self._removed(index, lambda: not self._renewed_key.why)
+            await self._remove_item(index, lambda: not self._renewed_key.loss_reason)
         except (ClaimLost, NoResponse, Unacknowledged, AmbiguousWrite):
-            raise Gone(
+            raise KeyLost(
                 "lost the claim while moving the item to the list of failed items"
             ) from None
         await self._renewed_key.withdraw()
 
-    async def _removed(self, index: int, goes_on: Callable[[], bool]) -> None:
+    async def _remove_item(self, index: int, should_retry: Callable[[], bool]) -> None:
         """Remove the item if this claim is the latest on it; done if it is gone."""
         try:
             await self._client.retries.until_response(
                 lambda: self._client.compare_and_delete(
                     self._node.key, prev_index=index
                 ),
-                retry_if=lambda problem: is_unanswered(problem) and goes_on(),
+                retry_if=lambda problem: (
+                    is_no_response_error(problem) and should_retry()
+                ),
             )
         except KeyNotFound:
             return
@@ -271,7 +273,7 @@ class Claiming:
             ) from None
 
 
-def _is_limit(_: object, __: object, limit: int | None) -> None:
+def _validate_limit(_: object, __: object, limit: int | None) -> None:
     if limit is not None and limit < 1:
         raise ValueError("size_max and attempts_max must be at least 1, or None")
 
@@ -314,9 +316,11 @@ class Queue(RenewedDirectory):
     .. versionadded:: 1.0
     """
 
-    _size_max: int | None = attrs.field(default=1000, kw_only=True, validator=_is_limit)
+    _size_max: int | None = attrs.field(
+        default=1000, kw_only=True, validator=_validate_limit
+    )
     _attempts_max: int | None = attrs.field(
-        default=None, kw_only=True, validator=_is_limit
+        default=None, kw_only=True, validator=_validate_limit
     )
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
 
@@ -355,39 +359,44 @@ class Queue(RenewedDirectory):
 
         :raises kvd.client.OutcomeUnknown: the item may or may not have been deleted.
         """
-        key = f"{self._in('failed')}/{item.name}"
-        return Deferred.fromCoroutine(forget(self._client, key))
+        key = f"{self._subdirectory('failed')}/{item.name}"
+        return Deferred.fromCoroutine(delete_if_exists(self._client, key))
 
     async def _put(self, text: str) -> str:
         if self._size_max is not None and await self._size() >= self._size_max:
             raise Full(f"the queue is full: it already holds {self._size_max} items")
-        entry = Entry(0, 0, self._unique(), text)
+        entry = ItemRecord(0, 0, self._unique(), text)
         try:
-            made = await self._client.create_in_order(self._in("items"), entry.value)
+            made = await self._client.create_in_order(
+                self._subdirectory("items"), entry.value
+            )
         except Unacknowledged:
-            name = await self._found(entry.mark)
+            name = await self._find_by_mark(entry.mark)
             if name is None:
                 raise
             return name
         return made.node.name
 
     async def _size(self) -> int:
-        folders = (self._in("items"), self._in("failed"))
-        nodes = await keys_in(self._client, self._path, recursive=True)
-        return sum(each.key.rpartition("/")[0] in folders for each in nodes)
+        directories = (self._subdirectory("items"), self._subdirectory("failed"))
+        nodes = await list_keys(self._client, self._path, recursive=True)
+        return sum(each.key.rpartition("/")[0] in directories for each in nodes)
 
-    async def _found(self, mark: str) -> str | None:
+    async def _find_by_mark(self, mark: str) -> str | None:
         """The name of the item that was put so, if it is there."""
         until = self._client.clock.seconds() + self._retry_seconds
         try:
-            listed = await read(
-                self._client, self._in(""), recursive=True, until_seconds=until
+            listed = await read_linearizable(
+                self._client,
+                self._subdirectory(""),
+                recursive=True,
+                until_seconds=until,
             )
         except ClientError:
             # No error of this read proves that the item was not put.
             return None
         for node in listed.node.walk():
-            if node.value is not None and Entry.read(node.value).mark == mark:
+            if node.value is not None and ItemRecord.read(node.value).mark == mark:
                 return node.name
         return None
 
@@ -395,8 +404,8 @@ class Queue(RenewedDirectory):
         missed = ""
         while True:
             try:
-                found = await self._first()
-            except Gone:
+                found = await self._claim_oldest()
+            except KeyLost:
                 await self._client.retries.wait()
                 continue
             if isinstance(found, Claim):
@@ -405,23 +414,26 @@ class Queue(RenewedDirectory):
                 await self._client.retries.wait()
             missed = found
 
-    async def _first(self) -> Claim | str:
+    async def _claim_oldest(self) -> Claim | str:
         """
         Find the oldest item that is free, or its name if another client was faster.
 
         Then the known list is out of date, and trying its next item would be in vain,
         too: the queue has to be read again.
         """
-        followed = DirectoryView(self._client, self._path, deep=True)
-        node = await followed.first(self._free)
+        view = DirectoryView(self._client, self._path, deep=True)
+        node = await view.wait_for(self._oldest_unclaimed)
         client = self._client
         key = RenewedKey(client.retries, self._times, client, self._unique())
-        claiming = Claiming(client, self._path, node, key, self._attempts_max)
+        claiming = ClaimAttempt(client, self._path, node, key, self._attempts_max)
         return await claiming.run() or node.name
 
-    def _free(self, nodes: dict[str, Node]) -> Node | None:
+    def _oldest_unclaimed(self, nodes: dict[str, Node]) -> Node | None:
         """Find the oldest item without a known claim."""
-        items, claims = self._in("items") + "/", self._in("claims") + "/"
+        items, claims = (
+            self._subdirectory("items") + "/",
+            self._subdirectory("claims") + "/",
+        )
         free = (
             node
             for key, node in nodes.items()
@@ -430,8 +442,10 @@ class Queue(RenewedDirectory):
         return min(free, key=lambda node: node.created_index, default=None)
 
     async def _items(self, where: str) -> tuple[Item, ...]:
-        nodes = await keys_in(self._client, self._in(where))
-        return tuple(Entry.read(each.value or "").item(each.name) for each in nodes)
+        nodes = await list_keys(self._client, self._subdirectory(where))
+        return tuple(
+            ItemRecord.read(each.value or "").item(each.name) for each in nodes
+        )
 
-    def _in(self, folder: str) -> str:
-        return f"{self._path}/{folder}"
+    def _subdirectory(self, name: str) -> str:
+        return f"{self._path}/{name}"

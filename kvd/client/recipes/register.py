@@ -16,7 +16,7 @@ from kvd.client.errors import (
     NoResponse,
     OutcomeUnknown,
 )
-from kvd.client.recipes.keys import Tree, read
+from kvd.client.recipes.keys import Tree, read_linearizable
 from kvd.client.values import Node, Response
 
 
@@ -31,7 +31,7 @@ class AmbiguousWrite(OutcomeUnknown):
 
 
 @attrs.frozen
-class Seen:
+class KeyState:
     """
     The value and index of the key when it was read.
 
@@ -47,13 +47,13 @@ class Seen:
     etcd_index: int = 0
 
     @classmethod
-    def of(cls, node: Node, etcd_index: int = 0) -> Seen:
+    def from_node(cls, node: Node, etcd_index: int = 0) -> KeyState:
         """Take them out of a node that was read, or written."""
         value = node.value or ""
         return cls(value, node.modified_index, node.created_index, etcd_index)
 
 
-ABSENT: Final = Seen(None, 0, 0)
+ABSENT: Final = KeyState(None, 0, 0)
 """The assumption before the first read: there is no key."""
 
 
@@ -73,7 +73,7 @@ class Register:
     _key: str
     asked_seconds: float = attrs.field(default=0.0, init=False)
 
-    async def read(self, until_seconds: float = math.inf) -> Seen:
+    async def read(self, until_seconds: float = math.inf) -> KeyState:
         """
         Read the key, no older than the newest change that any client was told of.
 
@@ -81,19 +81,21 @@ class Register:
         :raises NoResponse: no member answered until then.
         """
         try:
-            found = await read(self._client, self._key, until_seconds=until_seconds)
-            return Seen.of(found.node, found.etcd_index)
+            found = await read_linearizable(
+                self._client, self._key, until_seconds=until_seconds
+            )
+            return KeyState.from_node(found.node, found.etcd_index)
         except KeyNotFound as absent:
             return attrs.evolve(ABSENT, etcd_index=absent.index)
 
     async def change(
         self,
-        seen: Seen,
+        seen: KeyState,
         value: str,
         *,
         ttl: int | None = None,
         until_seconds: float = math.inf,
-    ) -> Seen | None:
+    ) -> KeyState | None:
         """
         Change the value if the key still is as it was seen; None: it is not.
 
@@ -103,46 +105,48 @@ class Register:
         :raises OutcomeUnknown: no member answered until then, or what would show it was refused;
             it may have been made, or be made.
         """
-        doubt: OutcomeUnknown | None = None
+        unknown_outcome: OutcomeUnknown | None = None
 
-        async def ask() -> Response:
-            if doubt is None:
+        async def send() -> Response:
+            if unknown_outcome is None:
                 self.asked_seconds = self._client.clock.seconds()
-            return await self._tried(seen, value, ttl)
+            return await self._write_once(seen, value, ttl)
 
         while True:
             try:
-                made = await self._client.retries.until_response(
-                    ask,
+                response = await self._client.retries.until_response(
+                    send,
                     retry_if=lambda problem: isinstance(problem, NoResponse),
                     deadline_seconds=until_seconds,
                 )
-                return Seen.of(made.node, made.etcd_index)
+                return KeyState.from_node(response.node, response.etcd_index)
             except (CompareFailed, KeyExists, KeyNotFound):
-                if doubt is None:
+                if unknown_outcome is None:
                     return None
             except BadResponse:
                 raise
             except OutcomeUnknown as problem:
-                doubt = problem
+                unknown_outcome = problem
             except ClientError as problem:
                 # This attempt changed nothing, but an earlier one may have.
-                raise (doubt or problem) from problem.__cause__
+                raise (unknown_outcome or problem) from problem.__cause__
             read_seconds = self._client.clock.seconds()
             try:
                 now = await self.read(until_seconds)
             except ClientError as problem:
-                raise doubt from problem
+                raise unknown_outcome from problem
             if now.index != seen.index:
                 if now.value == value:
                     return now
-                raise AmbiguousWrite(doubt.attempts)
+                raise AmbiguousWrite(unknown_outcome.attempts)
             if self._client.clock.seconds() >= until_seconds:
-                raise doubt
+                raise unknown_outcome
             self.asked_seconds = read_seconds
-            await self._client.retries.wait(doubt)
+            await self._client.retries.wait(unknown_outcome)
 
-    async def _tried(self, seen: Seen, value: str, ttl: int | None) -> Response:
+    async def _write_once(
+        self, seen: KeyState, value: str, ttl: int | None
+    ) -> Response:
         if seen.value is None:
             return await self._client.create(self._key, value, ttl=ttl)
         return await self._client.compare_and_swap(

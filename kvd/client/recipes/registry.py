@@ -21,24 +21,24 @@ from kvd.client.errors import (
     ClientError,
     Closed,
 )
-from kvd.client.hold import Listeners, run_to_end
+from kvd.client.hold import Waiters, run_shielded
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import Tree
 from kvd.client.recipes.register import Register
 from kvd.client.recipes.renewed_key import RenewedDirectory, RenewedKey
-from kvd.client.renewal import Times
+from kvd.client.renewal import TtlSettings
 from kvd.client.values import Node
 from kvd.client.watch import Change
 
 
-def _texts(found: Mapping[str, str]) -> dict[str, str]:
+def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:
     made = dict(found)
     if not all(isinstance(each, str) for pair in made.items() for each in pair):
         raise ValueError("metadata keys and values must be strings")
     return made
 
 
-def name_of(text: str) -> str:
+def validate_name(text: str) -> str:
     """
     Check the name of a service, or the id of an instance.
 
@@ -52,7 +52,7 @@ def name_of(text: str) -> str:
     return text
 
 
-def _is_address(_: object, __: object, value: str) -> None:
+def _validate_address(_: object, __: object, value: str) -> None:
     is_text = isinstance(value, str) and value and value.isprintable()
     if not is_text or " " in value:
         raise ValueError(
@@ -73,9 +73,11 @@ class Instance:
     .. versionadded:: 1.0
     """
 
-    id: str = attrs.field(converter=name_of)
-    address: str = attrs.field(validator=_is_address)
-    metadata: Mapping[str, str] = attrs.field(factory=dict, converter=_texts)
+    id: str = attrs.field(converter=validate_name)
+    address: str = attrs.field(validator=_validate_address)
+    metadata: Mapping[str, str] = attrs.field(
+        factory=dict, converter=_validate_metadata
+    )
 
     def written(self, session: str) -> str:
         """
@@ -83,19 +85,19 @@ class Instance:
 
         :meta private:
         """
-        said = {
+        document = {
             "address": self.address,
             "metadata": self.metadata,
             "session": session,
         }
-        return json.dumps(said, separators=(",", ":"))
+        return json.dumps(document, separators=(",", ":"))
 
 
-def _read(node: Node) -> Instance | None:
+def _parse_instance(node: Node) -> Instance | None:
     """Parse an instance; None: the value was not written by a registration."""
     try:
-        said = json.loads(node.value or "")
-        return Instance(node.name, said["address"], said.get("metadata", {}))
+        document = json.loads(node.value or "")
+        return Instance(node.name, document["address"], document.get("metadata", {}))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return None
 
@@ -131,16 +133,16 @@ class Instances(LiveDirectory):
         """The keys under the service's path that are not valid registrations."""
         return tuple(key for key, (_, read) in self._by_key.items() if read is None)
 
-    def _take(self, followed: DirectoryView, _: Change | None) -> None:
+    def _apply_change(self, view: DirectoryView, _: Change | None) -> None:
         before = self._by_key
         self._by_key = {
             key: before[key]
             if key in before and before[key][0] == node
             # An instance that did not change is not read anew.
-            else (node, _read(node))
-            for key, node in followed.nodes.items()
+            else (node, _parse_instance(node))
+            for key, node in view.nodes.items()
         }
-        self.index = followed.index
+        self.index = view.index
         known = [each for _, each in self._by_key.values() if each is not None]
         before_now = self.now
         self.now = tuple(sorted(known, key=lambda each: each.id))
@@ -178,29 +180,31 @@ class Registration:
     _key: str
     instance: Instance
     _value: str
-    _times: Times
+    _times: TtlSettings
     _renewed_key: RenewedKey = attrs.field(init=False)
-    _why: str = attrs.field(default="the instance is not registered yet", init=False)
+    _loss_reason: str = attrs.field(
+        default="the instance is not registered yet", init=False
+    )
     is_registered: bool = attrs.field(default=False, init=False)
     """True if the instance is in the list for others, as far as can be known here."""
-    _over: ClientError | None = attrs.field(default=None, init=False)
-    _returning: Deferred[None] | None = attrs.field(default=None, init=False)
-    _to_be_lost: Listeners[str] = attrs.field(factory=Listeners, init=False)
-    _to_return: Listeners[None] = attrs.field(factory=Listeners, init=False)
+    _final_error: ClientError | None = attrs.field(default=None, init=False)
+    _reregistration: Deferred[None] | None = attrs.field(default=None, init=False)
+    _loss_waiters: Waiters[str] = attrs.field(factory=Waiters, init=False)
+    _registration_waiters: Waiters[None] = attrs.field(factory=Waiters, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._renewed_key = self._another()
+        self._renewed_key = self._new_renewed_key()
 
     @property
     def is_finished(self) -> bool:
         """True if the registration was stopped or replaced, and will not be renewed."""
-        return self._over is not None
+        return self._final_error is not None
 
     def when_lost(self) -> Deferred[str]:
         """Fire with the reason as soon as the instance is not registered."""
         if not self.is_registered:
-            return succeed(self._why)
-        return self._to_be_lost.add()
+            return succeed(self._loss_reason)
+        return self._loss_waiters.add()
 
     def when_registered(self) -> Deferred[None]:
         """
@@ -210,11 +214,11 @@ class Registration:
         :raises kvd.client.Closed: the registration was stopped or the client was
             closed.
         """
-        if self._over is not None:
-            return fail(self._over)
+        if self._final_error is not None:
+            return fail(self._final_error)
         if self.is_registered:
             return succeed(None)
-        return self._to_return.add()
+        return self._registration_waiters.add()
 
     def stop(self) -> Deferred[None]:
         """
@@ -223,11 +227,11 @@ class Registration:
         If no member responds, the Deferred fires after the client's
         ``release_seconds``. Canceling it does not stop the removal.
         """
-        returning, self._returning = self._returning, None
-        self._end(Closed("the registration was stopped"))
-        if returning is not None:
-            returning.cancel()
-        return run_to_end(self._renewed_key.withdraw())
+        reregistration, self._reregistration = self._reregistration, None
+        self._finish(Closed("the registration was stopped"))
+        if reregistration is not None:
+            reregistration.cancel()
+        return run_shielded(self._renewed_key.withdraw())
 
     async def enter(self) -> None:
         """
@@ -237,15 +241,15 @@ class Registration:
         :meta private:
         """
         try:
-            while not await self._tried(replaces=True):
+            while not await self._try_register(replaces=True):
                 await self._client.retries.wait()
         except CancelledError:
-            self._end(Closed("the registration was canceled"))
+            self._finish(Closed("the registration was canceled"))
             Deferred.fromCoroutine(self._renewed_key.withdraw())
             raise
-        self._entered()
+        self._on_registered()
 
-    async def _tried(self, *, replaces: bool) -> bool:
+    async def _try_register(self, *, replaces: bool) -> bool:
         """
         Create the key, or find it; False: that has to be tried again.
 
@@ -257,49 +261,53 @@ class Registration:
             raise Replaced(f"another instance is registered as {self._key}")
         return await self._renewed_key.create(self._key, seen) is not None
 
-    async def _return(self) -> None:
+    async def _reregister(self) -> None:
         """Be registered again."""
         while True:
             try:
-                if await self._tried(replaces=False):
+                if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
                 # This coroutine is the returning one, and must not be cancelled by itself.
-                self._returning = None
-                self._end(problem)
+                self._reregistration = None
+                self._finish(problem)
                 return
             except ClientError as problem:
                 # Refused today; tomorrow it may be allowed.
-                self._why = str(problem)
+                self._loss_reason = str(problem)
             await self._client.retries.wait()
-        self._returning = None
-        self._entered()
+        self._reregistration = None
+        self._on_registered()
 
-    def _another(self) -> RenewedKey:
+    def _new_renewed_key(self) -> RenewedKey:
         client = self._client
         made = RenewedKey(client.retries, self._times, client, self._value)
-        made.lost = self._lost
+        made.on_lost = self._on_lost
         # Set now, so that the key is removed even if an earlier attempt wrote it.
         made.key = self._key
         return made
 
-    def _entered(self) -> None:
+    def _on_registered(self) -> None:
         self.is_registered = True
-        self._to_return.fire(None)
+        self._registration_waiters.fire(None)
 
-    def _lost(self, why: str) -> None:
-        self.is_registered, self._why = False, why
-        self._renewed_key = self._another()
-        self._returning = Deferred.fromCoroutine(self._return())
-        self._returning.addErrback(lambda failure: failure.trap(CancelledError))
-        self._to_be_lost.fire(self._why)
+    def _on_lost(self, reason: str) -> None:
+        self.is_registered, self._loss_reason = False, reason
+        self._renewed_key = self._new_renewed_key()
+        self._reregistration = Deferred.fromCoroutine(self._reregister())
+        self._reregistration.addErrback(lambda failure: failure.trap(CancelledError))
+        self._loss_waiters.fire(self._loss_reason)
 
-    def _end(self, problem: ClientError) -> None:
-        if self._over is not None:
+    def _finish(self, problem: ClientError) -> None:
+        if self._final_error is not None:
             return
-        self._over, self._why, self.is_registered = problem, str(problem), False
-        self._to_be_lost.fire(self._why)
-        self._to_return.fire(Failure(problem))
+        self._final_error, self._loss_reason, self.is_registered = (
+            problem,
+            str(problem),
+            False,
+        )
+        self._loss_waiters.fire(self._loss_reason)
+        self._registration_waiters.fire(Failure(problem))
 
 
 @attrs.define(eq=False, repr=False)
@@ -362,7 +370,7 @@ class ServiceRegistry(RenewedDirectory):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        key = f"{self._folder(service)}/{instance_id}"
+        key = f"{self._service_path(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})
         value = instance.written(self._unique())
         registration = Registration(self._client, key, instance, value, self._times)
@@ -381,10 +389,10 @@ class ServiceRegistry(RenewedDirectory):
         """
         return Instances(
             self._client,
-            self._folder(service),
+            self._service_path(service),
             nodes_max=self._instances_max,
             changed=changed,
         )
 
-    def _folder(self, service: str) -> str:
-        return f"{self._path}/{name_of(service)}"
+    def _service_path(self, service: str) -> str:
+        return f"{self._path}/{validate_name(service)}"

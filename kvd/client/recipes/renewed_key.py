@@ -10,9 +10,9 @@ from collections.abc import Callable
 import attrs
 
 from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
-from kvd.client.recipes.keys import Tree, folder_of, tree_of
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, Register, Seen
-from kvd.client.renewal import KeyRenewal, Times
+from kvd.client.recipes.keys import Tree, normalize_directory, tree_of
+from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
+from kvd.client.renewal import KeyRenewal, TtlSettings
 
 
 def unique_text() -> str:
@@ -20,7 +20,7 @@ def unique_text() -> str:
     return secrets.token_hex(16)
 
 
-class Gone(ClientError):
+class KeyLost(ClientError):
     """The key no longer exists, or it is unknown whether it does."""
 
 
@@ -40,11 +40,11 @@ class RenewedDirectory:
     _ttl: int = attrs.field(default=30, kw_only=True)
     _margin_seconds: float | None = attrs.field(default=None, kw_only=True)
     _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
-    _times: Times = attrs.field(init=False)
+    _times: TtlSettings = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._path = folder_of(self._client, self._path)
-        self._times = Times.of(self._ttl, self._margin_seconds)
+        self._path = normalize_directory(self._client, self._path)
+        self._times = TtlSettings.from_ttl(self._ttl, self._margin_seconds)
 
 
 @attrs.define(eq=False, repr=False)
@@ -60,14 +60,14 @@ class RenewedKey(KeyRenewal):
     :ivar tree: keys through which it is created, with its lease if there are such.
     """
 
-    _gone = "the key expired or was deleted"
+    _missing_reason = "the key expired or was deleted"
 
     tree: Tree = attrs.field(converter=tree_of)
     _value: str
     # Index of the key's last change that is known.
     _index: int = attrs.field(default=0, init=False)
 
-    async def create(self, key: str, seen: Seen = ABSENT) -> Seen | None:
+    async def create(self, key: str, seen: KeyState = ABSENT) -> KeyState | None:
         """
         Create the key, or replace what was seen; None: another client was faster.
 
@@ -80,18 +80,18 @@ class RenewedKey(KeyRenewal):
         except AmbiguousWrite:
             return None
         if made is not None:
-            self.created(key, made.index, register.asked_seconds)
+            self.start_renewing(key, made.index, register.asked_seconds)
         return made
 
-    def created(self, key: str, index: int, begun_seconds: float) -> None:
+    def start_renewing(self, key: str, index: int, start_seconds: float) -> None:
         """
         Start refreshing the key, which was created.
 
         :param index: its modified index.
-        :param begun_seconds: clock time at which its creation was asked for.
+        :param start_seconds: clock time at which its creation was asked for.
         """
         self.key, self._index = key, index
-        self.begin(begun_seconds)
+        self.start(start_seconds)
 
     async def _renew(self) -> bool:
         """Refresh the key; False: it is gone, or what is there is not ours."""

@@ -22,12 +22,12 @@ from kvd.client.errors import (
     NoResponse,
     Unacknowledged,
 )
-from kvd.client.recipes.keys import read
+from kvd.client.recipes.keys import read_linearizable
 from kvd.client.stream import Stream
 from kvd.client.values import Node
 from kvd.client.watch import Change, Relisted, Watch
 
-SURE: Final = 0.9
+SAFE_TTL_FRACTION: Final = 0.9
 """The part of a time to live in which nothing runs out, however the clocks differ."""
 T = TypeVar("T")
 
@@ -93,7 +93,7 @@ class Retention:
                 "least 1"
             )
 
-    def may_have_taken(
+    def may_have_dropped(
         self, directory: Node | None, *, position: int, unseen_seconds: float | None
     ) -> bool:
         """
@@ -103,65 +103,70 @@ class Retention:
         :param unseen_seconds: time since all messages were those up to the position;
             None: unknown.
         """
-        retained = _files(directory)
+        retained = _message_nodes(directory)
         seen = [each for each in retained if each.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
             # The oldest messages are removed first, and none up to the position is left.
             return True
         if self.seconds is None:
             return False
-        if unseen_seconds is not None and unseen_seconds < self.seconds * SURE:
+        if (
+            unseen_seconds is not None
+            and unseen_seconds < self.seconds * SAFE_TTL_FRACTION
+        ):
             return False
-        return not any(_is_young(each, self.seconds) for each in seen)
+        return not any(_is_far_from_expiry(each, self.seconds) for each in seen)
 
 
-def written(text: str, unique: str) -> str:
+def encode_message(text: str, unique: str) -> str:
     """Encode a message as a value that no other client writes."""
-    said = {"id": unique, "text": text}
-    return json.dumps(said, ensure_ascii=False, separators=(",", ":"))
+    document = {"id": unique, "text": text}
+    return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
 
 
-def message_of(node: Node) -> Message:
+def decode_message(node: Node) -> Message:
     """Decode a message; a value that no publisher wrote is itself the text."""
-    text = _text_of(node)
+    text = _published_text(node)
     return Message(node.created_index, (node.value or "") if text is None else text)
 
 
-def messages_of(directory: Node | None) -> list[Message]:
+def decode_messages(directory: Node | None) -> list[Message]:
     """All messages in a directory, the oldest first."""
-    return sorted(map(message_of, _files(directory)), key=lambda each: each.offset)
+    return sorted(
+        map(decode_message, _message_nodes(directory)), key=lambda each: each.offset
+    )
 
 
-def _text_of(node: Node) -> str | None:
+def _published_text(node: Node) -> str | None:
     """Parse what a publisher wrote; None: the value is not a publisher's."""
     try:
-        said = json.loads(node.value or "")
-        if said.keys() == {"id", "text"} and isinstance(said["text"], str):
-            return said["text"]
+        document = json.loads(node.value or "")
+        if document.keys() == {"id", "text"} and isinstance(document["text"], str):
+            return document["text"]
     except (ValueError, AttributeError, RecursionError):
         pass
     return None
 
 
-def _is_young(node: Node, seconds: int) -> bool:
+def _is_far_from_expiry(node: Node, seconds: int) -> bool:
     """
     True if nothing that was published after it can have run out, however clocks differ:
     the publisher's, the remover's, the reader's.
     """
-    if node.ttl is None or _text_of(node) is None:
+    if node.ttl is None or _published_text(node) is None:
         return False
-    return node.ttl - 1 > 2 * (1 - SURE) * seconds
+    return node.ttl - 1 > 2 * (1 - SAFE_TTL_FRACTION) * seconds
 
 
-def _files(directory: Node | None) -> list[Node]:
+def _message_nodes(directory: Node | None) -> list[Node]:
     nodes = () if directory is None else directory.nodes
     return [each for each in nodes if not each.dir]
 
 
-async def listed(client: Client, path: str) -> tuple[Node | None, int]:
+async def read_node_and_index(client: Client, path: str) -> tuple[Node | None, int]:
     """Read a directory and its index, through failures; None: there is none."""
     try:
-        found = await read(client, path)
+        found = await read_linearizable(client, path)
     except KeyNotFound as absent:
         return None, absent.index
     return found.node, found.etcd_index
@@ -205,7 +210,7 @@ class Subscription(Stream[Delivery]):
     _path: str
     _retention: Retention
     _after: int | None = None
-    _begun_seconds: float | None = attrs.field(default=None, init=False)
+    _start_seconds: float | None = attrs.field(default=None, init=False)
     _watch: Watch | None = attrs.field(default=None, init=False)
     _seen: int = attrs.field(default=0, init=False)
     _delivered: int = attrs.field(default=0, init=False)
@@ -222,7 +227,7 @@ class Subscription(Stream[Delivery]):
 
         A subscription starts at this call or at the first call to :meth:`next`.
         """
-        return self._alone(self._start())
+        return self._run_exclusively(self._start())
 
     def next(self) -> Deferred[Delivery]:
         """
@@ -233,7 +238,7 @@ class Subscription(Stream[Delivery]):
         :raises kvd.client.Closed: the subscription or its client was closed.
         :raises kvd.client.KeysError: the server rejected the request.
         """
-        return self._alone(self._next())
+        return self._run_exclusively(self._next())
 
     def close(self) -> None:
         """Close the subscription. An ``async for`` loop over it exits."""
@@ -241,36 +246,36 @@ class Subscription(Stream[Delivery]):
         if self._watch is not None:
             self._watch.close()
 
-    def _alone(self, asked: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def _run_exclusively(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Run one call at a time, be it for an item or for where it begins."""
         if self._running:
-            asked.close()
+            coroutine.close()
             raise RuntimeError("another call is already waiting on this subscription")
-        return self._until_closed(asked)
+        return self._until_closed(coroutine)
 
     async def _next(self) -> Delivery:
         self._check_open()
-        watch = self._watch or await self._begun()
+        watch = self._watch or await self._open_watch()
         while not self._ready:
-            self._take(await watch.next())
+            self._apply_change(await watch.next())
         item = self._ready.popleft()
         self._delivered = item.position
         return item
 
     async def _start(self) -> int:
         if self._watch is None:
-            await self._begun()
+            await self._open_watch()
         return self.position
 
-    async def _begun(self) -> Watch:
+    async def _open_watch(self) -> Watch:
         """Find out where it begins."""
         self._check_open()
-        position = await self._first()
-        begun_seconds = self._client.clock.seconds()
+        position = await self._initial_position()
+        start_seconds = self._client.clock.seconds()
         if position == 0:
-            directory, position = await listed(self._client, self._path)
-            self._ready.extend(messages_of(directory))
-            self._begun_seconds = begun_seconds
+            directory, position = await read_node_and_index(self._client, self._path)
+            self._ready.extend(decode_messages(directory))
+            self._start_seconds = start_seconds
         else:
             self._delivered = position
         self._seen = position
@@ -280,39 +285,39 @@ class Subscription(Stream[Delivery]):
         self._watch.assume_reached()
         return self._watch
 
-    async def _first(self) -> int:
+    async def _initial_position(self) -> int:
         """Find the index after which it begins; 0: with all messages that are retained."""
         if self._after is not None:
             return self._after
         # A key that does not exist: the answer is the index, and no messages.
-        begun_seconds = self._client.clock.seconds()
-        _, index = await listed(self._client, f"{self._path}/_now")
-        self._begun_seconds = begun_seconds
+        start_seconds = self._client.clock.seconds()
+        _, index = await read_node_and_index(self._client, f"{self._path}/_now")
+        self._start_seconds = start_seconds
         return index
 
-    def _take(self, change: Change) -> None:
+    def _apply_change(self, change: Change) -> None:
         if isinstance(change, Relisted):
-            self._take_all(change)
+            self._apply_relisting(change)
         elif not change.removed:
             node = change.node
             is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
             # A message is a key written once and never changed, as it is in a listing.
             is_new = node.created_index == node.modified_index
             if is_here and is_new and not node.dir:
-                self._ready.append(message_of(node))
+                self._ready.append(decode_message(node))
         self._seen = change.index
 
-    def _take_all(self, relisted: Relisted) -> None:
+    def _apply_relisting(self, relisted: Relisted) -> None:
         if relisted.index < self._seen:
             # The cluster was restored and reuses offsets, so any message may be new.
             self._ready.append(Missed(0, relisted.index + 1))
             return
-        retained = messages_of(relisted.node)
+        retained = decode_messages(relisted.node)
         new = [each for each in retained if each.offset > self._seen]
         unseen_seconds = relisted.unwatched_seconds
-        if unseen_seconds is None and self._begun_seconds is not None:
-            unseen_seconds = self._client.clock.seconds() - self._begun_seconds
-        if self._retention.may_have_taken(
+        if unseen_seconds is None and self._start_seconds is not None:
+            unseen_seconds = self._client.clock.seconds() - self._start_seconds
+        if self._retention.may_have_dropped(
             relisted.node, position=self._seen, unseen_seconds=unseen_seconds
         ):
             before = new[0].offset if new else relisted.index + 1
@@ -358,18 +363,18 @@ class DurableSubscription(Subscription):
 
         return self._saving.run(save)
 
-    async def _first(self) -> int:
+    async def _initial_position(self) -> int:
         while True:
-            begun_seconds = self._client.clock.seconds()
+            start_seconds = self._client.clock.seconds()
             try:
-                found = await read(self._client, self._key)
+                found = await read_linearizable(self._client, self._key)
             except KeyNotFound as absent:
                 position = 0 if self._oldest else absent.index
-                if not await self._is_created(position):
+                if not await self._create_position(position):
                     continue
-                self._begun_seconds = begun_seconds
+                self._start_seconds = start_seconds
             else:
-                position = _number(found.node.value)
+                position = _parse_position(found.node.value)
                 if position > found.etcd_index:
                     raise PositionLost(
                         f"the saved position {position} is ahead of the cluster's "
@@ -378,7 +383,7 @@ class DurableSubscription(Subscription):
             self.saved = position
             return position
 
-    async def _is_created(self, position: int) -> bool:
+    async def _create_position(self, position: int) -> bool:
         """Save the position for the first time; True if that was done."""
         try:
             await self._client.create(self._key, str(position))
@@ -399,16 +404,16 @@ class DurableSubscription(Subscription):
                     )
                 )
             except (CompareFailed, KeyNotFound):
-                await self._check(position)
+                await self._verify_saved(position)
             else:
                 self.saved = position
 
-    async def _check(self, position: int) -> None:
+    async def _verify_saved(self, position: int) -> None:
         """
         Check that this subscription saved the position itself, in a write without an
         answer.
         """
-        node, _ = await listed(self._client, self._key)
+        node, _ = await read_node_and_index(self._client, self._key)
         found = None if node is None else node.value
         if found == str(position):
             self.saved = position
@@ -419,7 +424,7 @@ class DurableSubscription(Subscription):
             )
 
 
-def _number(value: str | None) -> int:
+def _parse_position(value: str | None) -> int:
     if value is None or not value.isdecimal():
         raise PositionLost(f"the saved subscription position {value!r} is not a number")
     return int(value)

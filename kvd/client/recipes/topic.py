@@ -14,15 +14,15 @@ from twisted.internet.defer import Deferred, DeferredLock
 
 from kvd.client.client import Client
 from kvd.client.errors import ClientError, Unacknowledged
-from kvd.client.recipes.keys import folder_of, forget, keys_in
-from kvd.client.recipes.registry import name_of
+from kvd.client.recipes.keys import delete_if_exists, list_keys, normalize_directory
+from kvd.client.recipes.registry import validate_name
 from kvd.client.recipes.renewed_key import unique_text
 from kvd.client.recipes.subscription import (
     DurableSubscription,
     Retention,
     Subscription,
-    listed,
-    written,
+    encode_message,
+    read_node_and_index,
 )
 
 
@@ -85,7 +85,7 @@ class Topic:
                 "Topic requires a v2 client; with the v3 API, use "
                 "client.watch(prefix(...), after=revision) instead"
             )
-        self._path = folder_of(self._client, self._path)
+        self._path = normalize_directory(self._client, self._path)
         self._retention = Retention(self._retain_seconds, self._retain_max)
 
     def publish(self, text: str) -> Deferred[int]:
@@ -140,30 +140,32 @@ class Topic:
 
         :raises kvd.client.ClientError: the deletion failed.
         """
-        return Deferred.fromCoroutine(forget(self._client, self._position_key(name)))
+        return Deferred.fromCoroutine(
+            delete_if_exists(self._client, self._position_key(name))
+        )
 
     def _position_key(self, name: str) -> str:
-        return f"{self._path}/_subscribers/{name_of(name)}"
+        return f"{self._path}/_subscribers/{validate_name(name)}"
 
     async def _publish(self, text: str) -> int:
-        value = written(text, self._unique())
+        value = encode_message(text, self._unique())
         try:
-            made = await self._client.create_in_order(
+            response = await self._client.create_in_order(
                 self._path, value, ttl=self._retention.seconds
             )
         except Unacknowledged:
-            offset = await self._found(value)
+            offset = await self._find_offset(value)
             if offset is None:
                 raise
         else:
-            offset = made.node.created_index
+            offset = response.node.created_index
         await self._trim_if_due()
         return offset
 
-    async def _found(self, value: str) -> int | None:
+    async def _find_offset(self, value: str) -> int | None:
         """Find a message that may have been published."""
         try:
-            directory, _ = await listed(self._client, self._path)
+            directory, _ = await read_node_and_index(self._client, self._path)
         except ClientError:
             # No error of this read proves that the message was not published.
             return None
@@ -190,7 +192,7 @@ class Topic:
                         self._untrimmed = 0
 
     async def _trim(self, count: int) -> None:
-        messages = await keys_in(self._client, self._path)
+        messages = await list_keys(self._client, self._path)
         for each in messages[:-count]:
             # Oldest first and one at a time, so that the remaining messages have no gap.
-            await forget(self._client, each.key)
+            await delete_if_exists(self._client, each.key)

@@ -27,8 +27,8 @@ from kvd.client.v3.messages import (
     Put,
     Txn,
     TxnResult,
-    first_of,
-    only_key,
+    first_key,
+    require_single_key,
 )
 from kvd.client.v3.streams import Streams
 from kvd.client.v3.tree import Tree
@@ -96,8 +96,12 @@ class Client(ClusterClient):
         self, key: Text, *, revision: int = 0, serializable: bool = False
     ) -> Deferred[KeyValue | None]:
         """Read one key, or fire with None if it does not exist. See :meth:`range`."""
-        asked = self.range(only_key(key), revision=revision, serializable=serializable)
-        return asked.addCallback(lambda found: found.kvs[0] if found.kvs else None)
+        pending = self.range(
+            require_single_key(key), revision=revision, serializable=serializable
+        )
+        return pending.addCallback(
+            lambda response: response.kvs[0] if response.kvs else None
+        )
 
     def range(
         self,
@@ -125,11 +129,11 @@ class Client(ClusterClient):
             keys_only=keys_only,
             serializable=serializable,
         )
-        message = self._keyspace.read(get)
-        return self._ask(
+        message = self._keyspace.encode_get(get)
+        return self._call_gateway(
             "kv/range",
             message,
-            lambda found: self._keyspace.listing(found, revision),
+            lambda response: self._keyspace.parse_listing(response, revision),
             idempotent=True,
         )
 
@@ -187,10 +191,10 @@ class Client(ClusterClient):
         """
         txn = Txn(when=when, then=then, otherwise=otherwise)
         reads = all(isinstance(each, Get) for each in (*then, *otherwise))
-        return self._ask(
+        return self._call_gateway(
             "kv/txn",
-            self._keyspace.transaction(txn),
-            lambda found: self._keyspace.done(txn, found),
+            self._keyspace.encode_txn(txn),
+            lambda response: self._keyspace.parse_txn_result(txn, response),
             idempotent=idempotent or reads,
             changes=not reads,
         )
@@ -212,7 +216,9 @@ class Client(ClusterClient):
 
         :raises Compacted: the revision has already been compacted.
         """
-        return self._ask("kv/compaction", {"revision": revision}, lambda _: None)
+        return self._call_gateway(
+            "kv/compaction", {"revision": revision}, lambda _: None
+        )
 
     def watch(
         self,
@@ -236,7 +242,7 @@ class Client(ClusterClient):
             deliver a :class:`Relisted`. If false, fail with :class:`Compacted`.
         """
         filters = {"NOPUT": puts, "NODELETE": deletes}
-        left_out = [name for name, is_wanted in filters.items() if not is_wanted]
+        excluded = [name for name, is_wanted in filters.items() if not is_wanted]
         return Watch(
             gateway=self._gateway,
             clock=self.clock,
@@ -245,7 +251,7 @@ class Client(ClusterClient):
             pages=self._pages,
             keys=keys,
             received=after,
-            options={"prev_kv": previous, "filters": left_out},
+            options={"prev_kv": previous, "filters": excluded},
             changes_max=self._limits.changes_max,
             relists=relist,
         )
@@ -254,7 +260,9 @@ class Client(ClusterClient):
 
     def members(self) -> Deferred[tuple[Member, ...]]:
         """List the cluster's members."""
-        return self._ask("cluster/member/list", {}, _members, idempotent=True)
+        return self._call_gateway(
+            "cluster/member/list", {}, _parse_members, idempotent=True
+        )
 
     def call(
         self, method: str, message: Mapping[str, Any], *, reads: bool = False
@@ -270,11 +278,11 @@ class Client(ClusterClient):
         :return: the decoded JSON response. 64-bit numbers are strings, bytes are
             base64-encoded, and fields that are zero, false or empty are omitted.
         """
-        return self._ask(method, message, dict, idempotent=reads)
+        return self._call_gateway(method, message, dict, idempotent=reads)
 
     # -- inside ---------------------------------------------------------------------------
 
-    def _ask(
+    def _call_gateway(
         self,
         method: str,
         message: Message,
@@ -283,11 +291,11 @@ class Client(ClusterClient):
     ) -> Deferred[T]:
         """:param options: switches of :meth:`Gateway.call`."""
 
-        async def ask() -> T:
+        async def send() -> T:
             await self._sync_if_due()
             return await self._gateway.call(method, message, read, **options)
 
-        return Deferred.fromCoroutine(ask())
+        return Deferred.fromCoroutine(send())
 
     def _write(
         self, operation: Put | Delete, keys: Keys, when: Sequence[Compare]
@@ -295,7 +303,7 @@ class Client(ClusterClient):
         def result(done: TxnResult) -> int:
             if not done.succeeded:
                 code, message = CompareFailed.CODE, "Compare failed"
-                name = first_of(keys).decode(errors="replace")
+                name = first_key(keys).decode(errors="replace")
                 raise CompareFailed(code, message, name, done.revision)
             (number,) = done.results
             return int(number)
@@ -314,11 +322,11 @@ class Client(ClusterClient):
 
     async def _list_members(self) -> Sequence[Member]:
         return await self._gateway.call(
-            "cluster/member/list", {}, _members, idempotent=True
+            "cluster/member/list", {}, _parse_members, idempotent=True
         )
 
 
-def _members(found: Message) -> tuple[Member, ...]:
+def _parse_members(response: Message) -> tuple[Member, ...]:
     """Parse the list of members; their ids are those of the v2 API, in hexadecimal."""
     return tuple(
         Member(
@@ -328,5 +336,5 @@ def _members(found: Message) -> tuple[Member, ...]:
             tuple(each.get("clientURLs", ())),
             is_learner=bool(each.get("isLearner")),
         )
-        for each in found["members"]
+        for each in response["members"]
     )

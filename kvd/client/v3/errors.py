@@ -6,7 +6,7 @@ import json
 from typing import Final
 
 from kvd.client.errors import RequestRejected
-from kvd.client.wire import Answer
+from kvd.client.wire import RawResponse
 
 
 class Compacted(RequestRejected):
@@ -49,7 +49,7 @@ class AuthenticationFailed(RequestRejected):
     """
 
 
-_KINDS: Final = {
+_ERROR_CLASSES: Final = {
     "required revision has been compacted": Compacted,
     "requested lease not found": LeaseNotFound,
     "permission denied": PermissionDenied,
@@ -57,7 +57,7 @@ _KINDS: Final = {
     "authentication failed": AuthenticationFailed,
 }
 _UNAUTHENTICATED: Final = 16
-_TOKEN_REFUSALS: Final = (
+_TOKEN_ERROR_MESSAGES: Final = (
     "invalid auth token",
     "user name is empty",
     "revision of auth store is old",
@@ -70,37 +70,37 @@ _HINTS: Final = {
 """Advice for answers that are plain text: no JSON gateway has seen the request."""
 
 
-def refusal(status: int, message: str, code: int = 0) -> RequestRejected:
+def make_rejection(status: int, message: str, code: int = 0) -> RequestRejected:
     """Make the error of a refusal: of its own class, if its text has one."""
-    kinds = (kind for text, kind in _KINDS.items() if text in message)
+    kinds = (kind for text, kind in _ERROR_CLASSES.items() if text in message)
     return next(kinds, RequestRejected)(status, message, code)
 
 
-def refusal_of(answer: Answer) -> RequestRejected:
+def parse_rejection(response: RawResponse) -> RequestRejected:
     """Parse a refusal; a stream's is one level deeper, and other answers are plain text."""
     try:
-        found = json.loads(answer.body)
-        if isinstance(found.get("error"), dict):
-            found = found["error"]
-        code = found.get("grpc_code") or found["code"]
-        return refusal(answer.status, str(found["message"]), int(code))
+        document = json.loads(response.body)
+        if isinstance(document.get("error"), dict):
+            document = document["error"]
+        code = document.get("grpc_code") or document["code"]
+        return make_rejection(response.status, str(document["message"]), int(code))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        message = answer.body[:200].decode(errors="replace").strip()
+        message = response.body[:200].decode(errors="replace").strip()
     hints = [f" ({hint})" for text, hint in _HINTS.items() if text in message]
-    return RequestRejected(answer.status, message + "".join(hints))
+    return RequestRejected(response.status, message + "".join(hints))
 
 
-def is_for_token(problem: RequestRejected) -> bool:
+def is_token_error(problem: RequestRejected) -> bool:
     """True if a new token may help: the request was not carried out."""
     return problem.code == _UNAUTHENTICATED or any(
-        text in problem.message for text in _TOKEN_REFUSALS
+        text in problem.message for text in _TOKEN_ERROR_MESSAGES
     )
 
 
-def is_for_streams_token(problem: RequestRejected) -> bool:
+def is_stream_token_error(problem: RequestRejected) -> bool:
     """
     True if a new token may help a stream that is refused at its beginning.
 
     etcd before 3.4.20 and 3.5.5 says that permission is denied, also where a token has ended.
     """
-    return isinstance(problem, PermissionDenied) or is_for_token(problem)
+    return isinstance(problem, PermissionDenied) or is_token_error(problem)

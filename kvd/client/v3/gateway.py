@@ -17,17 +17,17 @@ from twisted.internet.defer import DeferredLock
 
 from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
-from kvd.client.v3.errors import is_for_streams_token, is_for_token, refusal_of
-from kvd.client.v3.streams import Responses, Streams
-from kvd.client.wire import JSON, Answer, Request
+from kvd.client.v3.errors import is_stream_token_error, is_token_error, parse_rejection
+from kvd.client.v3.streams import ResponseStream, Streams
+from kvd.client.wire import JSON, RawResponse, Request
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
 """Fields by their names in etcd's ``rpc.proto``; each type of message has others."""
-_NO_USERS = "authentication is not enabled"
+_AUTH_DISABLED = "authentication is not enabled"
 
 
-class Tokens:
+class TokenCache:
     """
     Gets a user's token, and a new one when a server refuses the present one.
 
@@ -43,19 +43,19 @@ class Tokens:
         self._token: str | None = None
         self._lock = DeferredLock()
 
-    async def get(self, refused: str | None = None) -> str:
+    async def get(self, rejected: str | None = None) -> str:
         """
         Return the token; it is empty while the cluster has no authentication.
 
-        :param refused: the one that was refused: another one is needed.
+        :param rejected: the one that was refused: another one is needed.
         :raises AuthenticationFailed:
         """
         async with self._lock:
-            if self._token == refused:
+            if self._token == rejected:
                 try:
                     self._token = await self._authenticate()
                 except RequestRejected as problem:
-                    if _NO_USERS not in problem.message:
+                    if _AUTH_DISABLED not in problem.message:
                         raise
                     self._token = ""
             return self._token or ""
@@ -74,7 +74,7 @@ class Gateway:
         self._failover = failover
         self._streams = streams
         self._auth = auth
-        self._tokens = Tokens(self._authenticate)
+        self._tokens = TokenCache(self._authenticate)
 
     @property
     def is_closed(self) -> bool:
@@ -86,8 +86,8 @@ class Gateway:
         """The highest revision in any response so far."""
         return self._failover.highest_revision
 
-    def _note_revision(self, found: Message) -> None:
-        self._failover.note_revision(int(found.get("header", {}).get("revision", 0)))
+    def _note_revision(self, document: Message) -> None:
+        self._failover.note_revision(int(document.get("header", {}).get("revision", 0)))
 
     async def call(
         self,
@@ -105,20 +105,22 @@ class Gateway:
         :raises ClientError:
         """
 
-        def take(found: Message) -> T:
-            self._note_revision(found)
-            return read(found)
+        def handle(document: Message) -> T:
+            self._note_revision(document)
+            return read(document)
 
-        async def ask(request: Request) -> T:
-            return _read(await self._failover.ask(request), take)
+        async def send(request: Request) -> T:
+            return _parse_response(await self._failover.send(request), handle)
 
-        return await self._authorized(_request(method, message, **options), ask)
+        return await self._send_with_token(
+            _build_request(method, message, **options), send
+        )
 
     async def open(
         self,
         method: str,
         message: Message,
-        received: Callable[[Message, Responses], None],
+        received: Callable[[Message, ResponseStream], None],
         confirmed: Callable[[float], None],
     ) -> None:
         """
@@ -132,77 +134,77 @@ class Gateway:
         :raises NoResponse: the connection was lost, or the member is of no use.
         :raises ClientError:
         """
-        has_begun = False
+        has_started = False
 
-        def take(found: Message, responses: Responses) -> None:
-            nonlocal has_begun
-            self._note_revision(found)
-            received(found, responses)
-            has_begun = True
+        def handle(document: Message, responses: ResponseStream) -> None:
+            nonlocal has_started
+            self._note_revision(document)
+            received(document, responses)
+            has_started = True
 
-        async def ask(request: Request) -> None:
+        async def send(request: Request) -> None:
             endpoint = self._failover.endpoints.in_order[0]
             request = attrs.evolve(
                 request,
                 read_body=lambda response: self._streams.read(
-                    endpoint, response, take, confirmed
+                    endpoint, response, handle, confirmed
                 ),
             )
             try:
-                answer = await self._failover.long_poll(request, endpoint)
+                http_response = await self._failover.long_poll(request, endpoint)
             except RequestRejected as problem:
-                if not has_begun or not is_for_token(problem):
+                if not has_started or not is_token_error(problem):
                     raise
                 # The request is as old as the stream, so it is not sent again: the caller must make
                 # a new one for what follows.
-                await self._tokens.get(refused=request.authorization)
+                await self._tokens.get(rejected=request.authorization)
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
-            raise refusal_of(answer)
+            raise parse_rejection(http_response)
 
-        request = _request(method, message, long_poll=True, idempotent=True)
-        await self._authorized(request, ask, is_for_streams_token)
+        request = _build_request(method, message, long_poll=True, idempotent=True)
+        await self._send_with_token(request, send, is_stream_token_error)
 
-    async def _authorized(
+    async def _send_with_token(
         self,
         request: Request,
-        ask: Callable[[Request], Awaitable[T]],
-        may_renew: Callable[[RequestRejected], bool] = is_for_token,
+        send: Callable[[Request], Awaitable[T]],
+        may_renew: Callable[[RequestRejected], bool] = is_token_error,
     ) -> T:
         """Send a request, and once more if it was refused for its token."""
         if self._auth is None:
-            return await ask(request)
+            return await send(request)
         token = await self._tokens.get()
         try:
-            return await ask(attrs.evolve(request, authorization=token))
+            return await send(attrs.evolve(request, authorization=token))
         except RequestRejected as problem:
             if not may_renew(problem):
                 raise
-        token = await self._tokens.get(refused=token)
-        return await ask(attrs.evolve(request, authorization=token))
+        token = await self._tokens.get(rejected=token)
+        return await send(attrs.evolve(request, authorization=token))
 
     async def _authenticate(self) -> str:
         name, password = self._auth or ("", "")
         message = {"name": name, "password": password}
-        request = _request("auth/authenticate", message, idempotent=True)
-        answer = await self._failover.ask(request)
-        return _read(answer, lambda found: str(found["token"]))
+        request = _build_request("auth/authenticate", message, idempotent=True)
+        http_response = await self._failover.send(request)
+        return _parse_response(http_response, lambda document: str(document["token"]))
 
 
-def _request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- of several types
+def _build_request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- of several types
     body = json.dumps(
         message, default=lambda data: b64encode(data).decode(), separators=(",", ":")
     )
     return Request("POST", f"/v3/{method}", body.encode("ascii"), JSON, **options)
 
 
-def _read(answer: Answer, read: Callable[[Message], T]) -> T:
+def _parse_response(http_response: RawResponse, read: Callable[[Message], T]) -> T:
     """Read a response; that of a streaming method is within another object."""
-    if answer.status != 200:
-        raise refusal_of(answer)
+    if http_response.status != 200:
+        raise parse_rejection(http_response)
     try:
-        found = json.loads(answer.body)
-        return read(found.get("result", found))
+        document = json.loads(http_response.body)
+        return read(document.get("result", document))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise BadResponse(
-            answer.endpoint, "the response is not a valid v3 API response"
+            http_response.endpoint, "the response is not a valid v3 API response"
         ) from None

@@ -9,12 +9,12 @@ import attrs
 from twisted.internet.defer import CancelledError
 
 from kvd.client.errors import RequestRejected
-from kvd.client.hold import Tenure, run_to_end
-from kvd.client.renewal import Renewal, Times, remove
+from kvd.client.hold import Ownership, run_shielded
+from kvd.client.renewal import Renewal, TtlSettings, remove_with_retries
 from kvd.client.retries import Retries
 from kvd.client.v3.gateway import Gateway
 
-_TRIES: Final = 6
+_TTL_TO_TIMEOUT_RATIO: Final = 6
 """
 Divisor of a lease's time to live that gives the time for which one member may be silent: two silent
 members leave time to ask a third.
@@ -23,7 +23,7 @@ members leave time to ask a third.
 
 @attrs.define(eq=False, repr=False)
 class _LeaseRenewal(Renewal):
-    _gone = "the lease expired or was revoked"
+    _missing_reason = "the lease expired or was revoked"
 
     _gateway: Gateway
     _lease_id: int
@@ -36,7 +36,7 @@ class _LeaseRenewal(Renewal):
 
 
 @attrs.define(eq=False, repr=False)
-class Lease(Tenure):
+class Lease(Ownership):
     """
     A lease that is renewed until it is lost or released.
 
@@ -61,14 +61,16 @@ async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
     given up when the caller waits no more.
     """
     lease_id = new_lease_id()
-    begun_seconds = retries.clock.seconds()
+    start_seconds = retries.clock.seconds()
     try:
         granted = await grant(gateway, lease_id, ttl)
     except CancelledError:
-        run_to_end(remove(retries, ttl, lambda: revoke(gateway, lease_id)))
+        run_shielded(
+            remove_with_retries(retries, ttl, lambda: revoke(gateway, lease_id))
+        )
         raise
-    renewal = _LeaseRenewal(retries, Times.of(granted), gateway, lease_id)
-    renewal.begin(begun_seconds)
+    renewal = _LeaseRenewal(retries, TtlSettings.from_ttl(granted), gateway, lease_id)
+    renewal.start(start_seconds)
     return Lease(renewal, lease_id, granted)
 
 
@@ -92,9 +94,9 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
         return await gateway.call(
             "lease/grant",
             {"ID": lease_id, "TTL": ttl},
-            lambda found: int(found["TTL"]),
+            lambda response: int(response["TTL"]),
             idempotent=True,
-            response_seconds=ttl / _TRIES,
+            response_seconds=ttl / _TTL_TO_TIMEOUT_RATIO,
         )
     except RequestRejected as problem:
         if "lease already exists" not in problem.message:
@@ -111,9 +113,9 @@ async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
     return await gateway.call(
         "lease/keepalive",
         {"ID": lease_id},
-        lambda found: "TTL" in found,
+        lambda response: "TTL" in response,
         idempotent=True,
-        response_seconds=ttl / _TRIES,
+        response_seconds=ttl / _TTL_TO_TIMEOUT_RATIO,
     )
 
 

@@ -14,7 +14,7 @@ from kvd.client.v3.gateway import Message
 from kvd.client.v3.lease import Lease
 
 
-def _bytes(text: Text) -> bytes:
+def _to_bytes(text: Text) -> bytes:
     if isinstance(text, str):
         return text.encode(errors="surrogateescape")
     if not isinstance(text, bytes):
@@ -37,26 +37,26 @@ class Interval:
     .. versionadded:: 1.0
     """
 
-    first: bytes = attrs.field(converter=_bytes)
-    end: bytes = attrs.field(converter=_bytes)
+    first: bytes = attrs.field(converter=_to_bytes)
+    end: bytes = attrs.field(converter=_to_bytes)
 
 
 Keys: TypeAlias = Text | Interval
 """One key, or all in an interval."""
 
 
-def only_key(key: Text) -> bytes:
+def require_single_key(key: Text) -> bytes:
     """A key for a request that reads one; an interval is refused."""
     if isinstance(key, Interval):
         raise TypeError(
             "expected a single key; use range() to read an interval or a prefix"
         )
-    return _bytes(key)
+    return _to_bytes(key)
 
 
-def first_of(keys: Keys) -> bytes:
+def first_key(keys: Keys) -> bytes:
     """The key, or the first one of an interval."""
-    return keys.first if isinstance(keys, Interval) else _bytes(keys)
+    return keys.first if isinstance(keys, Interval) else _to_bytes(keys)
 
 
 def prefix(text: Text) -> Interval:
@@ -65,7 +65,7 @@ def prefix(text: Text) -> Interval:
 
     .. versionadded:: 1.0
     """
-    first = _bytes(text)
+    first = _to_bytes(text)
     before_end = first.rstrip(b"\xff")
     if not before_end:
         return Interval(first or b"\0", _NO_END)
@@ -123,7 +123,7 @@ class Listing:
     more: bool
 
 
-_COMPARED: Final = {
+_COMPARE_TARGETS: Final = {
     "version": "VERSION",
     "create_revision": "CREATE",
     "mod_revision": "MOD",
@@ -161,7 +161,7 @@ class Compare:
 
     keys: Keys
     field: Literal["version", "create_revision", "mod_revision", "value", "lease"] = (
-        attrs.field(validator=_one_of(_COMPARED))
+        attrs.field(validator=_one_of(_COMPARE_TARGETS))
     )
     result: Literal["=", "!=", ">", "<"] = attrs.field(validator=_one_of(_RESULTS))
     value: Text | int
@@ -289,15 +289,15 @@ class Keyspace:
     those in a response.
     """
 
-    _namespace: bytes = attrs.field(converter=_bytes)
+    _namespace: bytes = attrs.field(converter=_to_bytes)
 
-    def interval(self, keys: Keys) -> Message:
+    def encode_range(self, keys: Keys) -> Message:
         """
         Make the fields that name keys.
 
         :raises ValueError: an empty key.
         """
-        first = first_of(keys)
+        first = first_key(keys)
         if not first:
             raise ValueError("a key cannot be empty")
         message = {"key": self._namespace + first}
@@ -309,88 +309,98 @@ class Keyspace:
             )
         return message
 
-    def read(self, get: Get) -> Message:
+    def encode_get(self, get: Get) -> Message:
         """Make the message of a read."""
         return {
-            **self.interval(get.keys),
+            **self.encode_range(get.keys),
             "limit": get.limit,
             "revision": get.revision,
             "keys_only": get.keys_only,
             "serializable": get.serializable,
         }
 
-    def transaction(self, txn: Txn) -> Message:
+    def encode_txn(self, txn: Txn) -> Message:
         """Make the message of a transaction."""
         return {
-            "compare": [self._comparison(each) for each in txn.when],
-            "success": [self._operation(each) for each in txn.then],
-            "failure": [self._operation(each) for each in txn.otherwise],
+            "compare": [self._encode_compare(each) for each in txn.when],
+            "success": [self._encode_operation(each) for each in txn.then],
+            "failure": [self._encode_operation(each) for each in txn.otherwise],
         }
 
-    def listing(self, found: Message, revision: int = 0) -> Listing:
+    def parse_listing(self, message: Message, revision: int = 0) -> Listing:
         """Parse the response to a read, of this revision; 0: that of the response."""
         return Listing(
-            tuple(self.key_value(each) for each in found.get("kvs", ())),
-            revision or int(found["header"]["revision"]),
-            int(found.get("count", 0)),
-            bool(found.get("more")),
+            tuple(self.parse_key_value(each) for each in message.get("kvs", ())),
+            revision or int(message["header"]["revision"]),
+            int(message.get("count", 0)),
+            bool(message.get("more")),
         )
 
-    def done(self, txn: Txn, found: Message, revision: int = 0) -> TxnResult:
+    def parse_txn_result(
+        self, txn: Txn, message: Message, revision: int = 0
+    ) -> TxnResult:
         """Parse the response to a transaction; within another, it has that revision."""
-        revision = revision or int(found["header"]["revision"])
-        succeeded = bool(found.get("succeeded"))
+        revision = revision or int(message["header"]["revision"])
+        succeeded = bool(message.get("succeeded"))
         operations = txn.then if succeeded else txn.otherwise
         results = tuple(
-            self._result(operation, response, revision)
+            self._parse_result(operation, response, revision)
             for operation, response in zip(
-                operations, found.get("responses", ()), strict=True
+                operations, message.get("responses", ()), strict=True
             )
         )
         return TxnResult(succeeded, results, revision)
 
-    def key_value(self, found: Message) -> KeyValue:
+    def parse_key_value(self, message: Message) -> KeyValue:
         """Parse a key with its value; of a removed one there is only the revision."""
         return KeyValue(
-            b64decode(found["key"])[len(self._namespace) :],
-            b64decode(found.get("value", "")),
-            int(found.get("create_revision", 0)),
-            int(found["mod_revision"]),
-            int(found.get("version", 0)),
-            int(found.get("lease", 0)),
+            b64decode(message["key"])[len(self._namespace) :],
+            b64decode(message.get("value", "")),
+            int(message.get("create_revision", 0)),
+            int(message["mod_revision"]),
+            int(message.get("version", 0)),
+            int(message.get("lease", 0)),
         )
 
-    def _comparison(self, compare: Compare) -> Message:
+    def _encode_compare(self, compare: Compare) -> Message:
         value = compare.value
         return {
-            **self.interval(compare.keys),
-            "target": _COMPARED[compare.field],
+            **self.encode_range(compare.keys),
+            "target": _COMPARE_TARGETS[compare.field],
             "result": _RESULTS[compare.result],
-            compare.field: value if isinstance(value, int) else _bytes(value),
+            compare.field: value if isinstance(value, int) else _to_bytes(value),
         }
 
-    def _operation(self, operation: Operation) -> Message:
+    def _encode_operation(self, operation: Operation) -> Message:
         match operation:
             case Put(key=key, value=value, lease=lease):
                 lease_id = lease.id if isinstance(lease, Lease) else lease or 0
-                put = {**self.interval(key), "value": _bytes(value), "lease": lease_id}
+                put = {
+                    **self.encode_range(key),
+                    "value": _to_bytes(value),
+                    "lease": lease_id,
+                }
                 return {"request_put": put}
             case Get():
-                return {"request_range": self.read(operation)}
+                return {"request_range": self.encode_get(operation)}
             case Delete(keys=keys):
-                return {"request_delete_range": self.interval(keys)}
+                return {"request_delete_range": self.encode_range(keys)}
             case Txn():
-                return {"request_txn": self.transaction(operation)}
+                return {"request_txn": self.encode_txn(operation)}
 
-    def _result(self, operation: Operation, found: Message, revision: int) -> object:
+    def _parse_result(
+        self, operation: Operation, message: Message, revision: int
+    ) -> object:
         match operation:
             case Put():
                 return revision
             case Get():
-                return self.listing(
-                    found["response_range"], operation.revision or revision
+                return self.parse_listing(
+                    message["response_range"], operation.revision or revision
                 )
             case Delete():
-                return int(found["response_delete_range"].get("deleted", 0))
+                return int(message["response_delete_range"].get("deleted", 0))
             case Txn():
-                return self.done(operation, found["response_txn"], revision)
+                return self.parse_txn_result(
+                    operation, message["response_txn"], revision
+                )

@@ -28,51 +28,54 @@ from kvd.client.quorum_probe import QuorumProbe
 from kvd.errors import KvdError
 from kvd.net.http_client import ResponseLostError
 
-_SILENT_MAX: Final = 25
+_IDLE_PROBES_MAX: Final = 25
 """
 Probes in a row after which a silent stream is begun anew, on another connection: by default
 that is later than a healthy member tells how far it is.
 """
 
 
-class Responses(Protocol):
+class ResponseStream(Protocol):
     """
     The responses of one stream: each is a line of an answer's body.
 
     :param received: called with each response; a :class:`ClientError` that it raises ends
         the stream.
-    :ivar over: fails when the stream ends.
+    :ivar finished: fails when the stream ends.
     :ivar silent_probes: number of probes of its member since the last response.
     """
 
     def __init__(
-        self, endpoint: str, received: Callable[[Any, Responses], None], bytes_max: int
+        self,
+        endpoint: str,
+        received: Callable[[Any, ResponseStream], None],
+        bytes_max: int,
     ) -> None:
         self.endpoint = endpoint
-        self.over: Deferred[bytes] = Deferred(lambda _: self._drop())
+        self.finished: Deferred[bytes] = Deferred(lambda _: self._disconnect())
         self.silent_probes = 0
         self._received = received
         self._bytes_max = bytes_max
-        self._rest = b""
+        self._partial_line = b""
 
     def dataReceived(self, data: bytes) -> None:
         self.silent_probes = 0
-        *lines, self._rest = (self._rest + data).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for line in lines:
-            self._take(line)
-        if len(self._rest) > self._bytes_max:
+            self._handle_line(line)
+        if len(self._partial_line) > self._bytes_max:
             problem = (
                 f"the response exceeds {self._bytes_max} bytes (Limits.body_bytes_max)"
             )
             self.end(BadResponse(self.endpoint, problem))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.over.called:
-            self.over.errback(reason)
+        if not self.finished.called:
+            self.finished.errback(reason)
 
     def pause(self) -> None:
         """Take no more for now: the member keeps the position."""
-        if self.transport is not None and not self.over.called:
+        if self.transport is not None and not self.finished.called:
             cast(IPushProducer, self.transport).pauseProducing()
 
     def resume(self) -> None:
@@ -82,20 +85,20 @@ class Responses(Protocol):
 
     def end(self, problem: KvdError) -> None:
         """End the stream, unless it has ended."""
-        if not self.over.called:
-            self.over.errback(problem)
-            self._drop()
+        if not self.finished.called:
+            self.finished.errback(problem)
+            self._disconnect()
 
-    def _take(self, line: bytes) -> None:
-        if self.over.called:
+    def _handle_line(self, line: bytes) -> None:
+        if self.finished.called:
             return
         try:
-            found = json.loads(line)
-            if "result" not in found:
+            document = json.loads(line)
+            if "result" not in document:
                 raise ResponseLostError(
-                    f"the member closed the stream: {found['error']}"
+                    f"the member closed the stream: {document['error']}"
                 )
-            self._received(found["result"], self)
+            self._received(document["result"], self)
         except KvdError as problem:
             self.end(problem)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
@@ -105,7 +108,7 @@ class Responses(Protocol):
                 )
             )
 
-    def _drop(self) -> None:
+    def _disconnect(self) -> None:
         if self.transport is not None:
             self.resume()  # over TLS the other side has to say that it closes, too
             self.transport.loseConnection()
@@ -124,7 +127,7 @@ class Streams:
     _failover: Failover
     _clock: IReactorTime
     _limits: Limits
-    _open: dict[Responses, Callable[[float], None]] = attrs.field(
+    _open: dict[ResponseStream, Callable[[float], None]] = attrs.field(
         factory=dict, init=False
     )
     _probing: IDelayedCall | None = attrs.field(default=None, init=False)
@@ -133,7 +136,7 @@ class Streams:
         self,
         endpoint: str,
         response: IResponse,
-        received: Callable[[Any, Responses], None],
+        received: Callable[[Any, ResponseStream], None],
         confirmed: Callable[[float], None],
     ) -> Deferred[bytes]:
         """
@@ -143,21 +146,21 @@ class Streams:
         :param confirmed: called with the time of each successful probe: what had happened
             until then, the member knew.
         """
-        responses = Responses(endpoint, received, self._limits.body_bytes_max)
+        responses = ResponseStream(endpoint, received, self._limits.body_bytes_max)
         self._open[responses] = confirmed
         if self._probing is None:
             self._probe_later()
 
-        def over(result: Any) -> Any:  # noqa: ANN401 -- it is passed on
+        def finished(result: Any) -> Any:  # noqa: ANN401 -- it is passed on
             del self._open[responses]
             if not self._open and self._probing is not None:
                 self._probing.cancel()
                 self._probing = None
             return result
 
-        responses.over.addBoth(over)
+        responses.finished.addBoth(finished)
         response.deliverBody(cast(IProtocol, responses))
-        return responses.over
+        return responses.finished
 
     def _probe_later(self) -> None:
         seconds = self._limits.watch_idle_seconds
@@ -178,7 +181,7 @@ class Streams:
             responses.silent_probes += 1
             if problems:
                 responses.end(ResponseLostError(problems[0].problem))
-            elif responses.silent_probes >= _SILENT_MAX:
+            elif responses.silent_probes >= _IDLE_PROBES_MAX:
                 responses.end(ResponseLostError("the stream was idle for too long"))
-            elif known_seconds is not None and not responses.over.called:
+            elif known_seconds is not None and not responses.finished.called:
                 confirmed(known_seconds)

@@ -107,11 +107,11 @@ class Tree:
     ) -> Response:
         # Every read of this tree is recursive and linearizable.
         del recursive, quorum
-        listing = await self._client.range(_keys(key))
-        node = _node_of(key, listing.kvs)
+        listing = await self._client.range(_key_range(key))
+        node = _to_node_or_directory(key, listing.kvs)
         if node is None:
-            raise _refusal(KeyNotFound, key, listing.revision)
-        return _response(node, listing.revision)
+            raise _keys_error(KeyNotFound, key, listing.revision)
+        return _to_response(node, listing.revision)
 
     async def create(self, key: str, value: str, *, ttl: int | None = None) -> Response:
         return await self._write(absent(key), key, value, ttl, KeyExists)
@@ -140,8 +140,8 @@ class Tree:
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)
         if not is_alive or [each.lease for each in listing.kvs] != [self._lease_id]:
-            raise _refusal(KeyNotFound, key, listing.revision)
-        return _response(_node(listing.kvs[0]), listing.revision)
+            raise _keys_error(KeyNotFound, key, listing.revision)
+        return _to_response(_to_node(listing.kvs[0]), listing.revision)
 
     async def compare_and_delete(
         self,
@@ -155,8 +155,8 @@ class Tree:
         cannot bring it back.
         """
         if self._has_lease:
-            await self._end_lease()
-            return _response(Node(key))
+            await self._revoke_lease()
+            return _to_response(Node(key))
         condition = Compare(key, "value", "=", prev_value or "")
         if prev_index is not None:
             condition = Compare(key, "mod_revision", "=", prev_index)
@@ -164,14 +164,14 @@ class Tree:
 
     async def delete(self, key: str) -> Response:
         if not await self._client.delete(key):
-            raise _refusal(KeyNotFound, key)
-        return _response(Node(key))
+            raise _keys_error(KeyNotFound, key)
+        return _to_response(Node(key))
 
     def watch(
         self, key: str, *, recursive: bool = False, after_index: int | None = None
     ) -> TreeWatch:
         del recursive  # a watch of a directory is always recursive
-        return TreeWatch(self._client.watch(_keys(key), after=after_index), key)
+        return TreeWatch(self._client.watch(_key_range(key), after=after_index), key)
 
     async def _write(
         self,
@@ -179,10 +179,10 @@ class Tree:
         key: str,
         value: str,
         ttl: int | None,
-        refusal: type[KeysError],
+        error_class: type[KeysError],
     ) -> Response:
         if not ttl:
-            return await self._change(condition, Put(key, value), refusal)
+            return await self._change(condition, Put(key, value), error_class)
         # A lease that an earlier attempt was granted may be about to expire: renew it first.
         if not (
             self._has_lease and await keep_alive(self._gateway, self._lease_id, ttl)
@@ -191,23 +191,23 @@ class Tree:
             await grant(self._gateway, self._lease_id, ttl)
         put = Put(key, value, lease=self._lease_id)
         try:
-            return await self._change(condition, put, refusal)
+            return await self._change(condition, put, error_class)
         except LeaseNotFound:
             late = Attempt(
                 self._client.endpoints[0], "the lease expired before the write arrived"
             )
             raise NoResponse([late]) from None
         except KeysError:
-            await self._end_lease()  # it has no key
+            await self._revoke_lease()  # it has no key
             raise
 
-    async def _end_lease(self) -> None:
+    async def _revoke_lease(self) -> None:
         with suppress(LeaseNotFound):
             await revoke(self._gateway, self._lease_id)
         self._has_lease = False
 
     async def _change(
-        self, condition: Compare, operation: Put | Delete, refusal: type[KeysError]
+        self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
     ) -> Response:
         """Change a key if the condition holds, or an earlier try has done it."""
         key = str(condition.keys)
@@ -220,8 +220,8 @@ class Tree:
         )
         kvs = done.results[-1].kvs
         if not done.succeeded and (not kvs or kvs[0].lease != lease_id):
-            raise _refusal(refusal if kvs else KeyNotFound, key, done.revision)
-        return _response(_node(kvs[0]) if kvs else Node(key), done.revision)
+            raise _keys_error(error_class if kvs else KeyNotFound, key, done.revision)
+        return _to_response(_to_node(kvs[0]) if kvs else Node(key), done.revision)
 
 
 @attrs.define(eq=False, repr=False)
@@ -247,10 +247,10 @@ class TreeWatch:
 
     def _change(self, change: Change) -> TreeChange:
         if isinstance(change, Relisted):
-            node = _node_of(self._key, change.kvs)
+            node = _to_node_or_directory(self._key, change.kvs)
             return TreeRelisted(node, change.revision, change.unwatched_seconds)
         *earlier, last = (
-            Event("delete" if each.removed else "update", _node(each.kv))
+            Event("delete" if each.removed else "update", _to_node(each.kv))
             for each in change.events
         )
         if not earlier:
@@ -258,7 +258,7 @@ class TreeWatch:
         return LastEvent(last.action, last.node, earlier=tuple(earlier))
 
 
-def _node(kv: KeyValue) -> Node:
+def _to_node(kv: KeyValue) -> Node:
     return Node(
         # Another client's key may be no UTF-8, and a lock waits for just that one to go.
         kv.key.decode(errors="surrogateescape"),
@@ -268,21 +268,21 @@ def _node(kv: KeyValue) -> Node:
     )
 
 
-def _keys(key: str) -> Keys:
+def _key_range(key: str) -> Keys:
     return prefix(key) if key.endswith("/") else key
 
 
-def _node_of(key: str, kvs: Sequence[KeyValue]) -> Node | None:
+def _to_node_or_directory(key: str, kvs: Sequence[KeyValue]) -> Node | None:
     """Make a node of a key, or a directory of those below it; None: there are none."""
-    nodes = tuple(map(_node, kvs))
+    nodes = tuple(map(_to_node, kvs))
     if nodes and key.endswith("/"):
         return Node(key, dir=True, nodes=nodes)
     return nodes[0] if nodes else None
 
 
-def _response(node: Node, index: int = 0) -> Response:
+def _to_response(node: Node, index: int = 0) -> Response:
     return Response(Event("get", node), False, index, 0, 0, "", "")
 
 
-def _refusal(kind: type[KeysError], key: str, index: int = 0) -> KeysError:
+def _keys_error(kind: type[KeysError], key: str, index: int = 0) -> KeysError:
     return kind(kind.CODE, "refused", key, index)

@@ -20,10 +20,10 @@ from twisted.python.failure import Failure
 from kvd.client.errors import ClientError, NoResponse, Unacknowledged
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
-from kvd.client.v3.errors import Compacted, refusal
+from kvd.client.v3.errors import Compacted, make_rejection
 from kvd.client.v3.gateway import Gateway, Message
 from kvd.client.v3.messages import Keys, Keyspace, KeyValue, Listing
-from kvd.client.v3.streams import Responses
+from kvd.client.v3.streams import ResponseStream
 
 _PAGE: Final = 1000
 
@@ -136,9 +136,9 @@ class Watch(Stream[Change]):
         factory=DeferredQueue, init=False
     )
     # Events of a revision whose rest is to come.
-    _piece: list[Event] = attrs.field(factory=list, init=False)
+    _partial_events: list[Event] = attrs.field(factory=list, init=False)
     _cluster_id: str | None = attrs.field(default=None, init=False)
-    _is_level: bool = attrs.field(default=False, init=False)
+    _is_caught_up: bool = attrs.field(default=False, init=False)
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
     The time at which nothing newer than ``revision`` was last known to have happened, by
@@ -146,10 +146,10 @@ class Watch(Stream[Change]):
     ``watch_idle_seconds`` ago.
     """
     _following: Deferred[None] | None = attrs.field(default=None, init=False)
-    _responses: Responses | None = attrs.field(default=None, init=False)
+    _responses: ResponseStream | None = attrs.field(default=None, init=False)
 
     @_delivered.default
-    def _begin(self) -> int | None:
+    def _initial_revision(self) -> int | None:
         return self._received
 
     @property
@@ -201,7 +201,7 @@ class Watch(Stream[Change]):
         self._check_open()
         if self._following is None and not self._changes.pending:
             self._following = self._until_closed(self._follow())
-            self._following.addErrback(self._ended)
+            self._following.addErrback(self._on_failure)
         change = await self._changes.get()
         if isinstance(change, BaseException):
             raise change
@@ -211,7 +211,7 @@ class Watch(Stream[Change]):
             self._responses.resume()
         return change
 
-    def _ended(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         """Let the next call fail, with what the watch cannot go on after."""
         self._following = None
         self._changes.put(cast(BaseException, failure.value))
@@ -222,7 +222,7 @@ class Watch(Stream[Change]):
         while True:
             self._check_open()
             try:
-                await self._open()
+                await self._watch_or_relist()
             except (NoResponse, Unacknowledged, Compacted) as problem:
                 if isinstance(problem, Compacted) and not self._relists:
                     raise
@@ -230,11 +230,11 @@ class Watch(Stream[Change]):
             while len(self._changes.pending) >= self._changes_max:
                 await self._backoff.wait()
 
-    async def _open(self) -> None:
+    async def _watch_or_relist(self) -> None:
         """Take changes from one stream; if they are gone, read the present keys."""
-        self._piece = []
+        self._partial_events = []
         request = {
-            **self._keyspace.interval(self._keys),
+            **self._keyspace.encode_range(self._keys),
             "start_revision": (self._received or 0) + 1,
             "progress_notify": True,
             "fragment": True,
@@ -251,17 +251,20 @@ class Watch(Stream[Change]):
         """:raises Compacted: the cluster lacks the history that the watch needs."""
         try:
             await self._gateway.open(
-                "watch", {"create_request": request}, self._take, self._confirm
+                "watch",
+                {"create_request": request},
+                self._on_response,
+                self._on_probe_succeeded,
             )
         except _MemberBehind:
             # A linearizable read tells a lagging member from a restored cluster.
             listing = await anext(self._pages(self._keys, 1))
-            if listing.revision < self._reached:
+            if listing.revision < self._confirmed_revision:
                 raise Compacted(200, "the cluster is behind the watch") from None
             await self._backoff.wait()
 
     @property
-    def _reached(self) -> int:
+    def _confirmed_revision(self) -> int:
         """The watch's revision, as far as the cluster is known to have reached it."""
         return min(self._received or 0, self._gateway.highest_revision)
 
@@ -271,42 +274,49 @@ class Watch(Stream[Change]):
         if self._cluster_id not in {None, cluster_id}:
             raise Compacted(200, "the cluster ID has changed")
         self._cluster_id = cluster_id
-        if int(header["revision"]) < self._reached:
+        if int(header["revision"]) < self._confirmed_revision:
             raise _MemberBehind
 
-    def _take(self, found: Message, responses: Responses) -> None:
+    def _on_response(self, message: Message, responses: ResponseStream) -> None:
         """Take a response; the last revision in a piece of one waits for the next piece."""
         self._responses = responses
-        if found.get("canceled"):
-            if found.get("compact_revision"):
+        if message.get("canceled"):
+            if message.get("compact_revision"):
                 raise Compacted(
                     200, "the revision that the watch needs has been compacted"
                 )
-            raise refusal(200, found.get("cancel_reason") or "the watch was canceled")
-        if found.get("created"):
-            self._check_member(found["header"])
-        events = [*self._piece, *map(self._event, found.get("events", ()))]
+            raise make_rejection(
+                200, message.get("cancel_reason") or "the watch was canceled"
+            )
+        if message.get("created"):
+            self._check_member(message["header"])
+        events = [
+            *self._partial_events,
+            *map(self._parse_event, message.get("events", ())),
+        ]
         changes = [
             Changes(tuple(group), revision)
             for revision, group in groupby(events, lambda each: each.kv.mod_revision)
         ]
-        self._piece = list(changes.pop().events) if found.get("fragment") else []
+        self._partial_events = (
+            list(changes.pop().events) if message.get("fragment") else []
+        )
         for change in changes:
             self._deliver(change)
         if len(self._changes.pending) >= self._changes_max:
             responses.pause()
-        known = int(found["header"]["revision"])
-        if not events and not found.get("created"):
+        known = int(message["header"]["revision"])
+        if not events and not message.get("created"):
             # A response without events says that all changes up to its revision were sent.
             self._backoff.reset()
             self._received = max(self._received or 0, known)
-        self._is_level = known <= (self._received or 0)
+        self._is_caught_up = known <= (self._received or 0)
 
-    def _event(self, found: Message) -> Event:
-        key_value, before = self._keyspace.key_value, found.get("prev_kv")
+    def _parse_event(self, message: Message) -> Event:
+        key_value, before = self._keyspace.parse_key_value, message.get("prev_kv")
         return Event(
-            key_value(found["kv"]),
-            found.get("type") == "DELETE",
+            key_value(message["kv"]),
+            message.get("type") == "DELETE",
             None if before is None else key_value(before),
         )
 
@@ -316,25 +326,25 @@ class Watch(Stream[Change]):
             self._received = change.revision
             self._changes.put(change)
 
-    def _confirm(self, seconds: float) -> None:
+    def _on_probe_succeeded(self, seconds: float) -> None:
         """
         Note that the member knew all that had happened until then. It has also told it, if
         its last response was level with its store, or was long ago.
         """
         self._backoff.reset()
         if not self._changes.pending:
-            if self._is_level:
+            if self._is_caught_up:
                 self.current_seconds = seconds
             # The watch is up to date, unless a response before the next probe says otherwise.
-            self._is_level = True
+            self._is_caught_up = True
 
     async def _relist(self) -> None:
-        before_seconds, begun_seconds = self.current_seconds, self._clock.seconds()
+        before_seconds, start_seconds = self.current_seconds, self._clock.seconds()
         pages = [page async for page in self._pages(self._keys, _PAGE)]
         unwatched_seconds = (
             None if before_seconds is None else self._clock.seconds() - before_seconds
         )
-        self.current_seconds = begun_seconds
+        self.current_seconds = start_seconds
         kvs = tuple(kv for page in pages for kv in page.kvs)
         # After a restore, the listing may be older than what was delivered before.
         self._received = self._cluster_id = None

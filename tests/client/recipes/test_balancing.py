@@ -30,7 +30,7 @@ class Service:
 
     def load(self, name):
         return next(
-            each for each in self.balancer._current() if each.instance.id == name
+            each for each in self.balancer._current_loads() if each.instance.id == name
         )
 
     def ask(self, name):

@@ -24,7 +24,7 @@ def key(name, **more):
 
 def begun(cluster, *, deep=True):
     followed = DirectoryView(cluster.client(A), "/d", deep=deep)
-    beginning = Deferred.fromCoroutine(followed.begin())
+    beginning = Deferred.fromCoroutine(followed.load())
     asked = (
         "/v2/keys/d?recursive=true&quorum=true" if deep else "/v2/keys/d?quorum=true"
     )

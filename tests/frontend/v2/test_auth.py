@@ -621,7 +621,9 @@ def test_a_client_that_goes_away_takes_its_check_along(make_port):
 def test_a_bug_in_a_check_is_a_500_and_logged(port, monkeypatch, logged_failures):
     guard(port)
     monkeypatch.setattr(
-        port.site._keys._authorization._authentication._checks, "run", broken
+        port.site._send_keys_request._authorization._authentication._checks,
+        "run",
+        broken,
     )
     head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
     client = port.connect().send(head)

@@ -32,7 +32,7 @@ RETAINED = {
 }
 BEFORE_RESUMING = 8
 """Messages after which a durable subscriber begins anew."""
-_relisted = Watch._relisted
+_relisted = Watch._relist
 
 
 def registry_of(work: Work) -> ServiceRegistry:
@@ -167,7 +167,7 @@ async def hear(work: Work) -> None:
         work.note("lost history", index=watch.index)
         return await _relisted(watch)
 
-    Watch._relisted = relisted
+    Watch._relist = relisted
     await hear_all(work, KEPT, topic_of(work, KEPT).subscribe(), dozes=0.0)
 
 

@@ -825,7 +825,7 @@ def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
             world.clock.rightNow += chunk_seconds
             yield bytes(1_000)
 
-    assert len(snapshots._piece(chunks(), 0)) == chunks_in_piece * 1_000
+    assert len(snapshots._partial_events(chunks(), 0)) == chunks_in_piece * 1_000
 
 
 def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():

@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
 
 from kvd.client import Client, ClientError, RequestRejected, Unauthorized
-from kvd.client.retries import is_unanswered
+from kvd.client.retries import is_no_response_error
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import PermissionDenied
 
@@ -64,9 +64,9 @@ class ClusterClients:
 
     def _should_retry(self, problem: ClientError) -> bool:
         message = problem.message if isinstance(problem, RequestRejected) else ""
-        if not any(item in message for item in _TRANSIENT_ERRORS) and not is_unanswered(
-            problem
-        ):
+        if not any(
+            item in message for item in _TRANSIENT_ERRORS
+        ) and not is_no_response_error(problem):
             return False
         now = self.v3.clock.seconds()
         if now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS:
