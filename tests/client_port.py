@@ -385,7 +385,7 @@ class Port:
         self.traffic = self.member.traffic = RaftTraffic()
         self.tokens = 0
         self.ui = None
-        self.diagnosis = FakeDiagnosis()
+        self.diagnostics = FakeDiagnosis()
         config = Config(**{"bcrypt_cost": 4, "cors": ("*",), **options})
         self.site = ClientPort(
             ServedMember(
@@ -395,7 +395,7 @@ class Port:
                 v3=self.v3,
                 auth=self.auth,
                 cluster=self.cluster,
-                diagnosis=self.diagnosis,
+                diagnostics=self.diagnostics,
                 late_imports=(imports or FakeImports(())).late_imports,
                 clock=self.clock,
                 wall_time_ns=self.wall_time_ns,

@@ -16,7 +16,7 @@ from kvd.config import Config
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
-from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.member_report import METRICS
@@ -51,7 +51,7 @@ from kvd.store.v2.machine import V2
 if TYPE_CHECKING:
     from twisted.web.resource import IResource
 
-    from kvd.frontend.metrics.exposition import Exposition
+    from kvd.frontend.metrics.exposition import MetricsPage
 
 _REQUEST_SECONDS = 5.0  # time limit of requests as in etcd, plus two election timeouts
 _COMMAND_OVERHEAD_BYTES = 2 << 20  # maximum size of a command without its value
@@ -356,7 +356,7 @@ class Components:
             v3=self.v3,
             auth=self.auth,
             cluster=self.cluster,
-            diagnosis=ProcessDiagnosis(
+            diagnostics=ProcessDiagnostics(
                 metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- made when it is read
                 set_log_level=self.process.set_log_level,
                 busyness=self.storage.busyness,
@@ -414,18 +414,18 @@ class Components:
         """The port for metrics and health checks alone."""
         return MetricsPort(
             config=metrics_settings(self.config),
-            answer=self.site.render,
+            handler=self.site.render,
             clock=self.world.reactor,
             wall_time_ns=self.world.wall_time_ns,
         )
 
     @cached_property
-    def exposition(self) -> Exposition:
+    def exposition(self) -> MetricsPage:
         """The metrics page; a start does without its library."""
-        from kvd.frontend.metrics.collector import MemberCollector, Surroundings  # noqa: PLC0415
-        from kvd.frontend.metrics.exposition import Exposition, ProcessFigures  # noqa: PLC0415
+        from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources  # noqa: PLC0415
+        from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector  # noqa: PLC0415
 
-        exposition = Exposition(self.world.reactor)
+        exposition = MetricsPage(self.world.reactor)
         exposition.add(
             MemberCollector(
                 node=self.node,
@@ -436,15 +436,15 @@ class Components:
                 transport=self.transport,
                 storage=self.storage,
                 site=self.site,
-                surroundings=Surroundings(
+                runtime=RuntimeMetricSources(
                     loop=self.watchdog,
                     pauses=self.process.gc_pauses,
-                    turns=self.process.turns,
+                    iterations=self.process.turns,
                     certificates=self.world.certificates,
                     handshakes=self.world.handshakes,
                     audit_log=self.audit_log,
                 ),
             )
         )
-        exposition.add(ProcessFigures())
+        exposition.add(ProcessMetricsCollector())
         return exposition

@@ -20,11 +20,11 @@ from twisted.web.resource import IResource
 from twisted.web.server import Request
 from werkzeug.exceptions import NotFound
 
-from kvd.frontend.admin.debug_vars import variables
+from kvd.frontend.admin.debug_vars import handle_debug_vars
 from kvd.frontend.admin.log_level import put_log_level
-from kvd.frontend.admin.status import Status, alive, ready
+from kvd.frontend.admin.status import StatusEndpoints, handle_livez, handle_readyz
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.static_files import is_entry, redirect_to_ui
+from kvd.frontend.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
 from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
 from kvd.frontend.v2.imports import Imports
@@ -54,7 +54,7 @@ class HttpApi:
         self._port = port
         self._ui = ui
         self._member = member = port.member
-        self._status = Status(member, port.counts)
+        self._status = StatusEndpoints(member, port.counts)
         self._members = MembersApi(member, port.authorization)
         self._auth = AuthApi(
             member, port.authorization, port.authentication, port.slices
@@ -142,26 +142,30 @@ class HttpApi:
     @endpoint
     def livez(self, request: Request, check: str = "") -> RouteResult:
         """Run all liveness checks, or a single one."""
-        return _reject_writes(request) or alive(self._member, parsed(request), check)
+        return _reject_writes(request) or handle_livez(
+            self._member, parsed(request), check
+        )
 
     @app.route("/readyz")
     @app.route("/readyz/<check>")
     @endpoint
     def readyz(self, request: Request, check: str = "") -> RouteResult:
         """Run all readiness checks, or a single one."""
-        return _reject_writes(request) or ready(self._member, parsed(request), check)
+        return _reject_writes(request) or handle_readyz(
+            self._member, parsed(request), check
+        )
 
     @app.route("/metrics")
     @endpoint
     def metrics(self, _request: Request) -> Response:
         """Export Prometheus metrics. As in etcd, any method is accepted."""
-        return Response(200, METRICS, self._member.diagnosis.metrics())
+        return Response(200, METRICS, self._member.diagnostics.metrics())
 
     @app.route("/debug/vars", methods=["GET"])
     @endpoint
     def debug_vars(self, _request: Request) -> Response:
         """Report process and Raft state in the format of Go's ``expvar``."""
-        return variables(self._member)
+        return handle_debug_vars(self._member)
 
     @app.route("/config/local/log", methods=["PUT"])
     @endpoint
@@ -177,7 +181,7 @@ class HttpApi:
     def ui_redirect(self, request: Request) -> Response:
         """Redirect browsers to the web UI."""
         parsed_request = parsed(request)
-        if self._ui is None or not is_entry(
+        if self._ui is None or not should_redirect_to_ui(
             parsed_request.method, parsed_request.path, parsed_request.block
         ):
             raise NotFound

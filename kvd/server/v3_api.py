@@ -8,7 +8,7 @@ import attrs
 
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.passwords import ComparedPasswords
+from kvd.frontend.admin.passwords import PasswordCache
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.auth import Auth
 from kvd.frontend.v3.authorization import Authorization, Tokens
@@ -127,7 +127,7 @@ class V3Api:
             context=self.context,
             tokens=self.tokens,
             checks=self.checks,
-            known=ComparedPasswords(self.secret, config.auth_cache_max),
+            known=PasswordCache(self.secret, config.auth_cache_max),
             authorize=self.authorization.check,
             v2=self.users if config.enable_v2 else None,
         )

@@ -12,12 +12,12 @@ from twisted.internet.defer import Deferred
 from kvd.base.histogram import Peak
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.change_history import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.cluster_survey import ClusterSurvey
-from kvd.frontend.ui.local_report import OwnReport
+from kvd.frontend.ui.local_report import LocalReportBuilder
 from kvd.frontend.ui.member_report import Metrics
-from kvd.frontend.ui.metric_sampler import FigureSampler
-from kvd.frontend.ui.static_files import PageFiles
+from kvd.frontend.ui.metric_sampler import MetricSampler
+from kvd.frontend.ui.static_files import StaticFiles
 
 if TYPE_CHECKING:
     from kvd.frontend.ui.cluster_page import ClusterPage
@@ -38,7 +38,7 @@ class WebUi:
     The page itself is made when it is first looked at: a start does without its modules.
 
     :ivar port: returns the port that serves it, and authenticates its viewers.
-    :ivar lease_seconds: see :class:`kvd.frontend.ui.keys.Keys`, also for ``client_of``.
+    :ivar lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, also for ``client_of``.
     :ivar metrics: reads the metrics named in ``METRICS``.
     :ivar sync: returns the slowest sync of the log; None while there is no log.
     :ivar loop_lag: the longest delay of the event loop.
@@ -53,10 +53,10 @@ class WebUi:
     loop_lag: Peak
 
     @cached_property
-    def changes(self) -> ChangeMemory:
+    def changes(self) -> ChangeHistory:
         """The latest changes of both stores."""
         member = self.member
-        changes = ChangeMemory(
+        changes = ChangeHistory(
             clock=member.clock, bytes_max=member.config.ui_changes_bytes_max
         )
         member.v2.note_changes(changes.feed.append)
@@ -64,12 +64,12 @@ class WebUi:
         return changes
 
     @cached_property
-    def _sampler(self) -> FigureSampler:
-        return FigureSampler(self.member, self.sync, self.loop_lag)
+    def _sampler(self) -> MetricSampler:
+        return MetricSampler(self.member, self.sync, self.loop_lag)
 
     @cached_property
-    def _own_report(self) -> OwnReport:
-        return OwnReport(self.member, self._sampler, self.metrics)
+    def _own_report(self) -> LocalReportBuilder:
+        return LocalReportBuilder(self.member, self._sampler, self.metrics)
 
     @cached_property
     def _survey(self) -> ClusterSurvey:
@@ -79,9 +79,9 @@ class WebUi:
     def cluster(self) -> ClusterPage:
         """The endpoint that shows the cluster."""
         from kvd.frontend.ui.cluster_page import ClusterPage  # noqa: PLC0415
-        from kvd.frontend.ui.key_count import KeyCount  # noqa: PLC0415
+        from kvd.frontend.ui.key_count import KeyCounter  # noqa: PLC0415
 
-        keys = KeyCount(self.member)
+        keys = KeyCounter(self.member)
         return ClusterPage(self.member, keys, self._own_report, self._survey)
 
     @cached_property
@@ -98,9 +98,9 @@ class WebUi:
         )
 
     @cached_property
-    def files(self) -> PageFiles:
+    def files(self) -> StaticFiles:
         """The static files."""
-        return PageFiles()
+        return StaticFiles()
 
     def start(self) -> None:
         """Begin to note changes and figures, and to answer other members."""

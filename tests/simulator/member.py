@@ -186,7 +186,7 @@ class JudgedRun(Run):
         self.told_of: set[int] = set()  # the members, when it joined
         self._compared = 0
         self._port = PeerPort(
-            self._network,
+            self._network_samples,
             self.process,
             ports=owner.ports,
             member_id=self.member_id,
@@ -357,7 +357,7 @@ class JudgedRun(Run):
 
     @property
     def receives_snapshot(self) -> bool:
-        streams = self._network._streams.items()
+        streams = self._network_samples._streams.items()
         return any(to == self.member_id and not each.ended for (_, to), each in streams)
 
     def turned(self) -> None:

@@ -18,7 +18,11 @@ from kvd.cli.kvctl.member_list import MEMBERS_PATH, V3_MEMBERS_PATH, parse_membe
 from kvd.cli.kvctl.tree import printable
 from kvd.cli.kvctl.wire import EndpointResponse
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.observations import Observation, metrics_of, unreachable
+from kvd.frontend.checks.observations import (
+    Observation,
+    parse_metrics,
+    unreachable_observation,
+)
 
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"
@@ -118,7 +122,7 @@ class MemberSurvey:
             if endpoint is not None:
                 return self._observe_member(member, endpoint)
             errors = filter(None, map(found.errors.get, member.client_urls))
-            return unreachable(member, errors, at_seconds=self._clock())
+            return unreachable_observation(member, errors, at_seconds=self._clock())
 
         return self._jobs.map(observe_member, found.members)
 
@@ -222,7 +226,7 @@ class MemberSurvey:
 
     def _fetch_metrics(self, url: str) -> dict[str, Any]:
         text = self._get(url, "/metrics").body.decode("utf-8", "replace")
-        metrics = metrics_of(text)
+        metrics = parse_metrics(text)
         own = [dict(labels) for name, labels in metrics if name == "kvd_version"]
         return {"metrics": metrics, "own_version": own[0]["version"] if own else ""}
 

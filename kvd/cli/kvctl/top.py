@@ -16,7 +16,12 @@ from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberSurvey
 from kvd.cli.kvctl.tree import printable
-from kvd.frontend.checks.observations import NOTHING, Observation, in_bytes, lag_of
+from kvd.frontend.checks.observations import (
+    NOTHING,
+    Observation,
+    format_bytes,
+    replication_lag,
+)
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -63,13 +68,13 @@ def build_rows(
         cells = (
             printable(cell(observation, now, earlier)) for cell in _COLUMNS.values()
         )
-        is_bad = not observation.answers or observation.healthy is False
+        is_bad = not observation.is_reachable or observation.healthy is False
         found.append(Row(tuple(cells), is_bad))
     return found
 
 
 def _state_cell(observed: Observation) -> str:
-    if not observed.answers:
+    if not observed.is_reachable:
         return "unreachable" if observed.member.started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
         return "learner"
@@ -107,15 +112,17 @@ _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "STATE": lambda observed, *_: _state_cell(observed),
     "TERM": lambda observed, *_: _number_cell(observed.term),
     "APPLIED": lambda observed, *_: _number_cell(observed.applied),
-    "LAG": lambda observed, now, _: _number_cell(lag_of(observed, now)),
+    "LAG": lambda observed, now, _: _number_cell(replication_lag(observed, now)),
     "READS/S": lambda observed, _, before: _rate_cell(observed, before, _READS),
     "WRITES/S": lambda observed, _, before: _rate_cell(observed, before, _WRITES),
     "WATCHES": lambda observed, *_: _number_cell(
-        observed.whole("etcd_debugging_store_watchers")
+        observed.int_metric("etcd_debugging_store_watchers")
     ),
-    "INDEX": lambda observed, *_: _number_cell(observed.whole("kvd_store_index")),
-    "SNAPSHOT": lambda observed, *_: in_bytes(observed.metric("kvd_snapshot_bytes")),
-    "MEMORY": lambda observed, *_: in_bytes(
+    "INDEX": lambda observed, *_: _number_cell(observed.int_metric("kvd_store_index")),
+    "SNAPSHOT": lambda observed, *_: format_bytes(
+        observed.metric("kvd_snapshot_bytes")
+    ),
+    "MEMORY": lambda observed, *_: format_bytes(
         observed.metric("process_resident_memory_bytes")
     ),
     "NOTE": lambda observed, *_: _note_cell(observed),
@@ -189,7 +196,7 @@ def _poll_tables(
             before = {
                 observation.member.member_id: observation
                 for observation in now
-                if observation.answers
+                if observation.is_reachable
             }
         pause()
 

@@ -80,31 +80,31 @@ CLOSE_SECONDS: Final = 2.0
 """Time that a member which stops gives to the last lines."""
 
 # Beyond ASCII, characters that end a line for some readers, command a terminal, or turn text.
-_UNSEEN: Final = {
+_UNSAFE_CHARACTER_ESCAPES: Final = {
     code: f"\\u{code:04x}"
     for code in (*range(0x80, 0xA0), *range(0x200B, 0x2010), *range(0x2028, 0x2070))
 }
 _STREAMS: Final = {"stdout": 1, "stderr": 2}
 _MODE: Final = 0o640
 
-Result: TypeAlias = Literal["ok", "refused", "failed", "unknown"]
+AuditResult: TypeAlias = Literal["ok", "refused", "failed", "unknown"]
 """
 The outcome of a request: it was carried out; its client may not do this; nothing was changed for
 another reason; or no answer came in time, so that it may have been carried out or not.
 """
 
 
-def quoted(text: str | bytes) -> str:
+def json_string(text: str | bytes) -> str:
     """Make a JSON string of a key or a name, at most ``TEXT_MAX`` characters of it."""
     if isinstance(text, bytes):
         text = text[: 4 * TEXT_MAX + 1].decode("utf-8", "backslashreplace")
     if len(text) > TEXT_MAX:
         text = f"{text[:TEXT_MAX]}..."
     shown = encode_basestring(text)
-    return shown if shown.isascii() else shown.translate(_UNSEEN)
+    return shown if shown.isascii() else shown.translate(_UNSAFE_CHARACTER_ESCAPES)
 
 
-def names(field: str, keys: Iterable[str | bytes]) -> str:
+def key_list_field(field: str, keys: Iterable[str | bytes]) -> str:
     """Make a field with a list of keys, as many as there is room for; empty if there is none."""
     shown: list[str] = []
     size = 0
@@ -113,19 +113,19 @@ def names(field: str, keys: Iterable[str | bytes]) -> str:
         if size >= NAMES_BYTES_MAX:
             more = ',"more":true'
             break
-        shown.append(quoted(key))
+        shown.append(json_string(key))
         size += len(shown[-1].encode("utf-8", "backslashreplace"))
     return f',"{field}":[{",".join(shown)}]{more}' if shown else ""
 
 
-def _shortened(user: str, address: str) -> tuple[str, str]:
+def _truncate_client(user: str, address: str) -> tuple[str, str]:
     return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
 
 
-_ErrorKey: TypeAlias = tuple[str, str, Result]  # user, address and result
+_ErrorKey: TypeAlias = tuple[str, str, AuditResult]  # user, address and result
 
 
-class _Errors:
+class _ErrorAllowance:
     """The unsuccessful requests of one client since the last summary."""
 
     def __init__(self) -> None:
@@ -163,7 +163,7 @@ class AuditLog:
         # Bytes of successful and of unsuccessful requests: in the batch, and in total.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
-        self._errors: dict[_ErrorKey, _Errors] = {}
+        self._errors: dict[_ErrorKey, _ErrorAllowance] = {}
         self._summary_call: IDelayedCall | None = None
         # The arguments of write_remaining, oldest first.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
@@ -171,7 +171,7 @@ class AuditLog:
         self._drain_call: IDelayedCall | None = None
         self._call: IDelayedCall | None = None
         self._is_writing = False
-        self._is_in_trouble = self._is_closed = False
+        self._is_failing = self._is_closed = False
         # Many lines in a row have the same time, and the same end.
         self._second = self._now_ms = -1
         self._second_text = self._now = ""
@@ -200,26 +200,31 @@ class AuditLog:
     def reopen(self) -> None:
         """Open the file anew after logrotate has renamed it, behind the lines before."""
         if self._output not in _STREAMS:
-            self._worker.call(self._open_again).addErrback(self._not_reopened)
+            self._worker.call(self._open_again).addErrback(self._on_reopen_failed)
 
     def write(
-        self, facts: str, user: str, address: str, result: Result, revision: int = 0
+        self,
+        fields: str,
+        user: str,
+        address: str,
+        result: AuditResult,
+        revision: int = 0,
     ) -> None:
         """
         Write a line, soon.
 
-        :param facts: fields of a JSON object, the first ones of the line.
+        :param fields: fields of a JSON object, the first ones of the line.
         :param user: name of the user who was proved to ask; empty: it may be anybody.
         :param revision: the revision of v3 that the request has made, whose client is
             remembered; 0: none.
         """
         if result == "ok" or self._admits_error(
-            (user, address, result), len(facts) + len(user) + _OTHER_FIELDS_BYTES
+            (user, address, result), len(fields) + len(user) + _OTHER_FIELDS_BYTES
         ):
-            self._add(facts, user, address, result, revision)
+            self._add(fields, user, address, result, revision)
 
     def _add(
-        self, facts: str, user: str, address: str, result: Result, revision: int
+        self, fields: str, user: str, address: str, result: AuditResult, revision: int
     ) -> None:
         now_ms = self._wall_time_ns() // 1_000_000
         if now_ms != self._now_ms:
@@ -233,18 +238,18 @@ class AuditLog:
             self._now = f'{{"time":"{self._second_text}.{thousandths}Z",'
         if user != self._user or address != self._address or result != self._result:
             self._user, self._address, self._result = user, address, result
-            client = f',"user":{quoted(user)},"address":{quoted(address)}'
+            client = f',"user":{json_string(user)},"address":{json_string(address)}'
             self._end = f'{client},"result":"{result}"}}\n'
-            self._client = _shortened(user, address)
+            self._client = _truncate_client(user, address)
         if revision:
-            self._remember(revision, self._client)
-        line = f"{self._now}{facts}{self._end}".encode("utf-8", "backslashreplace")
+            self._record_client(revision, self._client)
+        line = f"{self._now}{fields}{self._end}".encode("utf-8", "backslashreplace")
         size = _LINE_BYTES + len(line)
         if result != "ok":
             self._error_bytes += size
         elif self._waiting_bytes + size > self._waiting_bytes_max:
             self.lost += 1
-            self._complain("writes to it are too slow")
+            self._log_write_error("writes to it are too slow")
             return
         else:
             self._waiting_bytes += size
@@ -252,13 +257,13 @@ class AuditLog:
         self._new_bytes += size
         if not self._is_writing:
             self._is_writing = True
-            self._write_in(WRITE_SECONDS)
+            self._schedule_write(WRITE_SECONDS)
         if self._new_bytes - size < _FLUSH_BYTES <= self._new_bytes:
             self._write_early()
 
     def _write_early(self) -> None:
         """Write a burst without the usual delay, before it fills the buffer."""
-        if self._call is not None and not (self._is_in_trouble or self._is_closed):
+        if self._call is not None and not (self._is_failing or self._is_closed):
             self._call.reset(0)
 
     def _admits_error(self, client: _ErrorKey, size: int) -> bool:
@@ -267,7 +272,7 @@ class AuditLog:
             client = ("", "", client[2])  # all further clients share one allowance
         if self._summary_call is None and not self._is_closed:
             self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
-        errors = self._errors.setdefault(client, _Errors())
+        errors = self._errors.setdefault(client, _ErrorAllowance())
         if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_errors():
             errors.size += size
             return True
@@ -286,8 +291,8 @@ class AuditLog:
         counted, self._errors = self._errors, {}
         for (user, address, result), errors in counted.items():
             if errors.suppressed:
-                facts = f'"what":"suppressed","count":{errors.suppressed}'
-                self._add(facts, user, address, result, 0)
+                fields = f'"what":"suppressed","count":{errors.suppressed}'
+                self._add(fields, user, address, result, 0)
 
     def write_remaining(
         self, lines: Iterator[str], size: int, user: str, address: str
@@ -295,17 +300,17 @@ class AuditLog:
         """
         Write the further lines of a large change, as fast as the disk takes them.
 
-        :param lines: yields the ``facts`` of each line; see :meth:`write`.
+        :param lines: yields the ``fields`` of each line; see :meth:`write`.
         :param size: bytes of memory that ``lines`` holds.
         """
-        facts = next(lines, None)
-        if facts is None:
+        fields = next(lines, None)
+        if fields is None:
             return
         if self._backlog and self._backlog_bytes + size > BACKLOG_BYTES_MAX:
             self.lost += 1
-            self._complain("writes to it are too slow")
+            self._log_write_error("writes to it are too slow")
             return
-        self._backlog.append((chain((facts,), lines), size, user, address))
+        self._backlog.append((chain((fields,), lines), size, user, address))
         self._backlog_bytes += size
         self._drain_backlog()
 
@@ -315,12 +320,12 @@ class AuditLog:
         delay = WRITE_SECONDS
         while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:
             lines, size, user, address = self._backlog[0]
-            facts = next(lines, None)
-            if facts is None:
+            fields = next(lines, None)
+            if fields is None:
                 self._backlog.popleft()
                 self._backlog_bytes -= size
             else:
-                self._add(facts, user, address, "ok", 0)
+                self._add(fields, user, address, "ok", 0)
             if self._clock.seconds() >= deadline and not self._is_closed:
                 delay = 0.0
                 break
@@ -331,11 +336,11 @@ class AuditLog:
         self._drain_call = None
         self._drain_backlog()
 
-    def remember(self, revision: int, user: str, address: str) -> None:
+    def record_client(self, revision: int, user: str, address: str) -> None:
         """Remember who has made a revision of v3 that no request has made."""
-        self._remember(revision, _shortened(user, address))
+        self._record_client(revision, _truncate_client(user, address))
 
-    def _remember(self, revision: int, client: tuple[str, str]) -> None:
+    def _record_client(self, revision: int, client: tuple[str, str]) -> None:
         if len(self._clients) >= CLIENTS_MIN:
             self._older_clients, self._clients = self._clients, {}
         self._clients[revision] = client
@@ -360,18 +365,18 @@ class AuditLog:
             last = self._batch + last
         if last:
             written = self._worker.call(partial(self._append, last))
-            written.addErrback(self._not_written)
+            written.addErrback(self._on_write_failed)
         stopped = self._worker.stop().addTimeout(CLOSE_SECONDS, self._clock)
         with suppress(CancelledError, DeferredTimeoutError):
             await stopped
 
     # -- what is written --------------------------------------------------------------------
 
-    def _write_in(self, seconds: float) -> None:
+    def _schedule_write(self, seconds: float) -> None:
         if not self._is_closed:
-            self._call = self._clock.callLater(seconds, self._write_some)
+            self._call = self._clock.callLater(seconds, self._write_batch)
 
-    def _write_some(self) -> None:
+    def _write_batch(self) -> None:
         self._call = None
         self._batch += b"".join(self._lines)
         self._batch_bytes = self._waiting_bytes
@@ -379,14 +384,14 @@ class AuditLog:
         self._new_bytes = 0
         self._lines.clear()
         written = self._worker.call(partial(self._append, self._batch))
-        written.addCallbacks(self._written, self._not_written)
+        written.addCallbacks(self._on_written, self._on_write_failed)
 
-    def _written(self, _: None) -> None:
+    def _on_written(self, _: None) -> None:
         self._waiting_bytes -= self._batch_bytes
         self._error_bytes -= self._batch_error_bytes
         self._batch = b""
-        if self._is_in_trouble:
-            self._is_in_trouble = False
+        if self._is_failing:
+            self._is_failing = False
             _log.warn(
                 "audit-log: writing to {output} again; {lost} lines have been lost "
                 "since startup",
@@ -395,16 +400,18 @@ class AuditLog:
             )
         self._is_writing = bool(self._lines)
         if self._is_writing:
-            self._write_in(WRITE_SECONDS if self._new_bytes < _FLUSH_BYTES else 0.0)
+            self._schedule_write(
+                WRITE_SECONDS if self._new_bytes < _FLUSH_BYTES else 0.0
+            )
 
-    def _not_written(self, failure: Failure) -> None:
+    def _on_write_failed(self, failure: Failure) -> None:
         """Keep the lines, and try again: a disk may have room in a while."""
-        self._complain(failure.getErrorMessage())
-        self._write_in(RETRY_SECONDS)
+        self._log_write_error(failure.getErrorMessage())
+        self._schedule_write(RETRY_SECONDS)
 
-    def _complain(self, why: str) -> None:
-        if not self._is_in_trouble:
-            self._is_in_trouble = True
+    def _log_write_error(self, why: str) -> None:
+        if not self._is_failing:
+            self._is_failing = True
             _log.error(
                 "audit-log: cannot write to {output}: {why}; requests are still "
                 "served, but lines are dropped once the buffer is full "
@@ -413,7 +420,7 @@ class AuditLog:
                 why=why,
             )
 
-    def _not_reopened(self, failure: Failure) -> None:
+    def _on_reopen_failed(self, failure: Failure) -> None:
         _log.error(
             "audit-log: cannot reopen {output}, still writing to the old file: {why}",
             output=self._output,

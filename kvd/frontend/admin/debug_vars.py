@@ -13,21 +13,21 @@ from kvd.raft.status import RaftStatus
 _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
 
 
-def variables(member: ServedMember) -> Response:
+def handle_debug_vars(member: ServedMember) -> Response:
     """Handle ``/debug/vars``: one JSON object of all variables, one a line."""
-    diagnosis = member.diagnosis
+    diagnosis = member.diagnostics
     words = ",".join(quoted(word) for word in diagnosis.command_line)
     memory = json.dumps(dict(diagnosis.memory()), separators=(",", ":"))
     lines = (
         f'"cmdline": [{words}]',
         f'"file_descriptor_limit": {diagnosis.descriptors_max()}',
         f'"memstats": {memory}',
-        f'"raft.status": {_raft(member.node.status().raft)}',
+        f'"raft.status": {_raft_status_json(member.node.status().raft)}',
     )
     return Response(200, _JSON, encode("{\n" + ",\n".join(lines) + "\n}\n"))
 
 
-def _raft(status: RaftStatus) -> str:
+def _raft_status_json(status: RaftStatus) -> str:
     progress = {
         f"{other.member_id:x}": (other.match, other.next, other.state)
         for other in status.progress

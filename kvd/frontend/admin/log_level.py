@@ -11,7 +11,7 @@ from kvd.net.http.exchange import Request, Response
 _BODY: json_struct.Struct = {"Level": str}
 _INVALID_BODY = common_responses.message(400, "Invalid json body")
 _DONE = Response(204, b"", b"", framed=False)
-_NOT_OURS = common_responses.message(
+_NOT_IMPLEMENTED = common_responses.message(
     501, "The log level is controlled by the application that embeds this member"
 )
 
@@ -30,4 +30,4 @@ def put_log_level(member: ServedMember, request: Request) -> Response:
     level = ETCD_LEVELS.get(shown.upper())
     if level is None:
         return common_responses.message(400, f"Invalid log level {shown}")
-    return _DONE if member.diagnosis.set_log_level(level) else _NOT_OURS
+    return _DONE if member.diagnostics.set_log_level(level) else _NOT_IMPLEMENTED

@@ -22,7 +22,7 @@ from kvd.store.membership.members import (
 
 _SECOND_NS: Final = 1_000_000_000
 
-Changed: TypeAlias = MemberRecord | RefusedChange
+MembershipResult: TypeAlias = MemberRecord | RefusedChange
 """The member after the change, or before its removal; or the reason for a refusal."""
 
 
@@ -49,7 +49,7 @@ class Membership:
 
     def add(
         self, peer_urls: tuple[str, ...], *, stays_learner: bool = False
-    ) -> Deferred[Changed]:
+    ) -> Deferred[MembershipResult]:
         """
         Add a member; its id depends on its URLs and the second, as in etcd.
 
@@ -63,31 +63,37 @@ class Membership:
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
         return self._change(kind, record)
 
-    def move(self, member_id: int, peer_urls: tuple[str, ...]) -> Deferred[Changed]:
+    def move(
+        self, member_id: int, peer_urls: tuple[str, ...]
+    ) -> Deferred[MembershipResult]:
         """Give a member other peer URLs."""
         return self._change(
             ChangeKind.UPDATE, MemberRecord(member_id, "", peer_urls, ())
         )
 
-    def remove(self, member_id: int) -> Deferred[Changed]:
+    def remove(self, member_id: int) -> Deferred[MembershipResult]:
         """Remove a member; its id is never used again."""
         return self._change(ChangeKind.REMOVE, MemberRecord(member_id, "", (), ()))
 
-    def promote(self, member_id: int) -> Deferred[Changed]:
+    def promote(self, member_id: int) -> Deferred[MembershipResult]:
         """Give a vote to a member that is known to learn."""
         return self._change(ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ()))
 
-    def _change(self, kind: ChangeKind, record: MemberRecord) -> Deferred[Changed]:
+    def _change(
+        self, kind: ChangeKind, record: MemberRecord
+    ) -> Deferred[MembershipResult]:
         """:param record: goes into the log if it has peer URLs."""
         if not record.member_id:  # no member has the id 0
             return succeed(RefusedChange(RefusalReason.NOT_FOUND, 0))
         context = encode_record(record) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)
-        return self._member.reconfigure(change, self._observer).addCallback(_value)
+        return self._member.reconfigure(change, self._observer).addCallback(
+            _membership_result
+        )
 
 
-def _value(applied: AppliedResult) -> Changed:
+def _membership_result(applied: AppliedResult) -> MembershipResult:
     value = applied.value
     known = isinstance(value, MemberRecord | RefusedChange)
     invariant(known, "a membership change returned neither a member nor a rejection")
-    return cast(Changed, value)
+    return cast(MembershipResult, value)

@@ -34,19 +34,19 @@ class MetricsPort(HttpPort):
     clients keeps a probe out.
 
     :param config: see :func:`metrics_settings`.
-    :param answer: handles the requests for ``PATHS``.
+    :param handler: handles the requests for ``PATHS``.
     """
 
     def __init__(
         self,
         *,
         config: Config,
-        answer: Handler,
+        handler: Handler,
         clock: IReactorTime,
         wall_time_ns: Callable[[], int],
     ) -> None:
         super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
-        self._answer = answer
+        self._handler = handler
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:  # noqa: ARG002 -- no header counts
         """Find the clean path and the handler; the body may have 0 bytes."""
@@ -55,4 +55,4 @@ class MetricsPort(HttpPort):
         if elsewhere is not None:
             return path, elsewhere, 0
         is_known = path in PATHS or path.startswith(_CHECKS)
-        return path, self._answer if is_known else not_found, 0
+        return path, self._handler if is_known else not_found, 0

@@ -47,11 +47,11 @@ class LowPriorityThreads:
     def run(self, call: Callable[[], _T]) -> Deferred[_T]:
         """Run a call in a thread; fires in the reactor's thread, in a later turn."""
         done: Deferred[_T] = deferToThreadPool(
-            self._reactor, self._pool, self._low, call
+            self._reactor, self._pool, self._run_at_low_priority, call
         )
         return done
 
-    def _low(self, call: Callable[[], _T]) -> _T:
+    def _run_at_low_priority(self, call: Callable[[], _T]) -> _T:
         if not hasattr(self._lowered, "done"):
             self._lowered.done = True
             # On Linux this lowers the priority of this thread alone; elsewhere it may fail.
@@ -60,21 +60,21 @@ class LowPriorityThreads:
         return call()
 
 
-class Lane(NamedTuple):
+class QueueKey(NamedTuple):
     """A queue of checks: those from one address for one user name."""
 
     address: str
     user: str
 
 
-def lane_of(address: str, user: str) -> Lane:
+def queue_key_for(address: str, user: str) -> QueueKey:
     """Find the lane of a user, whose name may be as long as a request."""
-    return Lane(address, user[:_NAME_MAX])
+    return QueueKey(address, user[:_NAME_MAX])
 
 
-class _Waiting(NamedTuple):
+class _PendingCheck(NamedTuple):
     call: Callable[[], Any]  # whatever the call returns
-    answer: Deferred[Any]
+    deferred: Deferred[Any]
 
 
 class PasswordChecks:
@@ -101,7 +101,7 @@ class PasswordChecks:
         self._waiting_max = waiting_max
         self._running = 0
         self._waiting = 0
-        self._lanes: OrderedDict[Lane, deque[_Waiting]] = OrderedDict()
+        self._queues: OrderedDict[QueueKey, deque[_PendingCheck]] = OrderedDict()
         # Number of waiting checks of each address and of each user name.
         self._shares: Counter[tuple[str, str]] = Counter()
         self._suspects: OrderedDict[tuple[str, str], None] = OrderedDict()
@@ -110,7 +110,7 @@ class PasswordChecks:
         """Number of checks that wait."""
         return self._waiting
 
-    def run(self, call: Callable[[], _T], lane: Lane) -> Deferred[_T]:
+    def run(self, call: Callable[[], _T], key: QueueKey) -> Deferred[_T]:
         """
         Queue a check; fires with its result. Cancelling takes back one that waits.
 
@@ -118,83 +118,87 @@ class PasswordChecks:
         """
         dropped = None
         if self._waiting >= self._waiting_max:
-            dropped = self._make_room(lane)
+            dropped = self._evict_pending_check(key)
             if dropped is None:
-                return fail(_no_room())
+                return fail(_queue_full_error())
 
-        def forget(_: Deferred[_T]) -> None:
-            if check in self._lanes.get(lane, ()):
-                self._take(lane, check)
+        def cancel(_: Deferred[_T]) -> None:
+            if check in self._queues.get(key, ()):
+                self._dequeue(key, check)
 
-        answer: Deferred[_T] = Deferred(forget)
-        check = _Waiting(call, answer)
-        self._lanes.setdefault(lane, deque()).append(check)
+        deferred: Deferred[_T] = Deferred(cancel)
+        check = _PendingCheck(call, deferred)
+        self._queues.setdefault(key, deque()).append(check)
         self._waiting += 1
-        self._shares.update(_marks(lane))
-        self._begin()
+        self._shares.update(_identities(key))
+        self._start_pending_checks()
         if dropped is not None:
             # Last: the errback may queue another check at once.
-            dropped.answer.errback(_no_room())
-        return answer
+            dropped.deferred.errback(_queue_full_error())
+        return deferred
 
-    def record_result(self, lane: Lane, *, right: bool) -> None:
+    def record_result(self, key: QueueKey, *, right: bool) -> None:
         """Note whether a password was right; lanes with a wrong one go last."""
-        for mark in _marks(lane):
-            self._suspects.pop(mark, None)
+        for identity in _identities(key):
+            self._suspects.pop(identity, None)
             if not right:
-                self._suspects[mark] = None
+                self._suspects[identity] = None
         while len(self._suspects) > _SUSPECTS_MAX:
             self._suspects.popitem(last=False)
 
-    def _suspected(self, lane: Lane) -> bool:
-        return any(mark in self._suspects for mark in _marks(lane))
+    def _had_recent_failure(self, key: QueueKey) -> bool:
+        return any(identity in self._suspects for identity in _identities(key))
 
-    def _begin(self) -> None:
-        while self._running < self._running_max and self._lanes:
+    def _start_pending_checks(self) -> None:
+        while self._running < self._running_max and self._queues:
             # The first lane that is not suspected, or else the first of all.
-            lane = min(self._lanes, key=self._suspected)
-            waiting = self._lanes[lane][0]
-            self._take(lane, waiting)
-            if lane in self._lanes:
-                self._lanes.move_to_end(lane)
+            key = min(self._queues, key=self._had_recent_failure)
+            waiting = self._queues[key][0]
+            self._dequeue(key, waiting)
+            if key in self._queues:
+                self._queues.move_to_end(key)
             self._running += 1
-            self._threads.run(waiting.call).addBoth(self._ended, waiting.answer)
+            self._threads.run(waiting.call).addBoth(
+                self._on_check_finished, waiting.deferred
+            )
 
-    def _ended(self, result: object, answer: Deferred[Any]) -> None:
+    def _on_check_finished(self, result: object, deferred: Deferred[Any]) -> None:
         self._running -= 1
-        if not answer.called:
-            answer.callback(result)  # a failure, too: it goes to the errbacks
-        self._begin()
+        if not deferred.called:
+            deferred.callback(result)  # a failure, too: it goes to the errbacks
+        self._start_pending_checks()
 
-    def _take(self, lane: Lane, waiting: _Waiting) -> None:
-        lane_of = self._lanes[lane]
-        lane_of.remove(waiting)
+    def _dequeue(self, key: QueueKey, waiting: _PendingCheck) -> None:
+        checks = self._queues[key]
+        checks.remove(waiting)
         self._waiting -= 1
-        self._shares -= Counter(_marks(lane))
-        if not lane_of:
-            del self._lanes[lane]
+        self._shares -= Counter(_identities(key))
+        if not checks:
+            del self._queues[key]
 
-    def _rank(self, lane: Lane) -> tuple[bool, int]:
+    def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
         """Order in which lanes lose a waiting check, the highest first."""
-        return self._suspected(lane), max(self._shares[mark] for mark in _marks(lane))
+        return self._had_recent_failure(key), max(
+            self._shares[identity] for identity in _identities(key)
+        )
 
-    def _make_room(self, lane: Lane) -> _Waiting | None:
+    def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
         """Drop a waiting check of the worst lane, unless the new lane is no better."""
-        suspected, share = self._rank(lane)
+        suspected, share = self._eviction_rank(key)
         if suspected and share + 1 >= max(self._shares.values()):
             return None  # no lane can be worse: a flood is not looked at lane by lane
-        worst = max(self._lanes, key=self._rank)
-        if self._rank(worst) <= (suspected, share + 1):
+        worst = max(self._queues, key=self._eviction_rank)
+        if self._eviction_rank(worst) <= (suspected, share + 1):
             return None
-        waiting = self._lanes[worst][-1]
-        self._take(worst, waiting)
+        waiting = self._queues[worst][-1]
+        self._dequeue(worst, waiting)
         return waiting
 
 
-def _marks(lane: Lane) -> tuple[tuple[str, str], tuple[str, str]]:
+def _identities(key: QueueKey) -> tuple[tuple[str, str], tuple[str, str]]:
     """Address and user of a lane, told apart: the same name may be both."""
-    return ("address", lane.address), ("user", lane.user)
+    return ("address", key.address), ("user", key.user)
 
 
-def _no_room() -> Unavailable:
+def _queue_full_error() -> Unavailable:
     return Unavailable(UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False)

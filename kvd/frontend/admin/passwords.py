@@ -12,7 +12,7 @@ _KEY_BYTES: Final = 32
 _BYTES_MAX: Final = 72  # bcrypt looks at no more, as etcd's
 
 
-class ComparedPasswords:
+class PasswordCache:
     """
     Remembers passwords that were right, or others that were wrong, so that they need no second
     comparison.
@@ -59,7 +59,7 @@ def hash_password(password: bytes, cost: int) -> str:
     return bcrypt.hashpw(password[:_BYTES_MAX], salt).decode("ascii")
 
 
-def unmatched_hash(cost: int) -> bytes:
+def dummy_hash(cost: int) -> bytes:
     """
     Make a hash that no password has, and that takes as long to compare.
 

@@ -17,7 +17,7 @@ _SECOND_NS = 1_000_000_000
 
 
 @attrs.frozen(kw_only=True)
-class ProcessDiagnosis:
+class ProcessDiagnostics:
     """
     Figures of the process: metrics, memory, disk, log level.
 
@@ -52,7 +52,7 @@ class ProcessDiagnosis:
 
         ``Sys`` is resident memory, ``HeapObjects`` are blocks of Python's allocator.
         """
-        figures: dict[str, int | bool] = {
+        stats: dict[str, int | bool] = {
             "Sys": resident_bytes(),
             "HeapObjects": sys.getallocatedblocks(),
             "NumGC": sum(generation["collections"] for generation in gc.get_stats()),
@@ -60,5 +60,5 @@ class ProcessDiagnosis:
         }
         if self.pauses:
             paused = sum(histogram.total for histogram in self.pauses)
-            figures["PauseTotalNs"] = round(paused * _SECOND_NS)
-        return figures
+            stats["PauseTotalNs"] = round(paused * _SECOND_NS)
+        return stats

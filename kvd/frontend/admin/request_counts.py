@@ -7,7 +7,7 @@ from kvd.base.histogram import Histogram, exponential_bounds
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")
 """Methods as etcd's metrics name them; QGET is a GET with ``quorum=true``."""
 
-TAKEN_SECONDS = exponential_bounds(0.0005, 13)  # etcd's bounds
+DURATION_BUCKETS = exponential_bounds(0.0005, 13)  # etcd's bounds
 
 
 class RequestCounts:
@@ -30,7 +30,7 @@ class RequestCounts:
     def __init__(self) -> None:
         self.received = dict.fromkeys(METHODS, 0)
         self.failed: dict[tuple[str, int], int] = {}
-        self.taken_seconds = {method: Histogram(TAKEN_SECONDS) for method in METHODS}
+        self.taken_seconds = {method: Histogram(DURATION_BUCKETS) for method in METHODS}
         self.healthy = 0
         self.unhealthy = 0
 

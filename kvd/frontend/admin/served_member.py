@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
-from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
@@ -22,7 +22,7 @@ class ServedMember:
     """
     The member that a client port serves: its node, its state machines, its clocks.
 
-    :ivar diagnosis: figures of the process.
+    :ivar diagnostics: figures of the process.
     :ivar late_imports: the imports that every Klein route waits for.
     :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
     """
@@ -33,7 +33,7 @@ class ServedMember:
     v3: V3
     auth: Auth
     cluster: ClusterMachine
-    diagnosis: ProcessDiagnosis
+    diagnostics: ProcessDiagnostics
     late_imports: LateImports
     clock: IReactorTime
     wall_time_ns: Callable[[], int]

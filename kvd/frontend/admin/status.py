@@ -32,7 +32,7 @@ ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
 
 
 @attrs.frozen
-class Status:
+class StatusEndpoints:
     """Handles ``/version`` and ``/health``."""
 
     _member: ServedMember
@@ -60,34 +60,34 @@ class Status:
             alarms.add(ALARMS[1])
         raised = sorted(alarms.difference(options.get("exclude", ())))
         if raised:
-            return self._unhealthy(f"ALARM {raised[0]}")
+            return self._unhealthy_response(f"ALARM {raised[0]}")
         if options.get("serializable", [""])[0] == "true":
-            return self._healthy(0)
+            return self._healthy_response(0)
         if not status.leader:
-            return self._unhealthy("RAFT NO LEADER")
+            return self._unhealthy_response("RAFT NO LEADER")
         read_index = self._member.node.read_index()
-        return read_index.addCallbacks(self._healthy, self._not_read)
+        return read_index.addCallbacks(self._healthy_response, self._on_read_failed)
 
-    def _healthy(self, _index: int) -> Response:
+    def _healthy_response(self, _index: int) -> Response:
         self._member.v2.stats.count_get(ok=True)  # as etcd, which gets a key
         self._counts.healthy += 1
         return common_responses.sniffed_text(b'{"health":"true"}')
 
-    def _unhealthy(self, reason: str) -> Response:
+    def _unhealthy_response(self, reason: str) -> Response:
         """:param reason: the words of etcd 3.5; 3.4 gives no reason."""
         self._counts.unhealthy += 1
         document = f'{{"health":"false","reason":{quoted(reason)}}}'
         return common_responses.plain_error(503, document)
 
-    def _not_read(self, failure: Failure) -> Response:
+    def _on_read_failed(self, failure: Failure) -> Response:
         if isinstance(failure.value, Unavailable):
-            return self._unhealthy(f"RANGE ERROR:etcdserver: {failure.value}")
+            return self._unhealthy_response(f"RANGE ERROR:etcdserver: {failure.value}")
         # Cancelled: the client is gone.
         failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
-        return self._unhealthy("RANGE ERROR:context canceled")
+        return self._unhealthy_response("RANGE ERROR:context canceled")
 
 
-def alive(member: ServedMember, request: Request, single: str) -> Response:
+def handle_livez(member: ServedMember, request: Request, single: str) -> Response:
     """
     Handle ``/livez``: whether the process lives. If it fails, only a restart helps.
 
@@ -95,13 +95,13 @@ def alive(member: ServedMember, request: Request, single: str) -> Response:
     """
     checks = {
         "loop": "",
-        "disk": member.diagnosis.disk_problem(),
+        "disk": member.diagnostics.disk_problem(),
         "serializable_read": "",
     }
-    return _answer("livez", checks, request, single)
+    return _checks_response("livez", checks, request, single)
 
 
-def ready(
+def handle_readyz(
     member: ServedMember, request: Request, single: str
 ) -> Response | Deferred[Response]:
     """Handle ``/readyz``: the member serves reads and writes."""
@@ -123,25 +123,27 @@ def ready(
         name: words if failed else "" for name, (failed, words) in checks.items()
     }
 
-    def read(problem: str) -> Response:
-        return _answer("readyz", {**problems, _READ: problem}, request, single)
+    def respond(problem: str) -> Response:
+        return _checks_response("readyz", {**problems, _READ: problem}, request, single)
 
     if not status.leader:
-        return read(_NO_LEADER)
+        return respond(_NO_LEADER)
     # Wait as long as any request may, as etcd does. With a shorter timeout, one slow
     # disk would take every member out of a load balancer at once.
     read_index = member.node.read_index()
-    return read_index.addCallbacks(lambda _: "", _why_not_read).addCallback(read)
+    return read_index.addCallbacks(lambda _: "", _describe_read_failure).addCallback(
+        respond
+    )
 
 
-def _why_not_read(failure: Failure) -> str:
+def _describe_read_failure(failure: Failure) -> str:
     if isinstance(failure.value, Unavailable):
         return str(failure.value)
     failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
     return "the client disconnected"
 
 
-def _answer(
+def _checks_response(
     name: str, checks: Mapping[str, str], request: Request, single: str
 ) -> Response:
     """

@@ -12,15 +12,17 @@ ok, warning, problem = findings_about("certificates")
 WARN_DAYS: Final = 30.0  # as a member's log does
 
 
-def check_reported(seen: Sequence[Observation]) -> Iterator[Finding]:
+def check_reported_certificates(
+    observations: Sequence[Observation],
+) -> Iterator[Finding]:
     """
     Check the certificate files that members report, those of their peer ports, too.
     """
-    for each in seen:
-        days = each.labelled("kvd_certificate_days_left", "file")
+    for observation in observations:
+        days = observation.by_label("kvd_certificate_days_left", "file")
         for file, left in sorted(days.items()):
             if left <= WARN_DAYS:
-                yield check_days_left(f"{each.member.shown}: {file}", left)
+                yield check_days_left(f"{observation.member.shown}: {file}", left)
 
 
 def check_days_left(what: str, days: float) -> Finding:

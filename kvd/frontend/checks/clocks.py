@@ -22,12 +22,12 @@ class DateSample:
     The ``Date`` of one answer: whole seconds, so its clock stood there or up to one
     later.
 
-    :ivar asked: our clock when the request left.
-    :ivar answered: our clock when the answer was here.
+    :ivar sent_at: our clock when the request left.
+    :ivar received_at: our clock when the answer was here.
     """
 
-    asked: float
-    answered: float
+    sent_at: float
+    received_at: float
     date: float
 
 
@@ -43,12 +43,12 @@ class OffsetRange:
         return OffsetRange(self.least - other.most, self.most - other.least)
 
     @property
-    def certainly(self) -> float:
+    def minimum_skew(self) -> float:
         """The least offset that is certain, ahead or behind."""
         return max(0.0, self.least, -self.most)
 
 
-def date_of(headers: Mapping[str, str]) -> float | None:
+def parse_date_header(headers: Mapping[str, str]) -> float | None:
     """
     The time of an answer's ``Date``; None if it has none that can be read.
 
@@ -69,8 +69,8 @@ def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
     """
     if not samples:
         return None
-    least = max(each.date - each.answered for each in samples)
-    most = min(each.date + 1 - each.asked for each in samples)
+    least = max(item.date - item.received_at for item in samples)
+    most = min(item.date + 1 - item.sent_at for item in samples)
     return OffsetRange(least, most) if least <= most else None
 
 
@@ -91,14 +91,14 @@ def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Findin
                 "synchronize the clocks with NTP, which adjusts them gradually",
             )
     apart = [(b, a, known[b].minus(known[a])) for a, b in combinations(known, 2)]
-    worst = max(apart, key=lambda each: each[2].certainly, default=None)
+    worst = max(apart, key=lambda item: item[2].minimum_skew, default=None)
     if worst is not None:
-        yield _judged(
+        yield _skew_finding(
             "between members", f"{worst[0]} and {worst[1]} are", worst[2], known
         )
     if known:
-        name, ours = max(known.items(), key=lambda each: each[1].certainly)
-        yield _judged(
+        name, ours = max(known.items(), key=lambda item: item[1].minimum_skew)
+        yield _skew_finding(
             "between this machine and the members",
             f"{name} and this machine are",
             ours,
@@ -106,14 +106,16 @@ def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Findin
         )
 
 
-def _judged(
+def _skew_finding(
     whose: str, who: str, between: OffsetRange, known: Mapping[str, OffsetRange]
 ) -> Finding:
-    exact = max(each.most - each.least for each in known.values()) / 2
+    exact = max(item.most - item.least for item in known.values()) / 2
     bound = f"measured to within {exact:.1f} s"
-    if between.certainly >= NOTABLE_SECONDS:
-        seen = f"the clocks of {who} at least {between.certainly:.1f} s apart ({bound})"
+    if between.minimum_skew >= NOTABLE_SECONDS:
+        seen = (
+            f"the clocks of {who} at least {between.minimum_skew:.1f} s apart ({bound})"
+        )
         advice = "synchronize the clocks with NTP; v2 TTLs depend on the leader's clock"
-        judge = problem if between.certainly >= BAD_SECONDS else warning
-        return judge(seen, advice)
+        make_finding = problem if between.minimum_skew >= BAD_SECONDS else warning
+        return make_finding(seen, advice)
     return ok(f"no clock skew {whose} ({bound})")

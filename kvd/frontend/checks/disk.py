@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, findings_about
-from kvd.frontend.checks.observations import Observation, in_bytes
+from kvd.frontend.checks.observations import Observation, format_bytes
 
 ok, warning, problem = findings_about("disk")
 PROBE_BYTES: Final = 4096
@@ -17,13 +17,13 @@ PROBE_WRITES: Final = 100
 PROBE_SECONDS: Final = 5.0
 SLOW_SECONDS: Final = 0.010  # etcd's own bound for the slowest of a hundred
 BAD_SECONDS: Final = 0.100  # a heartbeat interval of the default configuration
-FEW_BYTES: Final = 256 << 20
+LOW_SPACE_BYTES: Final = 256 << 20
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _MEMORY: Final = frozenset({"tmpfs", "ramfs"})
 _NETWORK: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs"})
 
 
-def probe(folder: str, clock: Callable[[], float]) -> list[float]:
+def measure_fsync_latency(directory: str, clock: Callable[[], float]) -> list[float]:
     """
     Write and sync a small file of our own a hundred times, for five seconds at most; returns
     the duration of each write and its sync.
@@ -32,7 +32,7 @@ def probe(folder: str, clock: Callable[[], float]) -> list[float]:
 
     :raises OSError: the folder cannot be written to.
     """
-    path = os.path.join(folder, f"kvctl-check-{secrets.token_hex(8)}.tmp")
+    path = os.path.join(directory, f"kvctl-check-{secrets.token_hex(8)}.tmp")
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     file = os.open(path, flags, 0o600)
     try:
@@ -53,74 +53,79 @@ def probe(folder: str, clock: Callable[[], float]) -> list[float]:
             os.unlink(path)
 
 
-def judge_probe(folder: str, seconds: Sequence[float]) -> Finding:
+def check_fsync_latency(directory: str, seconds: Sequence[float]) -> Finding:
     """Judge the disk under a folder by the durations of some writes."""
     slow = sorted(seconds)[-1 - len(seconds) // PROBE_WRITES]
-    return _judged(
-        f"{folder}: p99 write and fsync latency is {_ms(slow)} ({len(seconds)} "
+    return _latency_finding(
+        f"{directory}: p99 write and fsync latency is {_format_ms(slow)} ({len(seconds)} "
         "samples)",
         slow,
     )
 
 
-def check_folder(folder: str, mounts: str, free_bytes: int) -> Iterator[Finding]:
+def check_data_dir(directory: str, mounts: str, free_bytes: int) -> Iterator[Finding]:
     """
     Measure and judge the disk under a data folder.
 
-    :param folder: absolute, without symbolic links.
+    :param directory: absolute, without symbolic links.
     :param mounts: the text of ``/proc/self/mounts``.
     """
-    kind = kind_of(folder, mounts)
+    kind = file_system_type(directory, mounts)
     if kind in _MEMORY:
         yield problem(
-            f"{folder} is on {kind}, in memory: all data is lost when the machine "
+            f"{directory} is on {kind}, in memory: all data is lost when the machine "
             "stops",
             "put data-dir on a persistent disk",
         )
     elif kind in _NETWORK:
         yield warning(
-            f"{folder} is on {kind}, a network file system",
+            f"{directory} is on {kind}, a network file system",
             "put data-dir on a local disk",
         )
-    if free_bytes < FEW_BYTES:
+    if free_bytes < LOW_SPACE_BYTES:
         yield warning(
-            f"{folder} has only {in_bytes(free_bytes)} free", "free up disk space"
+            f"{directory} has only {format_bytes(free_bytes)} free",
+            "free up disk space",
         )
 
 
-def kind_of(folder: str, mounts: str) -> str:
+def file_system_type(directory: str, mounts: str) -> str:
     """The type of file system that a folder is on; empty if that is unknown."""
     found, longest = "", -1
     for line in mounts.splitlines():
         fields = line.split(" ")
         if len(fields) < 3:
             continue
-        place = fields[1].encode("utf-8").decode("unicode_escape")
-        inside = folder == place or folder.startswith(place.rstrip("/") + "/")
-        if inside and len(place) >= longest:  # the later of two hides the other
-            found, longest = fields[2], len(place)
+        mount_point = fields[1].encode("utf-8").decode("unicode_escape")
+        inside = directory == mount_point or directory.startswith(
+            mount_point.rstrip("/") + "/"
+        )
+        if inside and len(mount_point) >= longest:  # the later of two hides the other
+            found, longest = fields[2], len(mount_point)
     return found
 
 
-def check_members_disks(seen: Sequence[Observation]) -> Iterator[Finding]:
+def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding]:
     """
     Judge the members' disks by the syncs that they have measured since their start.
     """
-    for each in seen:
-        name = each.member.shown
-        buckets = each.labelled(_FSYNC, "le")  # numbers of syncs, by their longest time
+    for observation in observations:
+        name = observation.member.shown
+        buckets = observation.by_label(
+            _FSYNC, "le"
+        )  # numbers of syncs, by their longest time
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100
             slow = min(float(to) for to, got in buckets.items() if got >= wanted)
             bound = "" if slow == float("inf") else "at most "
-            told = f"{name}: p99 WAL fsync latency is {bound}{_ms(slow)}"
-            yield _judged(told, slow)
+            message = f"{name}: p99 WAL fsync latency is {bound}{_format_ms(slow)}"
+            yield _latency_finding(message, slow)
         elif count:
             yield ok(f"{name}: too few WAL fsyncs so far to measure their latency")
 
 
-def _judged(seen: str, seconds: float) -> Finding:
+def _latency_finding(seen: str, seconds: float) -> Finding:
     if seconds > BAD_SECONDS:
         return problem(
             seen,
@@ -135,5 +140,5 @@ def _judged(seen: str, seconds: float) -> Finding:
     return ok(seen)
 
 
-def _ms(seconds: float) -> str:
+def _format_ms(seconds: float) -> str:
     return "more than 8 s" if seconds == float("inf") else f"{seconds * 1000:.1f} ms"

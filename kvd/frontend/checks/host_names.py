@@ -16,9 +16,11 @@ Resolve = Callable[[str], Sequence[str]]
 """A host name to its addresses; raises OSError."""
 
 
-def hosts_of(members: Sequence[Member]) -> list[str]:
+def advertised_hosts(members: Sequence[Member]) -> list[str]:
     """Every host of the advertised URLs, once."""
-    urls = [url for each in members for url in (*each.peer_urls, *each.client_urls)]
+    urls = [
+        url for member in members for url in (*member.peer_urls, *member.client_urls)
+    ]
     return sorted({host for host in map(host_of, urls) if host})
 
 
@@ -38,7 +40,7 @@ def check_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding
     :param members: all of one cluster.
     """
     known: dict[str, Sequence[str]] = {}
-    for host in hosts_of(members):
+    for host in advertised_hosts(members):
         try:
             known[host] = resolve(host)
         except OSError as error:
@@ -61,24 +63,24 @@ def check_addresses(
     :param known: addresses by host; one that is not there is taken as it is written.
     """
 
-    def are(url: str, what: str) -> bool:
+    def all_addresses_are(url: str, what: str) -> bool:
         host = host_of(url)
         return all(is_address(address, what) for address in known.get(host, (host,)))
 
-    for each in members:
-        for url in (*each.peer_urls, *each.client_urls):
-            if are(url, "is_unspecified"):
+    for member in members:
+        for url in (*member.peer_urls, *member.client_urls):
+            if all_addresses_are(url, "is_unspecified"):
                 yield problem(
-                    f"{each.shown} advertises {url}, a wildcard address that others "
+                    f"{member.shown} advertises {url}, a wildcard address that others "
                     "cannot connect to",
                     "advertise an address that other machines can reach",
                 )
     if len(members) < 2:
         return
     inside = [
-        each.shown
-        for each in members
-        if any(are(url, "is_loopback") for url in each.peer_urls)
+        member.shown
+        for member in members
+        if any(all_addresses_are(url, "is_loopback") for url in member.peer_urls)
     ]
     if len(inside) == len(members):
         yield warning(

@@ -51,14 +51,14 @@ class Observation:
     metrics: Metrics = attrs.field(default=_NONE, repr=False)
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         return bool(self.endpoint)
 
     def metric(self, name: str, **labels: str) -> float | None:
         """The value of a metric, if the member reported it."""
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
-    def whole(self, name: str) -> int | None:
+    def int_metric(self, name: str) -> int | None:
         """The value of a metric without labels, as a whole number."""
         found = self.metric(name)
         return None if found is None else int(found)
@@ -69,11 +69,13 @@ class Observation:
             value
             for (other, given), value in self.metrics.items()
             if other == name
-            and all(dict(given).get(label) in each for label, each in labels.items())
+            and all(
+                dict(given).get(label) in allowed for label, allowed in labels.items()
+            )
         ]
         return sum(found) if found or self.metrics else None
 
-    def labelled(self, name: str, label: str) -> dict[str, float]:
+    def by_label(self, name: str, label: str) -> dict[str, float]:
         """All samples of a metric, by one of its labels."""
         return {
             dict(given)[label]: value
@@ -82,7 +84,7 @@ class Observation:
         }
 
 
-def metrics_of(text: str) -> Metrics:
+def parse_metrics(text: str) -> Metrics:
     """
     Parse metrics: each sample by name and sorted labels; empty if it is not Prometheus'
     text.
@@ -97,7 +99,7 @@ def metrics_of(text: str) -> Metrics:
         return _NONE
 
 
-def unreachable(
+def unreachable_observation(
     member: Member, troubles: Iterable[str], *, at_seconds: float
 ) -> Observation:
     """The observation of a member that cannot be reached."""
@@ -110,7 +112,9 @@ def unreachable(
     return Observation(member=member, at_seconds=at_seconds, trouble=trouble)
 
 
-def lag_of(observed: Observation, all_of_them: Sequence[Observation]) -> int | None:
+def replication_lag(
+    observed: Observation, observations: Sequence[Observation]
+) -> int | None:
     """
     The number of log entries that a member is behind the leader.
 
@@ -120,21 +124,21 @@ def lag_of(observed: Observation, all_of_them: Sequence[Observation]) -> int | N
     member_id = observed.member.member_id
     if observed.state == "leader":
         return 0
-    for each in all_of_them:
-        if each.state != "leader":
+    for other in observations:
+        if other.state != "leader":
             continue
-        own = each.labelled("kvd_follower_lag_entries", "To").get(member_id)
+        own = other.by_label("kvd_follower_lag_entries", "To").get(member_id)
         if own is not None:
             return int(own)
-        if member_id in each.lags:
-            return each.lags[member_id]
-    commits = [each.commit for each in all_of_them if each.commit is not None]
+        if member_id in other.lags:
+            return other.lags[member_id]
+    commits = [other.commit for other in observations if other.commit is not None]
     if observed.applied is None or not commits:
         return None
     return max(0, max(commits) - observed.applied)
 
 
-def in_bytes(value: float | None) -> str:
+def format_bytes(value: float | None) -> str:
     """Format a size with the unit that leaves three digits or four."""
     if value is None:
         return NOTHING

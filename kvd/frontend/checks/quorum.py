@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
-from kvd.frontend.checks.observations import Observation, in_bytes, lag_of
+from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
 
 LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
 NOT_REACHED: Final = (
@@ -16,30 +16,37 @@ NOT_REACHED: Final = (
 """The advice for a member that does not answer."""
 
 
-def check_quorum(seen: Sequence[Observation]) -> Iterator[Finding]:
+def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     """
     Check the members of one cluster.
 
-    :param seen: a look at each that the cluster's list has, the unreachable ones too.
+    :param observations: a look at each that the cluster's list has, the unreachable ones too.
     """
-    voters = [each for each in seen if not _is_learner(each)]
+    voters = [
+        observation for observation in observations if not _is_learner(observation)
+    ]
     # A member that answers without saying whether it is a learner is an etcd without learners.
-    sure = all(each.answers or _is_learner(each) is False for each in voters)
-    yield from _majority(voters, sure=sure)
-    yield from _each_member(seen)
-    yield from _store(seen)
-    yield from _leader([each for each in seen if each.answers])
+    sure = all(
+        observation.is_reachable or _is_learner(observation) is False
+        for observation in voters
+    )
+    yield from _check_majority(voters, sure=sure)
+    yield from _check_members(observations)
+    yield from _check_quota_alarm(observations)
+    yield from _check_leader(
+        [observation for observation in observations if observation.is_reachable]
+    )
     if sure:
         yield from check_size(len(voters))
-    yield from _one_cluster(seen)
-    yield from _states(seen, len(voters))
-    yield from _users(seen)
+    yield from _check_cluster_id_and_versions(observations)
+    yield from _check_data_consistency(observations, len(voters))
+    yield from _check_authentication(observations)
 
 
-def _users(seen: Sequence[Observation]) -> Iterator[Finding]:
+def _check_authentication(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Report that only one API has users, whose root alone writes in the other."""
-    for each in seen:
-        on = each.labelled("kvd_authentication", "api")
+    for observation in observations:
+        on = observation.by_label("kvd_authentication", "api")
         if set(on.values()) == {0, 1}:
             alone, other = sorted(on, key=lambda api: -on[api])
             yield warning(
@@ -58,81 +65,88 @@ _ADVICE: Final = {
 }
 
 
-def _is_learner(each: Observation) -> bool | None:
+def _is_learner(observation: Observation) -> bool | None:
     """True for a learner, by its own metric or another member's list; None if none tells."""
-    own = each.metric("etcd_server_is_learner")
-    return each.member.learner if own is None else bool(own)
+    own = observation.metric("etcd_server_is_learner")
+    return observation.member.learner if own is None else bool(own)
 
 
-def _majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]:
+def _check_majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]:
     """:param sure: False if some that are silent may be learners."""
     quorum = len(voters) // 2 + 1
-    well = [each for each in voters if each.answers and each.healthy is not False]
+    healthy = [
+        observation
+        for observation in voters
+        if observation.is_reachable and observation.healthy is not False
+    ]
     members = "voting members" if sure else "members"
     if_all = "" if sure else ", assuming none is a learner"
-    told = f"{len(well)} of {len(voters)} {members} are healthy"
-    if len(well) < quorum:
+    message = f"{len(healthy)} of {len(voters)} {members} are healthy"
+    if len(healthy) < quorum:
         yield problem(
             "quorum",
-            f"{told}; a quorum needs {quorum}{if_all}",
+            f"{message}; a quorum needs {quorum}{if_all}",
             "start the missing members; writes fail until a quorum is back. Only if "
             "their data is permanently lost, restart the most up-to-date member on "
             "its own data directory with --force-new-cluster, which keeps newer "
             "writes than a backup would (docs/recovery.rst, Majority failure)",
         )
-    elif len(well) < len(voters):
-        left = len(well) - quorum
+    elif len(healthy) < len(voters):
+        left = len(healthy) - quorum
         more = (
             f"{left} more can fail" if left else "another failure would lose the quorum"
         )
         yield warning(
             "quorum",
-            f"{told}; {more}{if_all}",
+            f"{message}; {more}{if_all}",
             "restart the missing members; replace one only if its data is lost "
             "(docs/clusters.rst, Replacing a dead member)",
         )
     else:
-        yield ok("quorum", told)
+        yield ok("quorum", message)
 
 
-def _each_member(seen: Sequence[Observation]) -> Iterator[Finding]:
-    for each in seen:
-        name = each.member.shown
-        if not each.member.started:
-            votes = _is_learner(each) is False
+def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
+    for observation in observations:
+        name = observation.member.shown
+        if not observation.member.started:
+            votes = _is_learner(observation) is False
             counts = ", but it already counts toward the quorum" if votes else ""
             yield warning(
                 "members",
                 f"{name} was added and has never been started{counts} "
-                f"({', '.join(each.member.peer_urls)})",
+                f"({', '.join(observation.member.peer_urls)})",
                 "start it with --initial-cluster-state existing, or remove it",
             )
-        elif not each.answers:
+        elif not observation.is_reachable:
             yield warning(
                 "members",
-                f"{name} is unreachable: {each.trouble}",
+                f"{name} is unreachable: {observation.trouble}",
                 NOT_REACHED,
             )
-        elif each.healthy is False:
+        elif observation.healthy is False:
             yield problem(
                 "members",
                 f"{name} reports that it is unhealthy"
-                + ("" if each.leader else " and has no leader"),
+                + ("" if observation.leader else " and has no leader"),
                 "check its server log, and that it can reach its peers",
             )
-        elif each.trouble:
+        elif observation.trouble:
             yield warning(
                 "members",
-                f"{name} returned an incomplete status: {each.trouble}",
+                f"{name} returned an incomplete status: {observation.trouble}",
                 _NO_DETAIL,
             )
-        if each.answers:
-            yield from _condition(each, seen)
+        if observation.is_reachable:
+            yield from _check_lag_and_disk_space(observation, observations)
 
 
-def _store(seen: Sequence[Observation]) -> Iterator[Finding]:
+def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Check for the alarm that all members share; a full disk raises it, too."""
-    if any(each.store_is_full and not each.metric("kvd_out_of_space") for each in seen):
+    if any(
+        observation.store_is_full and not observation.metric("kvd_out_of_space")
+        for observation in observations
+    ):
         yield problem(
             "space",
             "the v3 API rejects puts: the store has reached quota-backend-bytes",
@@ -144,57 +158,66 @@ def _store(seen: Sequence[Observation]) -> Iterator[Finding]:
 _NO_DETAIL: Final = "some checks were skipped for this member"
 
 
-def _condition(each: Observation, seen: Sequence[Observation]) -> Iterator[Finding]:
-    name = each.member.shown
-    lag = lag_of(each, seen)
+def _check_lag_and_disk_space(
+    observation: Observation, observations: Sequence[Observation]
+) -> Iterator[Finding]:
+    name = observation.member.shown
+    lag = replication_lag(observation, observations)
     if lag is not None and lag > LAG_ENTRIES_MAX:
         yield warning(
             "members",
             f"{name} is {lag} log entries behind",
             "it needs a snapshot to catch up; check its disk and network",
         )
-    if each.metric("kvd_out_of_space"):
+    if observation.metric("kvd_out_of_space"):
         yield problem(
             "space",
             f"{name} rejects writes because its disk is full",
             "free up disk space; the member resumes automatically",
         )
         return
-    if each.metric("kvd_snapshot_lacks_room"):
+    if observation.metric("kvd_snapshot_lacks_room"):
         yield problem(
             "space",
             f"{name} lacks the disk space for a snapshot, which it may need to catch "
             "up with the leader",
             "free up disk space; the member retries within minutes",
         )
-    free = each.metric("kvd_disk_free_bytes")
-    floor = each.metric("kvd_disk_floor_bytes")
+    free = observation.metric("kvd_disk_free_bytes")
+    floor = observation.metric("kvd_disk_floor_bytes")
     if free is not None and floor is not None and free < 4 * floor:
         yield warning(
             "space",
-            f"{name} has {in_bytes(free)} of free disk space and will reject writes "
-            f"below {in_bytes(floor)}",
+            f"{name} has {format_bytes(free)} of free disk space and will reject writes "
+            f"below {format_bytes(floor)}",
             "free up disk space",
         )
 
 
-def _leader(answering: Sequence[Observation]) -> Iterator[Finding]:
-    told = {each.leader for each in answering if each.leader is not None}
-    names = {each.member.member_id: each.member.shown for each in answering}
-    if not told:
+def _check_leader(answering: Sequence[Observation]) -> Iterator[Finding]:
+    leaders = {
+        observation.leader
+        for observation in answering
+        if observation.leader is not None
+    }
+    names = {
+        observation.member.member_id: observation.member.shown
+        for observation in answering
+    }
+    if not leaders:
         return
-    if told == {""}:
+    if leaders == {""}:
         yield problem(
             "leader",
             "the cluster has no leader",
             "wait for an election; if no leader is elected, check the network "
             "between the members",
         )
-    elif len(told) > 1:
+    elif len(leaders) > 1:
         views = ", ".join(
-            f"{each.member.shown}: {names.get(each.leader, each.leader) or 'none'}"
-            for each in answering
-            if each.leader is not None
+            f"{observation.member.shown}: {names.get(observation.leader, observation.leader) or 'none'}"
+            for observation in answering
+            if observation.leader is not None
         )
         yield warning(
             "leader",
@@ -203,8 +226,14 @@ def _leader(answering: Sequence[Observation]) -> Iterator[Finding]:
             "check for a network partition",
         )
     else:
-        (leader,) = told
-        terms = sorted({each.term for each in answering if each.term is not None})
+        (leader,) = leaders
+        terms = sorted(
+            {
+                observation.term
+                for observation in answering
+                if observation.term is not None
+            }
+        )
         of_term = f" in term {terms[-1]}" if terms else ""
         yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
 
@@ -225,31 +254,54 @@ def check_size(voters: int) -> Iterator[Finding]:
         )
 
 
-def _one_cluster(seen: Sequence[Observation]) -> Iterator[Finding]:
-    clusters = sorted({each.cluster_id for each in seen if each.cluster_id})
+def _check_cluster_id_and_versions(
+    observations: Sequence[Observation],
+) -> Iterator[Finding]:
+    clusters = sorted(
+        {
+            observation.cluster_id
+            for observation in observations
+            if observation.cluster_id
+        }
+    )
     if len(clusters) > 1:
         yield problem(
             "cluster",
             f"the endpoints belong to different clusters: {', '.join(clusters)}",
             "pass the endpoints of a single cluster",
         )
-    versions = sorted({each.version for each in seen if each.version})
-    own = sorted({each.own_version for each in seen if each.own_version})
+    versions = sorted(
+        {observation.version for observation in observations if observation.version}
+    )
+    own = sorted(
+        {
+            observation.own_version
+            for observation in observations
+            if observation.own_version
+        }
+    )
     if len(versions) == 1:
         of_kvd = f" (kvd {', '.join(own)})" if own else ""
         yield ok("version", f"members report etcd version {versions[0]}{of_kvd}")
     for what, different in (("", versions), ("kvd ", own)):
         if len(different) > 1:
-            told = f"members run different versions: {what}{' and '.join(different)}"
-            yield warning("version", told, "upgrade all members to the same version")
+            message = f"members run different versions: {what}{' and '.join(different)}"
+            yield warning("version", message, "upgrade all members to the same version")
 
 
-def _states(seen: Sequence[Observation], voters: int) -> Iterator[Finding]:
+def _check_data_consistency(
+    observations: Sequence[Observation], voters: int
+) -> Iterator[Finding]:
     """Report the members' own comparison of their states."""
-    names = {each.member.member_id: each.member.shown for each in seen}
+    names = {
+        observation.member.member_id: observation.member.shown
+        for observation in observations
+    }
     odd: Counter[str] = Counter()
-    for each in seen:
-        for member_id, differs in each.labelled("kvd_state_differs", "To").items():
+    for observation in observations:
+        for member_id, differs in observation.by_label(
+            "kvd_state_differs", "To"
+        ).items():
             if differs:
                 odd[member_id] += 1
     wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]

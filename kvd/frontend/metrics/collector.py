@@ -16,7 +16,12 @@ from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.versions import cluster_version
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.grpc.call_counts import CallCounts
-from kvd.frontend.metrics.exposition import Sample, families, limit_samples, unlabelled
+from kvd.frontend.metrics.exposition import (
+    Sample,
+    group_into_families,
+    limit_samples,
+    unlabeled_samples,
+)
 from kvd.frontend.metrics.table import ETCD, OWN
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.quota import Quota
@@ -47,12 +52,12 @@ _STATUS_WORDS = {
 
 
 @attrs.frozen(kw_only=True)
-class Surroundings:
+class RuntimeMetricSources:
     """
     Figures from outside the member: event loop, garbage collector, certificates.
 
     :ivar pauses: pauses of the garbage collector, by generation; empty if not measured.
-    :ivar turns: processor time of the event loop's turns; None if it is not measured.
+    :ivar iterations: processor time of the event loop's turns; None if it is not measured.
     :ivar certificates: returns the name of each TLS certificate that is in use, and the days
         that are left to it.
     :ivar handshakes: returns the number of TLS handshakes under way at the port that has
@@ -62,7 +67,7 @@ class Surroundings:
 
     loop: StallWatchdog
     pauses: Sequence[Histogram] = ()
-    turns: Histogram | None = None
+    iterations: Histogram | None = None
     certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
     handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
     audit_log: AuditLog | None = None
@@ -84,33 +89,33 @@ class MemberCollector(Collector):
     transport: AmpTransport
     storage: Storage
     site: ClientPort
-    surroundings: Surroundings
+    runtime: RuntimeMetricSources
 
     def collect(self) -> Iterator[Metric]:
         """Collect all metrics as they are now."""
-        return families((*ETCD, *OWN), self.samples())
+        return group_into_families((*ETCD, *OWN), self.samples())
 
     def samples(self) -> Iterator[Sample]:
         """Collect the samples of all metrics."""
         status = self.node.status()
         raft = status.raft
-        yield from self._server(raft)
-        yield from self._requests()
+        yield from self._server_samples(raft)
+        yield from self._request_samples()
         yield from call_samples(self.site.services.counts)
-        yield from self._store()
-        yield from self._v3()
-        yield from self._states(raft)
-        yield from self._disk()
-        yield from self._network(raft)
-        yield from self._queues()
-        yield from self._process()
+        yield from self._v2_store_samples()
+        yield from self._v3_store_samples()
+        yield from self._consistency_samples(raft)
+        yield from self._disk_samples()
+        yield from self._network_samples(raft)
+        yield from self._queue_samples()
+        yield from self._process_samples()
         yield Sample("kvd_out_of_space", status.out_of_space)
 
-    def _server(self, raft: RaftStatus) -> Iterator[Sample]:
+    def _server_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         node, cluster = self.node, self.site.member.cluster
         config = self.site.member.config
         me = raft.member_id
-        yield from unlabelled(
+        yield from unlabeled_samples(
             etcd_server_has_leader=bool(raft.leader),
             etcd_server_is_leader=raft.leader == me,
             etcd_server_is_learner=me in raft.configuration.learners,
@@ -132,7 +137,7 @@ class MemberCollector(Collector):
             yield Sample("etcd_cluster_version", 1, (shown,))
         yield Sample("kvd_version", 1, (release(),))
 
-    def _requests(self) -> Iterator[Sample]:
+    def _request_samples(self) -> Iterator[Sample]:
         counts = self.site.counts
         for method, count in counts.received.items():
             if count:
@@ -147,7 +152,7 @@ class MemberCollector(Collector):
         yield Sample("kvd_connections", len(self.site.connections))
         yield Sample("kvd_watches", self.site.watches.watcher_count)
 
-    def _store(self) -> Iterator[Sample]:
+    def _v2_store_samples(self) -> Iterator[Sample]:
         v2 = self.site.member.v2
         stats = v2.stats
         gets = stats.gets_success + stats.gets_fail
@@ -157,10 +162,10 @@ class MemberCollector(Collector):
         ):
             if count:
                 yield Sample("etcd_debugging_store_reads_total", count, (action,))
-        for action, ours in _WRITES:
-            if count := _written(stats, ours):
+        for action, counter_name in _WRITES:
+            if count := _v2_write_count(stats, counter_name):
                 yield Sample("etcd_debugging_store_writes_total", count, (action,))
-        yield from unlabelled(
+        yield from unlabeled_samples(
             etcd_debugging_store_expires_total=stats.counted_here("expirations"),
             etcd_debugging_store_watch_requests_total=stats.watch_requests,
             etcd_debugging_store_watchers=stats.watchers,
@@ -168,9 +173,9 @@ class MemberCollector(Collector):
             kvd_history_first_index=v2.history_first_index,
         )
 
-    def _v3(self) -> Iterator[Sample]:
+    def _v3_store_samples(self) -> Iterator[Sample]:
         v3 = self.site.member.v3
-        yield from unlabelled(
+        yield from unlabeled_samples(
             etcd_mvcc_db_total_size_in_bytes=v3.size,
             etcd_mvcc_db_total_size_in_use_in_bytes=v3.live_size,
             etcd_server_quota_backend_bytes=self.quota.bytes_max,
@@ -185,7 +190,7 @@ class MemberCollector(Collector):
             if api == "v3" or self.site.member.config.enable_v2:
                 yield Sample("kvd_authentication", is_on, (api,))
 
-    def _states(self, raft: RaftStatus) -> Iterator[Sample]:
+    def _consistency_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         comparison = self.node.comparison
         yield Sample("kvd_state_compared_index", comparison.index)
         configuration = raft.configuration
@@ -193,13 +198,13 @@ class MemberCollector(Collector):
             if member_id in configuration.voters | configuration.learners:
                 yield Sample("kvd_state_differs", differs, (f"{member_id:x}",))
 
-    def _disk(self) -> Iterator[Sample]:
+    def _disk_samples(self) -> Iterator[Sample]:
         member, storage = self.site.member, self.storage
         snapshots, log = self.node.snapshots, storage.log
         if log is not None:
             yield Sample("etcd_disk_wal_fsync_duration_seconds", log.fsync_seconds)
             yield Sample("etcd_disk_wal_write_bytes_total", log.written_bytes)
-        yield from unlabelled(
+        yield from unlabeled_samples(
             etcd_debugging_snap_save_total_duration_seconds=snapshots.save_seconds,
             kvd_storage_jobs=storage.busyness.jobs,
             kvd_storage_job_seconds=storage.busyness.job_seconds,
@@ -215,10 +220,10 @@ class MemberCollector(Collector):
             if snapshots.newest_since is not None:
                 age = member.clock.seconds() - snapshots.newest_since
                 yield Sample("kvd_snapshot_age_seconds", age)
-        for file, days in self.surroundings.certificates():
+        for file, days in self.runtime.certificates():
             yield Sample("kvd_certificate_days_left", days, (file,))
 
-    def _network(self, raft: RaftStatus) -> Iterator[Sample]:
+    def _network_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         local = f"{raft.member_id:x}"
         for peer in self.transport.peers():
             to = (f"{peer.member_id:x}",)
@@ -240,7 +245,7 @@ class MemberCollector(Collector):
                 to = (f"{follower.member_id:x}",)
                 yield Sample("kvd_follower_lag_entries", lag, to)
 
-    def _queues(self) -> Iterator[Sample]:
+    def _queue_samples(self) -> Iterator[Sample]:
         node, site = self.node, self.site
         config = site.member.config
         requests, size = node.proposals.outbox
@@ -257,20 +262,20 @@ class MemberCollector(Collector):
                 "outbox-bytes-max": (size, config.outbox_bytes_max),
                 "peer-queue-bytes-max": (queued, config.peer_queue_bytes_max),
                 "auth-checks-waiting-max": (checks, config.auth_checks_waiting_max),
-                "tls-handshakes-max": self.surroundings.handshakes(),
+                "tls-handshakes-max": self.runtime.handshakes(),
             }
         )
 
-    def _process(self) -> Iterator[Sample]:
-        loop, audit_log = self.surroundings.loop, self.surroundings.audit_log
-        yield from unlabelled(
+    def _process_samples(self) -> Iterator[Sample]:
+        loop, audit_log = self.runtime.loop, self.runtime.audit_log
+        yield from unlabeled_samples(
             kvd_event_loop_lag_seconds=loop.lag_seconds,
-            kvd_event_loop_iteration_seconds=self.surroundings.turns,
+            kvd_event_loop_iteration_seconds=self.runtime.iterations,
             kvd_event_loop_stalls_total=loop.stalls,
             kvd_event_loop_longest_stall_seconds=loop.longest_seconds,
             kvd_audit_lines_lost_total=audit_log.lost if audit_log else None,
         )
-        for generation, paused in enumerate(self.surroundings.pauses):
+        for generation, paused in enumerate(self.runtime.pauses):
             yield Sample("kvd_gc_pause_seconds", paused, (str(generation),))
 
 
@@ -291,14 +296,16 @@ def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
     yield Sample("etcd_network_client_grpc_sent_bytes_total", sent_bytes)
 
 
-def _written(stats: StoreStats, ours: str) -> int:
+def _v2_write_count(stats: StoreStats, counter_name: str) -> int:
     """
     Count an operation as etcd's metrics do, as far as this member has applied it.
 
     A create that fails at a file on its path counts there as two creates; in the statistics
     it is a create and a set.
     """
-    count = stats.counted_here(f"{ours}_success") + stats.counted_here(f"{ours}_fail")
-    if ours == "sets":
+    count = stats.counted_here(f"{counter_name}_success") + stats.counted_here(
+        f"{counter_name}_fail"
+    )
+    if counter_name == "sets":
         return count - stats.creates_through_file
-    return count + (stats.creates_through_file if ours == "creates" else 0)
+    return count + (stats.creates_through_file if counter_name == "creates" else 0)

@@ -33,7 +33,7 @@ class Sample(NamedTuple):
     labels: tuple[str, ...] = ()
 
 
-class Exposition:
+class MetricsPage:
     """The metrics page of one member; separate from others in the same process."""
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -49,10 +49,10 @@ class Exposition:
         """Make the page with the present values; once for all requests of one turn."""
         if not self._page:
             self._page = generate_latest(self._registry)
-            self._clock.callLater(0, self._forget_page)
+            self._clock.callLater(0, self._clear_cache)
         return self._page
 
-    def _forget_page(self) -> None:
+    def _clear_cache(self) -> None:
         self._page = b""
 
     def values(
@@ -67,7 +67,7 @@ class Exposition:
         }
 
 
-def families(
+def group_into_families(
     described: Iterable[MetricDescription], samples: Iterable[Sample]
 ) -> Iterator[Metric]:
     """
@@ -91,7 +91,7 @@ def families(
     invariant(not by_name, f"metrics without a description: {by_name}")
 
 
-def unlabelled(**values: float | Histogram | None) -> Iterator[Sample]:
+def unlabeled_samples(**values: float | Histogram | None) -> Iterator[Sample]:
     """Collect samples without labels by their metrics' names; None: there is none."""
     for name, value in values.items():
         if value is not None:
@@ -109,7 +109,7 @@ def limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
         yield Sample("kvd_limit", limit, (option,))
 
 
-class ProcessFigures(Collector):
+class ProcessMetricsCollector(Collector):
     """
     Collects memory, processor and descriptors of the process, by Prometheus' and etcd's
     names.
@@ -125,12 +125,12 @@ class ProcessFigures(Collector):
             for family in self._process.collect()
             for sample in family.samples
         }
-        figures = unlabelled(
+        samples = unlabeled_samples(
             os_fd_used=found.get("process_open_fds"),
             os_fd_limit=found.get("process_max_fds"),
             **found,
         )
-        yield from families(PROCESS, figures)
+        yield from group_into_families(PROCESS, samples)
 
 
 def _family(described: MetricDescription, samples: Iterable[Sample]) -> Metric:

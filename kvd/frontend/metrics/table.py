@@ -22,7 +22,7 @@ class MetricDescription:
     labels: tuple[str, ...] = ()
 
 
-def described(text: str) -> tuple[MetricDescription, ...]:
+def parse_descriptions(text: str) -> tuple[MetricDescription, ...]:
     """
     Parse descriptions of metrics, a line each.
 
@@ -39,7 +39,7 @@ def described(text: str) -> tuple[MetricDescription, ...]:
     return tuple(found)
 
 
-ETCD: Final = described("""
+ETCD: Final = parse_descriptions("""
 gauge     etcd_server_has_leader                              1 if this member has a leader, 0 otherwise
 gauge     etcd_server_is_leader                               1 if this member is the leader, 0 otherwise
 gauge     etcd_server_is_learner                              1 if this member is a learner (non-voting), 0 otherwise
@@ -87,7 +87,7 @@ counter   etcd_network_peer_sent_failures_total{To}           Number of messages
 histogram etcd_network_peer_round_trip_time_seconds{To}       Round-trip time of pings to a peer
 """)
 
-OWN: Final = described("""
+OWN: Final = parse_descriptions("""
 gauge     kvd_version{version}                                Always 1; the label is the kvd version
 gauge     kvd_feature_level                                   Feature level of the cluster: the lowest kvd_feature_level_max of all members
 gauge     kvd_authentication{api}                             1 if authentication is enabled for the API
@@ -126,7 +126,7 @@ gauge     kvd_certificate_days_left{file}                     Days until a TLS c
 """)
 
 # Metrics of the process from prometheus_client, two of them also by etcd's names.
-PROCESS: Final = described("""
+PROCESS: Final = parse_descriptions("""
 gauge     process_virtual_memory_bytes                        Virtual memory size
 gauge     process_resident_memory_bytes                       Resident memory size
 gauge     process_start_time_seconds                          Start time of the process, in seconds since the Unix epoch

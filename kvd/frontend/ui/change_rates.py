@@ -36,9 +36,9 @@ class ChangeRates:
         second = time_ms // 1000
         self._seconds[second] = self._seconds.get(second, 0) + number
         span = second // _SPAN_SECONDS
-        return self._spans.get(span) or self._begin_span(span)
+        return self._spans.get(span) or self._start_span(span)
 
-    def _begin_span(self, span: int) -> dict[str, int]:
+    def _start_span(self, span: int) -> dict[str, int]:
         while len(self._seconds) > SECONDS_KEPT:
             del self._seconds[next(iter(self._seconds))]
         while len(self._spans) > BUSY_SECONDS // _SPAN_SECONDS:
@@ -46,20 +46,22 @@ class ChangeRates:
         counts = self._spans[span] = {}
         return counts
 
-    def by_second(self, now: int) -> list[tuple[int, int]]:
+    def by_second(self, changes_last_second: int) -> list[tuple[int, int]]:
         """Seconds of the last five minutes with changes, and how many; ascending."""
         return sorted(
-            item for item in self._seconds.items() if item[0] > now - SECONDS_KEPT
+            item
+            for item in self._seconds.items()
+            if item[0] > changes_last_second - SECONDS_KEPT
         )
 
     def now(self, now: int) -> int:
         """Changes in the last whole second."""
         return self._seconds.get(now - 1, 0)
 
-    def busiest(self, now: int) -> Sequence[tuple[str, int]]:
+    def busiest(self, changes_last_second: int) -> Sequence[tuple[str, int]]:
         """Directories by their changes in the last minute, most first."""
         total: Counter[str] = Counter()
         for span, counts in self._spans.items():
-            if span * _SPAN_SECONDS > now - BUSY_SECONDS:
+            if span * _SPAN_SECONDS > changes_last_second - BUSY_SECONDS:
                 total.update(counts)
         return total.most_common()

@@ -20,13 +20,13 @@ from kvd.store.v2.tree import (
 Root: TypeAlias = Literal["v2", "v3"]
 """A store, the root of a tree of keys."""
 
-Kept: TypeAlias = bytes | int | None
+StoredValue: TypeAlias = bytes | int | None
 """
 The state of a key as its store keeps it, a file of v2 or a record of v3; of a long value
 the size; None: nothing, or a directory.
 """
 
-Change: TypeAlias = tuple[int, int, str, str, Kept, Kept, int, int]
+Change: TypeAlias = tuple[int, int, str, str, StoredValue, StoredValue, int, int]
 """
 Index, time in ms since the epoch (0: unknown), action, path, what is there now, what was
 there before, flags, and the bytes that all of it takes, about.
@@ -49,17 +49,17 @@ _CHANGE_BYTES: Final = 300  # beside its path and its values
 _REMOVALS: Final = frozenset({"delete", "compareAndDelete", "expire"})
 
 
-def of_event(event: PastEvent) -> Change:
+def change_from_v2_event(event: PastEvent) -> Change:
     """Make the change of an event of the v2 store; there may be thousands a second."""
-    node, was, size = event.node, event.prev, event.weight + _CHANGE_BYTES
-    now: Kept = node
+    node, previous, size = event.node, event.prev, event.weight + _CHANGE_BYTES
+    now: StoredValue = node
     flags = 0
     is_plain = not (event.dir or event.prev_dir or event.refresh or size > LONG_BYTES)
     if not is_plain:
         if event.dir:
             now, flags = None, IS_DIRECTORY
         if event.prev_dir:
-            was, flags = None, flags | WAS_DIRECTORY
+            previous, flags = None, flags | WAS_DIRECTORY
         if event.refresh:
             flags |= REFRESHED
         size = 4 * len(event.key) + _CHANGE_BYTES
@@ -69,14 +69,14 @@ def of_event(event: PastEvent) -> Change:
         event.action,
         event.key,
         now,
-        was,
+        previous,
         flags,
         size,
     )
-    return change if is_plain else _shortened(change, _file_size)
+    return change if is_plain else _drop_large_values(change, _file_size)
 
 
-def of_revision(revision: PastRevision) -> list[Change]:
+def changes_from_v3_revision(revision: PastRevision) -> list[Change]:
     """Make the changes of a revision of the v3 store."""
     index, time_ms = revision.revision, revision.time_ns // 1_000_000
     changes: list[Change] = []
@@ -89,19 +89,21 @@ def of_revision(revision: PastRevision) -> list[Change]:
             changes.append((index, time_ms, action, path, now, before, 0, size))
         else:
             change = (index, time_ms, action, path, now, before, 0, size)
-            changes.append(_shortened(change, _record_size))
+            changes.append(_drop_large_values(change, _record_size))
     return changes
 
 
-def of_history(path: str, history: Sequence[tuple[int, bytes | None]]) -> list[Change]:
+def changes_from_v3_history(
+    path: str, history: Sequence[tuple[int, bytes | None]]
+) -> list[Change]:
     """Make changes, without their times, of the past of a key of v3, newest first."""
     before = [*[record for _, record in history][1:], None]
     return [
-        _shortened(
-            (revision, 0, "put" if now else "delete", path, now, was, 0, 0),
+        _drop_large_values(
+            (revision, 0, "put" if now else "delete", path, now, previous, 0, 0),
             _record_size,
         )
-        for (revision, now), was in zip(history, before, strict=False)
+        for (revision, now), previous in zip(history, before, strict=False)
     ]
 
 
@@ -113,14 +115,16 @@ def _record_size(record: bytes) -> int:
     return len(value_view(record))
 
 
-def _shortened(change: Change, size_of: Callable[[bytes], int]) -> Change:
+def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Change:
     """Leave the sizes of long values, and complete that of the change."""
-    index, time_ms, action, path, now, was, flags, size = change
+    index, time_ms, action, path, now, previous, flags, size = change
     kept = [
-        size_of(each) if isinstance(each, bytes) and len(each) > LONG_BYTES else each
-        for each in (now, was)
+        size_of(stored)
+        if isinstance(stored, bytes) and len(stored) > LONG_BYTES
+        else stored
+        for stored in (now, previous)
     ]
-    size += sum([len(each) for each in kept if isinstance(each, bytes)])
+    size += sum([len(stored) for stored in kept if isinstance(stored, bytes)])
     return index, time_ms, action, path, kept[0], kept[1], flags, size
 
 
@@ -129,7 +133,7 @@ def removes_directory(change: Change) -> bool:
     return bool(change[6] & IS_DIRECTORY) and change[2] in _REMOVALS
 
 
-def kind_of(change: Change) -> Kind:
+def classify_change(change: Change) -> Kind:
     """Classify a change by its effect, whatever the action was called."""
     action = change[2]
     if action == "expire":
@@ -146,38 +150,38 @@ def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, objec
 
     :param text_max: characters; of longer values only the size is told.
     """
-    index, time_ms, action, path, now, was, flags, _ = change
+    index, time_ms, action, path, now, previous, flags, _ = change
     if action in _REMOVALS:
         now = None  # v2 keeps its indexes
-    told: dict[str, object] = {
+    document: dict[str, object] = {
         "index": index,
         "root": root,
         "time": time_ms or None,
         "action": action,
-        "kind": kind_of(change),
+        "kind": classify_change(change),
         "path": path,
         "dir": bool(flags & IS_DIRECTORY),
         "text": True,
     }
-    for name, kept in (("old", was), ("new", now)):
+    for name, kept in (("old", previous), ("new", now)):
         if kept is None:
             continue
         if isinstance(kept, int):
-            told[f"{name}_size"] = kept
+            document[f"{name}_size"] = kept
             continue
         if root == "v3" and kept is now:
-            told["version"] = stamps(kept)[2]
+            document["version"] = stamps(kept)[2]
         value = value_of(kept) if root == "v3" else file_parts(kept)[0]
-        told[f"{name}_size"] = len(value)
+        document[f"{name}_size"] = len(value)
         text = as_text(value)
         if text is None:
-            told["text"] = False
+            document["text"] = False
         elif len(text) <= text_max:
-            told[name] = text
+            document[name] = text
     if root == "v2" and isinstance(now, bytes):
         expiration = file_expiration(now)
         if expiration is not None:
-            told["ttl"] = max(0, round(expiration / 1e9 - time_ms / 1000))
+            document["ttl"] = max(0, round(expiration / 1e9 - time_ms / 1000))
     if flags & REFRESHED:
-        told["refresh"] = True
-    return told
+        document["refresh"] = True
+    return document

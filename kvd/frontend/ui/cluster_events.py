@@ -7,10 +7,15 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.formatting import counted, listed, seconds, size
-from kvd.frontend.ui.member_history import Incident, Note
-from kvd.frontend.ui.metric_rings import Figure, Samples
-from kvd.frontend.ui.timelines import LaneSpan, LaneState, Leadership
+from kvd.frontend.ui.formatting import (
+    format_seconds,
+    format_size,
+    join_names,
+    pluralize,
+)
+from kvd.frontend.ui.member_history import Incident, IncidentRecord
+from kvd.frontend.ui.metric_rings import SampledMetric, Samples
+from kvd.frontend.ui.timelines import Leadership, TimelineSpan, TimelineState
 
 NEAR_MS: Final = 15_000
 """Maximum time between a note or a sample and the event in the lanes to which it belongs."""
@@ -23,7 +28,7 @@ GAP_MS: Final = 500
 
 
 @attrs.frozen
-class Happening:
+class ClusterEvent:
     """
     A sentence about something that happened.
 
@@ -36,48 +41,50 @@ class Happening:
     kind: str
 
 
-def happenings(
+def build_cluster_events(
     *,
     names: Mapping[int, str],
     former: Mapping[int, str],
-    led: Sequence[Leadership],
-    lanes: Mapping[int, Sequence[LaneSpan]],
-    notes: Iterable[Note],
-) -> list[Happening]:
+    leaderships: Sequence[Leadership],
+    timelines: Mapping[int, Sequence[TimelineSpan]],
+    notes: Iterable[IncidentRecord],
+) -> list[ClusterEvent]:
     """
     All that the members remember, the oldest first.
 
     :param names: the members' names; ``former``: those of some that were removed.
     """
-    ordered = sorted(notes, key=lambda each: each.time)
-    noted = [each for each in ordered if each.member_id in names]
+    ordered = sorted(notes, key=lambda note: note.time)
+    noted = [note for note in ordered if note.member_id in names]
     everybody = {**former, **names}
-    found = [*_elections(everybody, led), *_snapshots(names, noted)]
+    found = [*_election_events(everybody, leaderships), *_snapshot_events(names, noted)]
     # All remaining members note a removal; the earliest note counts.
     removals = {
-        each.member_id: each.time
-        for each in reversed(ordered)
-        if each.incident is Incident.REMOVED
+        note.member_id: note.time
+        for note in reversed(ordered)
+        if note.incident is Incident.REMOVED
     }
     for member_id, time in removals.items():
         gone = everybody.get(member_id, f"{member_id:x}")
-        found.append(Happening(time, f"{gone} was removed from the cluster.", "lost"))
-    for member_id, lane in lanes.items():
+        found.append(
+            ClusterEvent(time, f"{gone} was removed from the cluster.", "lost")
+        )
+    for member_id, timeline in timelines.items():
         lags = [
-            each
-            for each in noted
-            if each.incident is Incident.BACK and each.member_id == member_id
+            note
+            for note in noted
+            if note.incident is Incident.BACK and note.member_id == member_id
         ]
-        found += _absences(names[member_id], lane, lags)
-    for each in noted:
-        if each.incident in _NOTED:
-            kind, text = _NOTED[each.incident]
-            told = text.format(names[each.member_id], size(each.number))
-            found.append(Happening(each.time, told, kind))
-    return sorted(found, key=lambda each: (each.time, each.text))
+        found += _reachability_events(names[member_id], timeline, lags)
+    for note in noted:
+        if note.incident in _INCIDENT_MESSAGES:
+            kind, text = _INCIDENT_MESSAGES[note.incident]
+            message = text.format(names[note.member_id], format_size(note.number))
+            found.append(ClusterEvent(note.time, message, kind))
+    return sorted(found, key=lambda note: (note.time, note.text))
 
 
-_NOTED: Final = {
+_INCIDENT_MESSAGES: Final = {
     Incident.NO_ROOM: (
         "room",
         "{0} is rejecting writes: only {1} of disk space is free.",
@@ -89,87 +96,98 @@ _NOTED: Final = {
 """Kind and text of what a note alone tells, with the member's name and a size."""
 
 
-def _elections(
-    names: Mapping[int, str], led: Sequence[Leadership]
-) -> Iterable[Happening]:
+def _election_events(
+    names: Mapping[int, str], leaderships: Sequence[Leadership]
+) -> Iterable[ClusterEvent]:
     before: Leadership | None = None
-    for each in led:
-        name = names.get(each.member_id, f"{each.member_id:x}")
-        gap = each.begin - before.end if before is not None else 0
+    for leadership in leaderships:
+        name = names.get(leadership.member_id, f"{leadership.member_id:x}")
+        gap = leadership.begin - before.end if before is not None else 0
         without = (
-            f", after {seconds(gap / 1000)} without a leader" if gap >= GAP_MS else ""
+            f", after {format_seconds(gap / 1000)} without a leader"
+            if gap >= GAP_MS
+            else ""
         )
-        yield Happening(
-            each.begin, f"{name} became leader in term {each.term}{without}.", "leads"
+        yield ClusterEvent(
+            leadership.begin,
+            f"{name} became leader in term {leadership.term}{without}.",
+            "leads",
         )
-        before = each
+        before = leadership
 
 
-def lost_leads(
+def explain_lost_leadership(
     names: Mapping[int, str],
-    led: Sequence[Leadership],
+    leaderships: Sequence[Leadership],
     samples: Mapping[int, Samples],
-) -> Iterator[Happening]:
+) -> Iterator[ClusterEvent]:
     """Find reasons why members lost the lead, where their samples tell."""
-    for each in led[:-1]:
-        own = samples.get(each.member_id)
-        if own is None or each.member_id not in names:
+    for leadership in leaderships[:-1]:
+        own = samples.get(leadership.member_id)
+        if own is None or leadership.member_id not in names:
             continue
-        for figure, why in _REASONS.items():
-            took = _slowest_around(each.end, own, figure)
-            if took >= SLOW_MS:
-                text = why.format(names[each.member_id], seconds(took / 1000))
-                yield Happening(each.end, text, "lost")
+        for metric, why in _REASONS.items():
+            duration_ms = _longest_duration_near(leadership.end, own, metric)
+            if duration_ms >= SLOW_MS:
+                text = why.format(
+                    names[leadership.member_id], format_seconds(duration_ms / 1000)
+                )
+                yield ClusterEvent(leadership.end, text, "lost")
                 break
 
 
 _REASONS: Final = {
-    Figure.SYNC_MS: "{0} lost leadership: an fsync took {1}.",
-    Figure.LOOP_MS: "{0} lost leadership: its event loop stalled for {1}.",
+    SampledMetric.SYNC_MS: "{0} lost leadership: an fsync took {1}.",
+    SampledMetric.LOOP_MS: "{0} lost leadership: its event loop stalled for {1}.",
 }
 
 
-def _slowest_around(time: int, samples: Samples, figure: Figure) -> float:
+def _longest_duration_near(time: int, samples: Samples, metric: SampledMetric) -> float:
     """The longest duration, in milliseconds, that was under way at a time or just before."""
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
-    for slot, took in enumerate(samples.of(figure), samples.first):
+    for slot, duration_ms in enumerate(samples.column(metric), samples.first):
         # The latest time at which the measured duration may have ended.
         end = (slot + 1) * step_ms
-        if took > slowest and end - step_ms - took - NEAR_MS <= time <= end + NEAR_MS:
-            slowest = took
+        if (
+            duration_ms > slowest
+            and end - step_ms - duration_ms - NEAR_MS <= time <= end + NEAR_MS
+        ):
+            slowest = duration_ms
     return slowest
 
 
-def _absences(
-    name: str, lane: Sequence[LaneSpan], lags: Sequence[Note]
-) -> Iterable[Happening]:
-    for number, span in enumerate(lane):
-        before = lane[number - 1].state if number else LaneState.UNKNOWN
-        if span.state is LaneState.SILENT and number:
-            yield Happening(span.begin, f"{name} became unreachable.", "lost")
-        elif span.state is not LaneState.SILENT and before is LaneState.SILENT:
+def _reachability_events(
+    name: str, timeline: Sequence[TimelineSpan], lags: Sequence[IncidentRecord]
+) -> Iterable[ClusterEvent]:
+    for number, span in enumerate(timeline):
+        before = timeline[number - 1].state if number else TimelineState.UNKNOWN
+        if span.state is TimelineState.SILENT and number:
+            yield ClusterEvent(span.begin, f"{name} became unreachable.", "lost")
+        elif span.state is not TimelineState.SILENT and before is TimelineState.SILENT:
             behind = [
-                f", {counted(each.number, 'entry')} behind"
-                for each in lags
-                if abs(each.time - span.begin) <= NEAR_MS
+                f", {pluralize(note.number, 'entry')} behind"
+                for note in lags
+                if abs(note.time - span.begin) <= NEAR_MS
             ]
-            yield Happening(
+            yield ClusterEvent(
                 span.begin, f"{name} is reachable again{''.join(behind[:1])}.", "back"
             )
 
 
-def _snapshots(names: Mapping[int, str], notes: Iterable[Note]) -> Iterable[Happening]:
+def _snapshot_events(
+    names: Mapping[int, str], notes: Iterable[IncidentRecord]
+) -> Iterable[ClusterEvent]:
     """Members write snapshots of the same entries, so nearly at the same time."""
-    together: list[Note] = []
-    written = [each for each in notes if each.incident is Incident.SNAPSHOT]
+    together: list[IncidentRecord] = []
+    written = [grouped for grouped in notes if grouped.incident is Incident.SNAPSHOT]
     for number, note in enumerate(written):
         together.append(note)
         following = written[number + 1 : number + 2]
         if following and following[0].time - together[0].time <= TOGETHER_MS:
             continue
-        wrote = sorted({names[each.member_id] for each in together})
-        who = "All members" if len(wrote) == len(names) > 1 else listed(wrote)
-        text = f"{who} wrote a snapshot of {size(note.number)}."
-        yield Happening(note.time, text, "snapshot")
+        wrote = sorted({names[grouped.member_id] for grouped in together})
+        who = "All members" if len(wrote) == len(names) > 1 else join_names(wrote)
+        text = f"{who} wrote a snapshot of {format_size(note.number)}."
+        yield ClusterEvent(note.time, text, "snapshot")
         together = []

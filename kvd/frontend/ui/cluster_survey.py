@@ -31,26 +31,26 @@ from kvd.frontend.ui.member_report import (
     encode_report,
 )
 from kvd.frontend.ui.metric_rings import (
-    PIECE_SAMPLES_MAX,
+    CHUNK_SAMPLES_MAX,
     RINGS,
-    FigureRings,
+    MetricRings,
     Samples,
-    Window,
+    SampleWindow,
+    concatenate_samples,
     decode_samples,
-    joined,
 )
 
 REPORT: Final = "page-report"
 SAMPLES: Final = "page-samples"
-ANSWER_SECONDS: Final = 2.0
-KEPT_SECONDS: Final = 1.0
+RESPONSE_TIMEOUT_SECONDS: Final = 2.0
+CACHE_SECONDS: Final = 1.0
 """Time for which pages that look at the same time share one survey."""
-CLOCK_MS: Final = 1_000
+CLOCK_TOLERANCE_MS: Final = 1_000
 """Difference below which a member's clock is taken for ours."""
 
 
 @attrs.frozen
-class SurveyAnswer:
+class SurveyResponse:
     """
     The answer of one member to a survey.
 
@@ -70,123 +70,127 @@ class ClusterSurvey:
     Surveys the cluster for the pages that are open at this member.
 
     :param own: makes the report of this member.
-    :ivar turn: locked while a survey is under way.
+    :ivar lock: locked while a survey is under way.
     :ivar latest: last answer of each member, by its id; empty before the first survey.
-    :ivar asked: clock time of the last survey.
+    :ivar polled_at: clock time of the last survey.
     :ivar known: the last report of each member, also of one that answers no more.
     """
 
     _member: ServedMember
     _own: Callable[[], MemberReport]
-    _rings: FigureRings
-    turn: DeferredLock = attrs.field(init=False, factory=DeferredLock)
-    _unanswered: set[int] = attrs.field(init=False, factory=set)
-    _window: Window = attrs.field(init=False, factory=Window)
-    latest: Mapping[int, SurveyAnswer] = attrs.field(init=False, factory=dict)
-    asked: float = attrs.field(init=False, default=float("-inf"))
+    _rings: MetricRings
+    lock: DeferredLock = attrs.field(init=False, factory=DeferredLock)
+    _in_flight: set[int] = attrs.field(init=False, factory=set)
+    _window: SampleWindow = attrs.field(init=False, factory=SampleWindow)
+    latest: Mapping[int, SurveyResponse] = attrs.field(init=False, factory=dict)
+    polled_at: float = attrs.field(init=False, default=float("-inf"))
     known: dict[int, MemberReport] = attrs.field(init=False, factory=dict)
 
     def start(self) -> None:
         """Begin to answer other members."""
-        self._member.node.register_peer_rpc(REPORT, self._answer_report)
-        self._member.node.register_peer_rpc(SAMPLES, self._answer_samples)
+        self._member.node.register_peer_rpc(REPORT, self._serve_report)
+        self._member.node.register_peer_rpc(SAMPLES, self._serve_samples)
 
-    async def look(self, window: Window) -> Mapping[int, SurveyAnswer]:
+    async def poll_members(self, window: SampleWindow) -> Mapping[int, SurveyResponse]:
         """
         Ask all members at once; what each told, by its id.
 
         It takes two seconds at most for each piece, however many members hang.
         """
-        async with self.turn:
-            age = self._member.clock.seconds() - self.asked
-            if age >= KEPT_SECONDS or window not in {self._window, Window()}:
+        async with self.lock:
+            age = self._member.clock.seconds() - self.polled_at
+            if age >= CACHE_SECONDS or window not in {self._window, SampleWindow()}:
                 own_id = self._member.node.member_id
-                members = [each.member_id for each in self._member.cluster.members()]
-                others = [each for each in members if each != own_id]
-                told = await gatherResults(
+                members = [item.member_id for item in self._member.cluster.members()]
+                others = [item for item in members if item != own_id]
+                responses = await gatherResults(
                     [
-                        Deferred.fromCoroutine(self._ask_all(member_id, window))
+                        Deferred.fromCoroutine(self._query_member(member_id, window))
                         for member_id in others
                     ],
                     consumeErrors=True,
                 )
                 samples = self._rings.read(window) if window.count else None
-                own = SurveyAnswer(self._own(), samples)
+                own = SurveyResponse(self._own(), samples)
                 self.latest = {
                     own_id: own,
-                    **dict(zip(others, told, strict=True)),
+                    **dict(zip(others, responses, strict=True)),
                 }
-                self.asked, self._window = self._member.clock.seconds(), window
+                self.polled_at, self._window = self._member.clock.seconds(), window
                 self.known = {
-                    member_id: each.report or self.known[member_id]
-                    for member_id, each in self.latest.items()
-                    if each.report is not None or member_id in self.known
+                    member_id: item.report or self.known[member_id]
+                    for member_id, item in self.latest.items()
+                    if item.report is not None or member_id in self.known
                 }
             return self.latest
 
-    async def _ask_all(self, member_id: int, window: Window) -> SurveyAnswer:
+    async def _query_member(
+        self, member_id: int, window: SampleWindow
+    ) -> SurveyResponse:
         """Ask one member for everything."""
         try:
-            report = decode_report(await self._ask(member_id, REPORT, b""))
+            report = decode_report(await self._send_request(member_id, REPORT, b""))
             ahead = report.now - self._member.now_ms
-            if abs(ahead) < CLOCK_MS:
+            if abs(ahead) < CLOCK_TOLERANCE_MS:
                 ahead = 0
             shift = round(ahead / 1000 / window.step_seconds)
-            pieces = []
-            for begin in range(0, window.count, PIECE_SAMPLES_MAX):
-                size = min(PIECE_SAMPLES_MAX, window.count - begin)
+            chunks = []
+            for begin in range(0, window.count, CHUNK_SAMPLES_MAX):
+                size = min(CHUNK_SAMPLES_MAX, window.count - begin)
                 first = window.first + begin + shift
-                piece = Window(window.step_seconds, first, size)
-                body = json.dumps(attrs.asdict(piece)).encode()
-                data = await self._ask(member_id, SAMPLES, body)
-                pieces.append(decode_samples(data, piece))
+                chunk = SampleWindow(window.step_seconds, first, size)
+                body = json.dumps(attrs.asdict(chunk)).encode()
+                data = await self._send_request(member_id, SAMPLES, body)
+                chunks.append(decode_samples(data, chunk))
         except DeferredTimeoutError:
-            return SurveyAnswer()
+            return SurveyResponse()
         except PeerError:
-            return SurveyAnswer(declined=True)
-        samples = joined(pieces, first=window.first) if pieces else None
-        return SurveyAnswer(report.by_clock(ahead), samples)
+            return SurveyResponse(declined=True)
+        samples = concatenate_samples(chunks, first=window.first) if chunks else None
+        return SurveyResponse(report.adjust_for_clock_offset(ahead), samples)
 
-    def _ask(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
+    def _send_request(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
         Ask one thing.
 
         :raises PeerError: it is not connected, or does not know such questions.
         :raises DeferredTimeoutError: no answer in time, now or to the question before.
         """
-        if member_id in self._unanswered:
+        if member_id in self._in_flight:
             return fail(DeferredTimeoutError())
-        self._unanswered.add(member_id)
+        self._in_flight.add(member_id)
         # A timeout cancels only this Deferred: the member stays unanswered until the question ends.
-        answer: Deferred[bytes] = Deferred()
+        response: Deferred[bytes] = Deferred()
 
-        def answered(result: bytes | Failure) -> bytes | Failure:
-            self._unanswered.discard(member_id)
+        def on_response(result: bytes | Failure) -> bytes | Failure:
+            self._in_flight.discard(member_id)
             return result
 
-        asked = self._member.node.call_peer(member_id, kind, body)
-        asked.addBoth(answered).chainDeferred(answer)
-        return answer.addTimeout(ANSWER_SECONDS, self._member.clock)
+        request = self._member.node.call_peer(member_id, kind, body)
+        request.addBoth(on_response).chainDeferred(response)
+        return response.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._member.clock)
 
     # -- answers ---------------------------------------------------------------------
 
-    def _answer_report(self, _question: bytes) -> Deferred[bytes]:
+    def _serve_report(self, _body: bytes) -> Deferred[bytes]:
         imported = self._member.late_imports.wait()  # a report has metrics
         return imported.addCallback(lambda _: encode_report(self._own()))
 
-    def _answer_samples(self, body: bytes) -> Deferred[bytes]:
+    def _serve_samples(self, body: bytes) -> Deferred[bytes]:
         """
         Answer a question for a piece of the rings.
 
         :raises PeerError: there is no such piece.
         """
         try:
-            asked = json.loads(body)
-            piece = Window(*(int(asked[each.name]) for each in attrs.fields(Window)))
+            fields = json.loads(body)
+            chunk = SampleWindow(
+                *(int(fields[field.name]) for field in attrs.fields(SampleWindow))
+            )
         except BAD_JSON:
             return fail(PeerError("a peer sent a malformed request for metric samples"))
-        if piece.step_seconds not in RINGS or not 0 < piece.count <= PIECE_SAMPLES_MAX:
+        if chunk.step_seconds not in RINGS or not 0 < chunk.count <= CHUNK_SAMPLES_MAX:
             return fail(
                 PeerError("a peer requested an invalid range of metric samples")
             )
-        return succeed(self._rings.read(piece).encode())
+        return succeed(self._rings.read(chunk).encode())

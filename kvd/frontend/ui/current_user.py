@@ -1,15 +1,15 @@
-"""Endpoint ``me``: the viewer, the member that is asked, and where its stores are."""
+"""Endpoint ``describe_current_user``: the viewer, the member that is asked, and where its stores are."""
 
 from __future__ import annotations
 
 from kvd.base.process.logs import release
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.endpoints import Query, Reply
+from kvd.frontend.ui.endpoints import EndpointResult, Query
 from kvd.frontend.ui.viewer import Viewer
 from kvd.store.mvcc.intervals import EVERYTHING
 
 
-def me(member: ServedMember, query: Query) -> Reply:
+def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
     """Answer who looks at which member; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
     viewer = query.viewer
     permissions = viewer.permissions
@@ -22,7 +22,7 @@ def me(member: ServedMember, query: Query) -> Reply:
         "title": config.ui_title,
         "ui": config.ui,
         "user": viewer.user,
-        "by": viewer.by,
+        "by": viewer.auth_method,
         "through": client.address if is_forwarded else None,  # the proxy's
         "authentication": member.auth.enabled or member.v3.accounts.enabled,
         "root": viewer.is_root,
@@ -32,16 +32,16 @@ def me(member: ServedMember, query: Query) -> Reply:
         "revision": member.v3.revision,
         "version": release(),
         "etcd_version": member.config.reported_etcd_version,
-        "roots": ["v2"] if viewer.keys_of_v3 is None else ["v2", "v3"],
-        "hidden": _hidden(member, viewer),
+        "roots": ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"],
+        "hidden": _hidden_v3_keys_notice(member, viewer),
         # The page sets its clock by it.
         "time": member.now_ms,
     }
 
 
-def _hidden(member: ServedMember, viewer: Viewer) -> str:
+def _hidden_v3_keys_notice(member: ServedMember, viewer: Viewer) -> str:
     """Say that there are keys of v3 that the viewer does not see, and why; else empty."""
-    if viewer.keys_of_v3 is not None or not member.v3.count(EVERYTHING):
+    if viewer.readable_v3_keys is not None or not member.v3.count(EVERYTHING):
         return ""
     if not member.v3.accounts.enabled:
         why = "only the v2 root user can see them until v3 authentication is enabled"

@@ -66,7 +66,7 @@ def forbidden(
     return QueryError(403, "forbidden", text, user=viewer.user, read=read)
 
 
-def absent(path: str, nearest: str) -> QueryError:
+def not_found_error(path: str, nearest: str) -> QueryError:
     """Make the error for what is not there, with the nearest directory above that is."""
     return QueryError(404, "not-found", f"{path} does not exist.", nearest=nearest)
 
@@ -76,13 +76,13 @@ def clean_path(path: str) -> str:
     return f"/{path.strip('/')}"
 
 
-def keys_of_v3(viewer: Viewer) -> ReadableKeys:
+def require_v3_keys(viewer: Viewer) -> ReadableKeys:
     """
     Find the keys of v3 that a viewer may read.
 
     :raises QueryError: there are none.
     """
-    keys = viewer.keys_of_v3
+    keys = viewer.readable_v3_keys
     if keys is None:
         raise forbidden(viewer, "v3", read=())
     return keys
@@ -117,7 +117,7 @@ class Query:
         :raises QueryError: the viewer may neither read it nor anything below it.
         """
         path = clean_path(self.text(name))
-        if not self.viewer.sight.sees(path):
+        if not self.viewer.readable_tree.can_see(path):
             raise forbidden(self.viewer, path)
         return path
 
@@ -135,12 +135,12 @@ class Query:
         return int(text) if maximum is None else min(int(text), maximum)
 
 
-def json_bytes(value: object) -> bytes:
+def encode_json(value: object) -> bytes:
     r"""Encode a value as JSON; bytes that are no UTF-8 are ``\udc80`` to ``\udcff``."""
     return json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
-def event_bytes(event: str, value: object, *, index: int | None = None) -> bytes:
+def encode_sse_event(event: str, value: object, *, index: int | None = None) -> bytes:
     """
     Encode one message.
 
@@ -151,14 +151,14 @@ def event_bytes(event: str, value: object, *, index: int | None = None) -> bytes
     return b"%bevent: %b\ndata: %b\n\n" % (
         place,
         event.encode("ascii"),
-        json_bytes(value),
+        encode_json(value),
     )
 
 
 @attrs.frozen
 class EventStream:
     """
-    An answer in ``text/event-stream``, made of :func:`event_bytes`.
+    An answer in ``text/event-stream``, made of :func:`encode_sse_event`.
 
     :ivar begin: gets the open end of the answer, in the turn in which the head is sent,
         and returns the stream, which others stop.
@@ -186,10 +186,10 @@ class Attachment:
         return f"attachment; filename*=UTF-8''{escaped}".encode("ascii")
 
 
-Reply: TypeAlias = dict[str, object] | EventStream | Attachment
+EndpointResult: TypeAlias = dict[str, object] | EventStream | Attachment
 """An answer; a dict is told as JSON."""
 
-Endpoint: TypeAlias = Callable[[Query], Reply | Awaitable[Reply]]
+Endpoint: TypeAlias = Callable[[Query], EndpointResult | Awaitable[EndpointResult]]
 
 
 # -- pages of a directory -----------------------------------------------------------------
@@ -206,7 +206,7 @@ class ListingQuery:
     :ivar match: a part that names have, whatever its case.
     """
 
-    of: str
+    directory: str
     after: str = ""
     match: str = ""
     limit: int = LIMIT_MAX

@@ -7,38 +7,44 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvd.frontend.checks.certificate_expiry import check_reported
+from kvd.frontend.checks.certificate_expiry import check_reported_certificates
 from kvd.frontend.checks.disk import check_members_disks
 from kvd.frontend.checks.findings import Finding, Level, problem, warning
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.observations import Observation, unreachable
+from kvd.frontend.checks.observations import Observation, unreachable_observation
 from kvd.frontend.checks.quorum import NOT_REACHED, check_quorum
-from kvd.frontend.ui.overview import Overview
+from kvd.frontend.ui.overview import ClusterOverview
 from kvd.store.membership.members import MemberRecord
 
 
-def findings(cluster: Overview, *, cluster_id: int) -> list[Finding]:
+def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
     """Check the cluster; problems first, and nothing of what is well."""
-    seen = [_observed(cluster, each, cluster_id=cluster_id) for each in cluster.records]
+    observations = [
+        _observation_from_report(cluster, item, cluster_id=cluster_id)
+        for item in cluster.records
+    ]
     found = [
-        each
-        for each in _checked(seen)
+        item
+        for item in _run_checks(observations)
         # Silent members are left to the verdict; this advice is about client URLs, which the page
         # does not use.
-        if each.level is not Level.OK and each.advice != NOT_REACHED
+        if item.level is not Level.OK and item.advice != NOT_REACHED
     ]
     if cluster.has_lost_majority:
-        found = [*_after_loss(cluster), *(e for e in found if e.about not in _FOLLOWS)]
-    return sorted(found, key=lambda each: each.level is not Level.PROBLEM)
+        found = [
+            *_quorum_loss_advice(cluster),
+            *(e for e in found if e.about not in _QUORUM_LOSS_SYMPTOMS),
+        ]
+    return sorted(found, key=lambda item: item.level is not Level.PROBLEM)
 
 
-_FOLLOWS: Final = frozenset({"quorum", "leader", "members"})
+_QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
 """Subjects of the findings that only follow from a lost majority."""
 
 
-def _after_loss(cluster: Overview) -> Iterator[Finding]:
+def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
     """The advice for a lost majority, which only a memory of who led can give."""
-    leader = cluster.lost_leader()
+    leader = cluster.unreachable_last_leader()
     if leader is not None:
         yield problem(
             "quorum",
@@ -54,14 +60,14 @@ def _after_loss(cluster: Overview) -> Iterator[Finding]:
     )
 
 
-def _checked(seen: Sequence[Observation]) -> Iterator[Finding]:
-    yield from check_quorum(seen)
-    yield from check_members_disks(seen)
-    yield from check_reported(seen)
+def _run_checks(observations: Sequence[Observation]) -> Iterator[Finding]:
+    yield from check_quorum(observations)
+    yield from check_members_disks(observations)
+    yield from check_reported_certificates(observations)
 
 
-def _observed(
-    cluster: Overview, record: MemberRecord, *, cluster_id: int
+def _observation_from_report(
+    cluster: ClusterOverview, record: MemberRecord, *, cluster_id: int
 ) -> Observation:
     """The observation that ``kvctl check`` would have made by its client port."""
     member = Member(
@@ -78,7 +84,7 @@ def _observed(
         )
     report = cluster.reports.get(record.member_id)
     if report is None:
-        return unreachable(member, (), at_seconds=0.0)
+        return unreachable_observation(member, (), at_seconds=0.0)
     return Observation(
         member=member,
         at_seconds=report.now / 1000,

@@ -8,7 +8,7 @@ from typing import Final
 _UNITS: Final = ("bytes", "kB", "MB", "GB", "TB")
 
 
-def counted(value: int, noun: str) -> str:
+def pluralize(value: int, noun: str) -> str:
     """A number of things whose plural has an ``s``, or ``ies`` in place of ``y``."""
     if value == 1:
         return f"1 {noun}"
@@ -16,13 +16,13 @@ def counted(value: int, noun: str) -> str:
     return f"{value:,} {plural}"
 
 
-def listed(names: Sequence[str]) -> str:
+def join_names(names: Sequence[str]) -> str:
     """Names as a part of a sentence: ``a, b and c``."""
     *most, last = names
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def size(value: float) -> str:
+def format_size(value: float) -> str:
     """A size in decimal units with three digits, as the page formats those in tables."""
     for unit in _UNITS:
         if value < 999.5 or unit == _UNITS[-1]:
@@ -31,12 +31,12 @@ def size(value: float) -> str:
     return f"{value:.3g} {unit}" if value < 999.5 else f"{value:.0f} {unit}"
 
 
-def seconds(value: float) -> str:
+def format_seconds(value: float) -> str:
     """A duration of a few seconds."""
     return f"{value:.1f} s" if value < 10 else f"{value:.0f} s"
 
 
-def sentence(text: str, names: Sequence[str] = ()) -> str:
+def capitalize_sentence(text: str, names: Sequence[str] = ()) -> str:
     """Begin with a capital letter, unless it begins with the name of a member."""
     if text.startswith(tuple(names)):
         return text

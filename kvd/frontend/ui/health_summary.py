@@ -8,7 +8,12 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.formatting import counted, listed, seconds, size
+from kvd.frontend.ui.formatting import (
+    format_seconds,
+    format_size,
+    join_names,
+    pluralize,
+)
 
 ELECTION_SECONDS: Final = 5.0
 """Time after which a missing leader means that something keeps the members from an election."""
@@ -21,13 +26,13 @@ CATCHING_UP_ENTRIES: Final = 1_000
 class Health(Enum):
     """The health of a cluster."""
 
-    WELL = "well"
-    WATCH = "watch"
+    HEALTHY = "well"
+    DEGRADED = "watch"
     BROKEN = "broken"
 
 
 @attrs.frozen
-class Verdict:
+class HealthSummary:
     """
     The verdict, in a sentence or two.
 
@@ -43,7 +48,7 @@ class Verdict:
 
 
 @attrs.frozen(kw_only=True)
-class Condition:
+class MemberState:
     """
     The condition of one member, as this one sees it.
 
@@ -54,14 +59,14 @@ class Condition:
 
     name: str
     votes: bool = True
-    answers: bool = True
+    reachable: bool = True
     started: bool = True
     free_bytes: int | None = None
     behind: int = 0
 
 
 @attrs.frozen(kw_only=True)
-class Situation:
+class ClusterState:
     """
     The situation of a cluster, as one member sees it.
 
@@ -71,101 +76,107 @@ class Situation:
     :ivar commit: the newest log entry that a majority has.
     """
 
-    members: Sequence[Condition]
+    members: Sequence[MemberState]
     up_seconds: float = START_SECONDS
     leaderless_seconds: float = 0.0
     floor_bytes: int = 0
     commit: int = 0
 
 
-def judge(seen: Situation) -> Verdict:
+def summarize_health(state: ClusterState) -> HealthSummary:
     """Judge a situation; the worst is said."""
-    voters = [each for each in seen.members if each.votes]
-    silent = [each for each in seen.members if not each.answers]
-    missing = sum(each.votes for each in silent)
+    voters = [member for member in state.members if member.votes]
+    unreachable = [member for member in state.members if not member.reachable]
+    missing = sum(member.votes for member in unreachable)
     spare = (len(voters) - 1) // 2 - missing
-    if spare < 0 and seen.up_seconds < START_SECONDS:
+    if spare < 0 and state.up_seconds < START_SECONDS:
         title = "This member has just started and is connecting to its peers."
-        return Verdict(Health.WATCH, title, "", spare)
+        return HealthSummary(Health.DEGRADED, title, "", spare)
     if spare < 0:
-        return _majority_lost(len(voters), missing, -spare)
-    if seen.leaderless_seconds:
-        return _leaderless(seen.leaderless_seconds)
-    full = [each for each in seen.members if each.free_bytes is not None]
+        return _quorum_lost_summary(len(voters), missing, -spare)
+    if state.leaderless_seconds:
+        return _no_leader_summary(state.leaderless_seconds)
+    full = [member for member in state.members if member.free_bytes is not None]
     if full:
-        return _full(full, seen, spare)
-    if silent:
-        return _some_silent(silent, spare)
-    late = [each for each in seen.members if each.behind > CATCHING_UP_ENTRIES]
+        return _disk_full_summary(full, state, spare)
+    if unreachable:
+        return _unreachable_members_summary(unreachable, spare)
+    late = [member for member in state.members if member.behind > CATCHING_UP_ENTRIES]
     if late:
-        last = max(late, key=lambda each: each.behind)
-        done = f"{seen.commit - last.behind:,} of {seen.commit:,} entries"
+        last = max(late, key=lambda member: member.behind)
+        done = f"{state.commit - last.behind:,} of {state.commit:,} entries"
         title = f"{last.name} is catching up: {done}."
-        return Verdict(Health.WATCH, title, "No action is needed.", spare)
-    return _all_well(len(voters), spare)
+        return HealthSummary(Health.DEGRADED, title, "No action is needed.", spare)
+    return _healthy_summary(len(voters), spare)
 
 
-def _majority_lost(voters: int, missing: int, needed: int) -> Verdict:
+def _quorum_lost_summary(voters: int, missing: int, needed: int) -> HealthSummary:
     verb = "is" if missing == 1 else "are"
     title = f"Quorum lost: {missing} of {voters} members {verb} unreachable."
     which = "it" if missing == 1 else f"{needed} of them"
     advice = f"Writes fail until you start {which}, then resume automatically."
-    return Verdict(Health.BROKEN, title, advice, -needed)
+    return HealthSummary(Health.BROKEN, title, advice, -needed)
 
 
-def _leaderless(for_seconds: float) -> Verdict:
+def _no_leader_summary(for_seconds: float) -> HealthSummary:
     if for_seconds <= ELECTION_SECONDS:
         title = "A leader election is in progress."
-        return Verdict(
-            Health.WATCH,
+        return HealthSummary(
+            Health.DEGRADED,
             title,
             "Writes are delayed until it completes, usually within two seconds.",
         )
-    return Verdict(
+    return HealthSummary(
         Health.BROKEN,
-        f"Writes are failing: no leader for {seconds(for_seconds)}.",
+        f"Writes are failing: no leader for {format_seconds(for_seconds)}.",
         "A quorum is reachable but cannot elect a leader. Check the network between "
         "the members.",
     )
 
 
-def _full(full: Sequence[Condition], seen: Situation, spare: int) -> Verdict:
-    left = f"{size(full[0].free_bytes or 0)} free, {size(seen.floor_bytes)} needed"
+def _disk_full_summary(
+    full: Sequence[MemberState], state: ClusterState, spare: int
+) -> HealthSummary:
+    left = f"{format_size(full[0].free_bytes or 0)} free, {format_size(state.floor_bytes)} needed"
     advice = "Free up disk space. Writes resume automatically."
-    if len(full) == len(seen.members):
-        return Verdict(
+    if len(full) == len(state.members):
+        return HealthSummary(
             Health.BROKEN,
             f"Out of disk space, rejecting writes: {left}.",
             advice,
             spare,
         )
-    names = listed([each.name for each in full])
+    names = join_names([member.name for member in full])
     verb = "is" if len(full) == 1 else "are"
-    return Verdict(
-        Health.WATCH, f"{names} {verb} rejecting writes: {left}.", advice, spare
+    return HealthSummary(
+        Health.DEGRADED, f"{names} {verb} rejecting writes: {left}.", advice, spare
     )
 
 
-def _some_silent(silent: Sequence[Condition], spare: int) -> Verdict:
-    names = listed([each.name for each in silent])
-    if not any(each.started for each in silent):
-        verb = "has" if len(silent) == 1 else "have"
+def _unreachable_members_summary(
+    unreachable: Sequence[MemberState], spare: int
+) -> HealthSummary:
+    names = join_names([member.name for member in unreachable])
+    if not any(member.started for member in unreachable):
+        verb = "has" if len(unreachable) == 1 else "have"
         title = f"{names} {verb} never been started."
     else:
-        title = f"{names} {'is' if len(silent) == 1 else 'are'} unreachable."
+        title = f"{names} {'is' if len(unreachable) == 1 else 'are'} unreachable."
     if spare:
-        advice = f"The cluster can tolerate {counted(spare, 'more failure')}."
+        advice = f"The cluster can tolerate {pluralize(spare, 'more failure')}."
     else:
         advice = "Another failure would lose the quorum."
-    return Verdict(Health.WATCH, title, f"Writes still succeed. {advice}", spare)
+    return HealthSummary(
+        Health.DEGRADED, title, f"Writes still succeed. {advice}", spare
+    )
 
 
-def _all_well(voters: int, spare: int) -> Verdict:
+def _healthy_summary(voters: int, spare: int) -> HealthSummary:
     title = {1: "The only member is healthy.", 2: "Both members are healthy."}.get(
         voters, f"All {voters} members are healthy."
     )
     if spare:
-        advice = f"The cluster can tolerate {counted(spare, 'failure')}."
+        advice = f"The cluster can tolerate {pluralize(spare, 'failure')}."
     else:
         advice = "The cluster cannot tolerate a failure."
-    return Verdict(Health.WELL, title, advice, spare)
+    return HealthSummary(Health.HEALTHY, title, advice, spare)

@@ -11,7 +11,7 @@ PAIRS_MAX: Final = 2048
 
 STEP_MS: Final = 60_000
 # Old pairs are thinned out until they are their age divided by this number apart.
-_SHARE: Final = 128
+_AGE_DIVISOR: Final = 128
 
 
 class IndexTimes:
@@ -35,7 +35,7 @@ class IndexTimes:
         self._times.append(time_ms)
         self._indexes.append(index)
         if len(self._times) >= PAIRS_MAX:
-            self._thin(time_ms)
+            self._downsample(time_ms)
 
     def time_of(self, index: int) -> int | None:
         """
@@ -47,11 +47,11 @@ class IndexTimes:
         at = bisect_right(self._indexes, index)
         return self._times[at - 1] if at else None
 
-    def _thin(self, now_ms: int) -> None:
+    def _downsample(self, now_ms: int) -> None:
         """Forget pairs that are close to the one before, for their age."""
         indexes, times = array("q"), array("q")
         for index, time_ms in zip(self._indexes, self._times, strict=True):
-            step = max(STEP_MS, (now_ms - time_ms) // _SHARE)
+            step = max(STEP_MS, (now_ms - time_ms) // _AGE_DIVISOR)
             if not times or time_ms >= times[-1] + step:
                 indexes.append(index)
                 times.append(time_ms)

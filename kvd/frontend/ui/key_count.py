@@ -10,17 +10,17 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.readable_keys import below
+from kvd.frontend.ui.readable_keys import prefix_interval
 from kvd.net.http.slices import SliceQueue, run_soon
 from kvd.store.v2.tree import Directory, opened
 
-KEPT_SECONDS: Final = 60.0
+CACHE_SECONDS: Final = 60.0
 SLICE_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
 """Work of entering a directory, as a number of names that take as long to count."""
 
 
-class KeyCount:
+class KeyCounter:
     """
     Counts the keys of the v2 and the v3 store.
 
@@ -41,7 +41,7 @@ class KeyCount:
     def count(self) -> int | None:
         """The number of keys in both; of many it is a minute old at most, and None at first."""
         now = self._clock.seconds()
-        if now - self._counted >= KEPT_SECONDS:
+        if now - self._counted >= CACHE_SECONDS:
             counting = run_soon(self._slices, self._count())
             if isinstance(counting, Deferred):
                 self._counted = now
@@ -52,20 +52,20 @@ class KeyCount:
                 )
         if self._keys is None:
             return None
-        return self._keys + self._v3.count(below(b""))
+        return self._keys + self._v3.count(prefix_interval(b""))
 
     def _count(self) -> Generator[None, None, None]:
         """Count the keys of v2 as they are now, those without a value aside."""
         top = self._v2.find("/")
         self._v2.freeze()
         keys = looked_at = 0
-        inside = [_counted(top)] if isinstance(top, Directory) else []
+        inside = [_iter_key_counts(top)] if isinstance(top, Directory) else []
         while inside:
             found = next(inside[-1], None)
             if found is None:
                 inside.pop()
             elif isinstance(found, Directory):
-                inside.append(_counted(found))
+                inside.append(_iter_key_counts(found))
                 looked_at += _DIRECTORY_NAMES
             else:
                 keys += found
@@ -76,10 +76,10 @@ class KeyCount:
         self._keys = keys
 
 
-def _counted(directory: Directory) -> Iterator[int | Directory]:
+def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
     """Iterate over numbers of keys in a directory, and over the directories in it."""
     for part in directory.parts():
-        nodes = [opened(each) for each in part.values() if not isinstance(each, bytes)]
-        directories = [each for each in nodes if isinstance(each, Directory)]
+        nodes = [opened(node) for node in part.values() if not isinstance(node, bytes)]
+        directories = [node for node in nodes if isinstance(node, Directory)]
         yield len(part) - len(directories)
         yield from directories

@@ -11,30 +11,30 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from kvd.errors import Unavailable
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.change_history import ChangeMemory
-from kvd.frontend.ui.changes import LONG_BYTES, change_json, of_history
+from kvd.frontend.ui.change_history import ChangeHistory
+from kvd.frontend.ui.changes import LONG_BYTES, change_json, changes_from_v3_history
 from kvd.frontend.ui.endpoints import (
     LIMIT_MAX,
     Attachment,
+    EndpointResult,
     ListingQuery,
     Query,
     QueryError,
-    Reply,
     forbidden,
-    keys_of_v3,
+    require_v3_keys,
 )
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import HISTORY_MAX, V3Tree
-from kvd.frontend.ui.values import fitting
+from kvd.frontend.ui.values import count_names_that_fit
 from kvd.frontend.v3.lease_clock import UNKNOWN
 from kvd.net.http.slices import SliceQueue, run_soon
 
-Steps: TypeAlias = Generator[None, None, Reply]
+Steps: TypeAlias = Generator[None, None, EndpointResult]
 _LEADER_SECONDS: Final = 1.0
 
 
 @attrs.frozen
-class Keys:
+class KeysEndpoints:
     """
     Answers what the Keys screen asks.
 
@@ -45,7 +45,7 @@ class Keys:
 
     member: ServedMember
     slices: SliceQueue
-    past: ChangeMemory
+    past: ChangeHistory
     lease_seconds: Callable[[int], Deferred[int]]
     client_of: Callable[[int], str]
 
@@ -54,79 +54,82 @@ class Keys:
         """The keys of v2."""
         return V2Tree(self.member.v2, self.member.wall_time_ns)
 
-    def children(self, query: Query) -> Reply | Deferred[Reply]:
+    def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Answer a page of a directory; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
         return run_soon(self.slices, self._children(query))
 
     def _children(self, query: Query) -> Steps:
-        asked = ListingQuery(
-            self._path(query, "of"),
+        request = ListingQuery(
+            self._readable_path(query, "of"),
             after=query.text("after"),
             match=query.text("match"),
             limit=query.number("limit", LIMIT_MAX, maximum=LIMIT_MAX),
         )
         if query.root == "v2":
-            listing = yield from self.v2.children(asked, query.viewer.sight)
+            listing = yield from self.v2.children(request, query.viewer.readable_tree)
         else:
-            listing = yield from V3Tree(keys_of_v3(query.viewer)).children(asked)
+            listing = yield from V3Tree(require_v3_keys(query.viewer)).children(request)
         return attrs.asdict(listing, recurse=False)
 
-    async def key(self, query: Query) -> Reply:
+    async def key(self, query: Query) -> EndpointResult:
         """Answer all about a key or directory, if it is wished once a majority agreed."""
         if query.flag("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
             found = run_soon(self.slices, self._v2_key(query))
             return await found if isinstance(found, Deferred) else found
-        path, tree = self._path(query, "path"), V3Tree(keys_of_v3(query.viewer))
+        path, tree = (
+            self._readable_path(query, "path"),
+            V3Tree(require_v3_keys(query.viewer)),
+        )
         changes: list[dict[str, object]] = []
-        if query.viewer.reads_v3(path):
+        if query.viewer.can_read_v3(path):
             changes = self._v3_changes(path, tree)
-            if query.viewer.is_root_of_v3:
+            if query.viewer.is_v3_root:
                 for change in changes:
                     change["by"] = self.client_of(cast(int, change["index"]))
         try:
-            shown = tree.key(path)
+            description = tree.key(path)
         except QueryError as error:  # it may have been deleted by mistake
             error.details["changes"] = changes
             raise
-        told = self._told(query, path, tree.store.revision, shown) | {
+        result = self._with_history(query, path, tree.store.revision, description) | {
             "changes": changes
         }
-        if not shown["dir"]:
-            told["changes_since"] = self._v3_since(path)
-        lease = shown.get("lease")
+        if not description["dir"]:
+            result["changes_since"] = self._v3_history_start(path)
+        lease = description.get("lease")
         if isinstance(lease, str):
-            told |= await self._time_left(int(lease, 16))
-        return told
+            result |= await self._lease_ttl(int(lease, 16))
+        return result
 
     def _v2_key(self, query: Query) -> Steps:
-        path, index = self._path(query, "path"), self.member.v2.index
-        sight = query.viewer.sight
+        path, index = self._readable_path(query, "path"), self.member.v2.index
+        sight = query.viewer.readable_tree
         try:
-            shown = yield from self.v2.key(path, sight)
+            description = yield from self.v2.key(path, sight)
         except QueryError as error:
-            if sight.reads(path):
-                error.details["changes"] = self.past.changes_of("v2", path)
+            if sight.can_read(path):
+                error.details["changes"] = self.past.recent_changes("v2", path)
             raise
-        if not (shown["dir"] or sight.reads(path)):
+        if not (description["dir"] or sight.can_read(path)):
             raise forbidden(query.viewer, path)
-        told = self._told(query, path, index, shown)
-        if not sight.reads(path):  # it may have been a key before it led to others
-            told["changes"] = []
-        return told
+        result = self._with_history(query, path, index, description)
+        if not sight.can_read(path):  # it may have been a key before it led to others
+            result["changes"] = []
+        return result
 
-    def _told(
-        self, query: Query, path: str, index: int, shown: dict[str, object]
+    def _with_history(
+        self, query: Query, path: str, index: int, description: dict[str, object]
     ) -> dict[str, object]:
         """Add the past of a key to what there is of it now."""
-        modified = shown.get("modified")
+        modified = description.get("modified")
         return {
             "path": path,
             "index": index,
             "asked_majority": query.flag("quorum"),
-            **shown,
-            **self.past.of_key(
+            **description,
+            **self.past.describe_key_history(
                 query.root, path, modified if isinstance(modified, int) else 0
             ),
         }
@@ -136,18 +139,20 @@ class Keys:
         List the past of a key, newest first: the store's, which reaches back to the compaction,
         and what is remembered beyond that.
         """
-        remembered = self.past.changes_of("v3", path)
+        remembered = self.past.recent_changes("v3", path)
         found = {cast(int, change["index"]): change for change in remembered}
         times = self.past.past("v3").times
-        for change in of_history(path, tree.history(path)):
+        for change in changes_from_v3_history(path, tree.history(path)):
             if change[0] not in found:
-                told = change_json("v3", change, text_max=LONG_BYTES)
-                found[change[0]] = told | {"time": times.time_of(change[0])}
+                result = change_json("v3", change, text_max=LONG_BYTES)
+                found[change[0]] = result | {"time": times.time_of(change[0])}
         newest = sorted(found, reverse=True)
-        shown = fitting((len(path) for _ in newest), HISTORY_MAX)  # each names the key
-        return [found[index] for index in newest[:shown]]
+        description = count_names_that_fit(
+            (len(path) for _ in newest), HISTORY_MAX
+        )  # each names the key
+        return [found[index] for index in newest[:description]]
 
-    def _v3_since(self, path: str) -> int | None:
+    def _v3_history_start(self, path: str) -> int | None:
         """The time from which on all changes of a key are known; None: all are."""
         remembered = self.past.since("v3", path)
         compacted = self.member.v3.compacted_revision
@@ -156,35 +161,35 @@ class Keys:
         time = self.past.past("v3").times.time_of(compacted)
         return remembered if time is None else min(remembered, time)
 
-    async def _time_left(self, lease_id: int) -> dict[str, object]:
+    async def _lease_ttl(self, lease_id: int) -> dict[str, object]:
         """Ask the leader how long a lease lives on; nothing is told if it does not answer."""
-        asked = self.lease_seconds(lease_id).addTimeout(
+        request = self.lease_seconds(lease_id).addTimeout(
             _LEADER_SECONDS, self.member.clock
         )
         try:
-            seconds = await asked
+            seconds = await request
         except (Unavailable, DeferredTimeoutError):
             return {}
         return {} if seconds == UNKNOWN else {"ttl": seconds}
 
     def value(self, query: Query) -> Attachment:
         """Answer the bytes of a value."""
-        path = self._path(query, "path")
-        if query.root == "v2" and not query.viewer.sight.reads(path):
+        path = self._readable_path(query, "path")
+        if query.root == "v2" and not query.viewer.readable_tree.can_read(path):
             raise forbidden(query.viewer, path)
-        tree = self.v2 if query.root == "v2" else V3Tree(keys_of_v3(query.viewer))
+        tree = self.v2 if query.root == "v2" else V3Tree(require_v3_keys(query.viewer))
         value = tree.value(path)
         return Attachment(path.rstrip("/").rpartition("/")[2] or "value", value)
 
-    def _path(self, query: Query, name: str) -> str:
+    def _readable_path(self, query: Query, name: str) -> str:
         """
         Read a path.
 
         :raises QueryError: the viewer sees nothing there.
         """
         if query.root == "v3":
-            path, keys = query.text(name), keys_of_v3(query.viewer)
-            if not (keys.reads(path) or keys.sees(path)):
+            path, keys = query.text(name), require_v3_keys(query.viewer)
+            if not (keys.can_read(path) or keys.can_see(path)):
                 raise forbidden(query.viewer, path, read=())
             return path
         return query.path(name)

@@ -14,21 +14,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvd.frontend.ui.change_history import Selection
+from kvd.frontend.ui.change_history import PathFilter
 from kvd.frontend.ui.changes import LONG_BYTES, REFRESHED, Change
-from kvd.frontend.ui.endpoints import event_bytes
-from kvd.frontend.ui.events import LINES_EACH_SECOND, Scope
+from kvd.frontend.ui.endpoints import encode_sse_event
+from kvd.frontend.ui.events import LINES_PER_SECOND, Scope
 from kvd.frontend.ui.folding import (
-    Fold,
+    FoldedChanges,
     Line,
-    directory_above,
-    fold,
+    fold_changes,
     index_of,
     line_json,
+    parent_directory,
     path_of,
 )
 
-BYTES_EACH_SECOND: Final = 50_000
+BYTES_PER_SECOND: Final = 50_000
 _TICKS: Final = 10  # ticks in one second
 # Maximum size of what is sent at once, after a while in which little was changed.
 _BURST_BYTES: Final = 100_000
@@ -42,15 +42,15 @@ class LiveChanges:
 
     def __init__(self, scope: Scope) -> None:
         self._scope = scope
-        self._selection = Selection(scope.root, scope.path)
+        self._selection = PathFilter(scope.root, scope.path)
         self._second = 0
-        self._told = 0  # lines in this second
-        self._folds: dict[str, Fold] = {}
-        self._room = _BURST_BYTES
+        self._lines_sent = 0  # lines in this second
+        self._folds: dict[str, FoldedChanges] = {}
+        self._budget_bytes = _BURST_BYTES
 
     def select(self, changes: Sequence[Change]) -> list[Change]:
         """The changes that are at the path and may be seen; only of values, not of time."""
-        selected = self._scope.visible(self._selection.of(changes))
+        selected = self._scope.filter_readable(self._selection.select(changes))
         return [change for change in selected if not change[6] & REFRESHED]
 
     def message(self, changes: list[Change], *, index: int, missed: int = 0) -> bytes:
@@ -59,11 +59,15 @@ class LiveChanges:
 
         :param changes: selected, in their order; ``index``: up to which these are all.
         """
-        self._room = min(_BURST_BYTES, self._room + BYTES_EACH_SECOND // _TICKS)
+        self._budget_bytes = min(
+            _BURST_BYTES, self._budget_bytes + BYTES_PER_SECOND // _TICKS
+        )
         lines = self._lines(changes)
-        told = self._encode(lines, changes, index=index, missed=missed)
-        self._room -= len(told)  # may become negative; later ticks make up for it
-        return told
+        encoded = self._encode(lines, changes, index=index, missed=missed)
+        self._budget_bytes -= len(
+            encoded
+        )  # may become negative; later ticks make up for it
+        return encoded
 
     def _lines(self, changes: list[Change]) -> list[Line]:
         """New lines, and folds of this second that have grown; newest first."""
@@ -73,30 +77,30 @@ class LiveChanges:
         second = changes[-1][1] // 1000
         if second != self._second:
             self._second = second
-            self._told = 0
+            self._lines_sent = 0
             self._folds = {}
         folds = self._folds
-        grown: dict[str, Fold] = {}
+        grown: dict[str, FoldedChanges] = {}
         rest: list[Change] = []
         for change in reversed(changes):
-            known = folds.get(directory_above(root, change[3]))
+            known = folds.get(parent_directory(root, change[3]))
             if known is None:
                 rest.append(change)
             else:
                 known.add(change)
                 grown[known.path] = known
-        lines_max = max(1, LINES_EACH_SECOND - self._told)
+        lines_max = max(1, LINES_PER_SECOND - self._lines_sent)
         single: list[Line] = []
-        for line in fold(root, rest, lines_max=lines_max):
-            if not isinstance(line, Fold):
+        for line in fold_changes(root, rest, lines_max=lines_max):
+            if not isinstance(line, FoldedChanges):
                 single.append(line)
             elif line.path in folds:
                 folds[line.path].add(line)
                 grown[line.path] = folds[line.path]
             else:
                 folds[line.path] = grown[line.path] = line
-                self._told += 1
-        self._told += len(single)
+                self._lines_sent += 1
+        self._lines_sent += len(single)
         return sorted([*single, *grown.values()], key=index_of, reverse=True)
 
     def _encode(
@@ -105,24 +109,28 @@ class LiveChanges:
         """Encode lines with as much of their values as there is room for."""
         root = self._scope.root
         paths = sum(len(path_of(line)) for line in lines)
-        room = self._room - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
-        if room < 0:  # long names, or more than can be told
-            all_of_it = Fold(self._scope.path)
+        budget = (
+            self._budget_bytes - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
+        )
+        if budget < 0:  # long names, or more than can be told
+            summary = FoldedChanges(self._scope.path)
             for change in changes:
-                all_of_it.add(change)
-            lines, room = [all_of_it], 0
-        text_max = min(LONG_BYTES, room // (2 * _CHARACTER_BYTES * max(1, len(lines))))
-        told = [line_json(root, line, text_max=text_max) for line in lines]
-        return changes_message(told, index=index, count=len(changes), missed=missed)
+                summary.add(change)
+            lines, budget = [summary], 0
+        text_max = min(
+            LONG_BYTES, budget // (2 * _CHARACTER_BYTES * max(1, len(lines)))
+        )
+        encoded = [line_json(root, line, text_max=text_max) for line in lines]
+        return changes_message(encoded, index=index, count=len(changes), missed=missed)
 
 
 def changes_message(
-    told: list[dict[str, object]], *, index: int, count: int, missed: int
+    encoded: list[dict[str, object]], *, index: int, count: int, missed: int
 ) -> bytes:
     """
     Make a message about changes up to an index.
 
-    :param count: number of the changes in ``told``; ``missed``: of those that are not.
+    :param count: number of the changes in ``encoded``; ``missed``: of those that are not.
     """
-    value = {"index": index, "changes": told, "count": count, "missed": missed}
-    return event_bytes("changes", value, index=index)
+    value = {"index": index, "changes": encoded, "count": count, "missed": missed}
+    return encode_sse_event("changes", value, index=index)

@@ -13,14 +13,14 @@ from kvd.base.process.logs import release
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.ui.member_report import MemberReport, Metrics
-from kvd.frontend.ui.metric_rings import Figure, Window
-from kvd.frontend.ui.metric_sampler import FigureSampler
+from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
+from kvd.frontend.ui.metric_sampler import MetricSampler
 
-USUAL_SECONDS: Final = 60
+MEDIAN_WINDOW_SECONDS: Final = 60
 
 
 @attrs.frozen
-class OwnReport:
+class LocalReportBuilder:
     """
     Makes the report of this member whenever it is called.
 
@@ -28,12 +28,12 @@ class OwnReport:
     """
 
     _member: ServedMember
-    _sampler: FigureSampler
+    _sampler: MetricSampler
     _metrics: Callable[[], Metrics]
 
     def __call__(self) -> MemberReport:
         """Make it, with all metrics."""
-        return self._make(self._metrics(), resident_bytes())
+        return self._build_report(self._metrics(), resident_bytes())
 
     def brief(self) -> MemberReport:
         """Make it with few metrics, for once a second: all of them take milliseconds."""
@@ -42,13 +42,13 @@ class OwnReport:
             ("kvd_out_of_space", ()): status.out_of_space,
             ("kvd_disk_free_bytes", ()): self._member.node.disk_space.free_bytes or 0,
         }
-        for each in status.raft.progress:
-            to = (("To", f"{each.member_id:x}"),)
-            lag = status.raft.last_index - each.match
+        for progress in status.raft.progress:
+            to = (("To", f"{progress.member_id:x}"),)
+            lag = status.raft.last_index - progress.match
             metrics["kvd_follower_lag_entries", to] = lag
-        return self._make(metrics, 0)
+        return self._build_report(metrics, 0)
 
-    def _make(self, metrics: Metrics, memory: int) -> MemberReport:
+    def _build_report(self, metrics: Metrics, memory: int) -> MemberReport:
         status = self._member.node.status()
         raft = status.raft
         alarms = {ALARMS.get(kind, "") for _, kind in self._member.v3.alarms}
@@ -67,14 +67,16 @@ class OwnReport:
             version=self._member.config.reported_etcd_version,
             release=release(),
             memory=memory,
-            sync_ms=self._usual_sync_ms(now // 1000),
+            sync_ms=self._median_fsync_ms(now // 1000),
             metrics=metrics,
             spans=self._sampler.history.spans,
             notes=self._sampler.history.notes,
         )
 
-    def _usual_sync_ms(self, second: int) -> float | None:
-        window = Window(1, second - USUAL_SECONDS, USUAL_SECONDS)
+    def _median_fsync_ms(self, second: int) -> float | None:
+        window = SampleWindow(1, second - MEDIAN_WINDOW_SECONDS, MEDIAN_WINDOW_SECONDS)
         samples = self._sampler.rings.read(window)
-        known = sorted(each for each in samples.of(Figure.SYNC_MS) if not isnan(each))
+        known = sorted(
+            value for value in samples.column(SampledMetric.SYNC_MS) if not isnan(value)
+        )
         return round(known[len(known) // 2], 2) if known else None

@@ -13,7 +13,7 @@ SPANS_MAX: Final = 300
 NOTES_MAX: Final = 100
 
 
-class View(Enum):
+class PeerState(Enum):
     """The view that a member has of another, or of itself, for a while."""
 
     LEADS = "leads"
@@ -34,7 +34,7 @@ class Incident(Enum):
 
 
 @attrs.frozen
-class Span:
+class StateSpan:
     """
     A stretch of time with one view of one member.
 
@@ -43,7 +43,7 @@ class Span:
     :ivar end: None: it goes on.
     """
 
-    view: View
+    view: PeerState
     member_id: int
     term: int
     begin: int
@@ -51,7 +51,7 @@ class Span:
 
 
 @attrs.frozen
-class Note:
+class IncidentRecord:
     """
     An incident.
 
@@ -74,9 +74,9 @@ class MemberHistory:
 
     def __init__(self, began: int) -> None:
         self.began: Final = began
-        self._past: deque[Span] = deque(maxlen=SPANS_MAX)
-        self._present: dict[tuple[View, int, int], int] = {}
-        self._notes: deque[Note] = deque(maxlen=NOTES_MAX)
+        self._past: deque[StateSpan] = deque(maxlen=SPANS_MAX)
+        self._present: dict[tuple[PeerState, int, int], int] = {}
+        self._notes: deque[IncidentRecord] = deque(maxlen=NOTES_MAX)
 
     def observe(
         self,
@@ -95,26 +95,27 @@ class MemberHistory:
         :param heard: members among them to which there is a connection.
         """
         present = {
-            (View.HEARD if each in heard else View.MISSED, each, 0) for each in others
+            (PeerState.HEARD if peer in heard else PeerState.MISSED, peer, 0)
+            for peer in others
         }
         if leader:
-            present.add((View.LEADS, leader, term))
+            present.add((PeerState.LEADS, leader, term))
         for key in self._present.keys() - present:
-            self._past.append(Span(*key, begin=self._present.pop(key), end=now))
+            self._past.append(StateSpan(*key, begin=self._present.pop(key), end=now))
         for key in present - self._present.keys():
             self._present[key] = now
 
-    def note(self, note: Note) -> None:
+    def note(self, note: IncidentRecord) -> None:
         """Add a note."""
         self._notes.append(note)
 
     @property
-    def spans(self) -> Sequence[Span]:
+    def spans(self) -> Sequence[StateSpan]:
         """All spans, those that go on last."""
-        present = [Span(*key, begin=begin) for key, begin in self._present.items()]
+        present = [StateSpan(*key, begin=begin) for key, begin in self._present.items()]
         return [*self._past, *present]
 
     @property
-    def notes(self) -> Sequence[Note]:
+    def notes(self) -> Sequence[IncidentRecord]:
         """All notes, the oldest first."""
         return list(self._notes)

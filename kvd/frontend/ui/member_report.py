@@ -10,7 +10,12 @@ from typing import Any, Final, TypeAlias
 import attrs
 
 from kvd.errors import PeerError
-from kvd.frontend.ui.member_history import Incident, Note, Span, View
+from kvd.frontend.ui.member_history import (
+    Incident,
+    IncidentRecord,
+    PeerState,
+    StateSpan,
+)
 
 Metrics: TypeAlias = Mapping[tuple[str, tuple[tuple[str, str], ...]], float]
 """Values by name and sorted labels, as ``kvctl check`` reads them."""
@@ -70,19 +75,19 @@ class MemberReport:
     memory: int
     sync_ms: float | None = None
     metrics: Metrics = attrs.field(factory=dict, repr=False)
-    spans: Sequence[Span] = attrs.field(default=(), repr=False)
-    notes: Sequence[Note] = attrs.field(default=(), repr=False)
+    spans: Sequence[StateSpan] = attrs.field(default=(), repr=False)
+    notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
 
     def metric(self, name: str, **labels: str) -> float | None:
         """The value of a metric, if the member has it."""
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
-    def whole(self, name: str) -> int | None:
+    def int_metric(self, name: str) -> int | None:
         """The value of a metric without labels, as a whole number."""
         value = self.metric(name)
         return None if value is None else int(value)
 
-    def by_clock(self, ahead: int) -> MemberReport:
+    def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
         """Convert the times to another clock, which this member's is ``ahead`` of, in ms."""
         if not ahead:
             return self
@@ -92,17 +97,17 @@ class MemberReport:
             began=self.began - ahead,
             spans=[
                 attrs.evolve(
-                    each,
-                    begin=each.begin - ahead,
-                    end=None if each.end is None else each.end - ahead,
+                    item,
+                    begin=item.begin - ahead,
+                    end=None if item.end is None else item.end - ahead,
                 )
-                for each in self.spans
+                for item in self.spans
             ],
-            notes=[attrs.evolve(each, time=each.time - ahead) for each in self.notes],
+            notes=[attrs.evolve(item, time=item.time - ahead) for item in self.notes],
         )
 
 
-def _whole(value: Any) -> int:  # noqa: ANN401 -- from JSON
+def _parse_int(value: Any) -> int:  # noqa: ANN401 -- from JSON
     """:raises ValueError: it is too large for what we do with it."""
     number = int(value)
     if number.bit_length() > _BITS_MAX:
@@ -110,22 +115,22 @@ def _whole(value: Any) -> int:  # noqa: ANN401 -- from JSON
     return number
 
 
-def _finite(value: Any) -> float | None:  # noqa: ANN401 -- from JSON
+def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSON
     """A page could not read others: they are no JSON."""
     return float(value) if value is not None and isfinite(value) else None
 
 
 _BITS_MAX: Final = 64
 _READERS: Final[Mapping[Any, Callable[[Any], object]]] = {  # by the type of a field
-    "int": _whole,
+    "int": _parse_int,
     "str": str,
     "bool": bool,
-    "float | None": _finite,
+    "float | None": _parse_finite_float,
 }
 _PLAIN: Final = {
-    each.name: _READERS[each.type]
-    for each in attrs.fields(MemberReport)
-    if each.type in _READERS
+    item.name: _READERS[item.type]
+    for item in attrs.fields(MemberReport)
+    if item.type in _READERS
 }
 """Makes a field of what JSON holds of it; ``metrics`` and what follows are lists there."""
 
@@ -149,7 +154,7 @@ def decode_report(data: bytes) -> MemberReport:
     try:
         document = json.loads(data)
         plain: dict[str, Any] = {  # of the types that the table gives
-            name: made(document[name]) for name, made in _PLAIN.items()
+            name: parse(document[name]) for name, parse in _PLAIN.items()
         }
         return MemberReport(
             **plain,
@@ -159,18 +164,20 @@ def decode_report(data: bytes) -> MemberReport:
                 if isfinite(value)
             },
             spans=[
-                Span(
-                    View(view),
-                    _whole(member_id),
-                    _whole(term),
-                    _whole(begin),
-                    None if end is None else _whole(end),
+                StateSpan(
+                    PeerState(view),
+                    _parse_int(member_id),
+                    _parse_int(term),
+                    _parse_int(begin),
+                    None if end is None else _parse_int(end),
                 )
                 for view, member_id, term, begin, end in document["spans"]
                 if view in _VIEWS
             ],
             notes=[
-                Note(_whole(time), Incident(incident), *map(_whole, numbers))
+                IncidentRecord(
+                    _parse_int(time), Incident(incident), *map(_parse_int, numbers)
+                )
                 for time, incident, *numbers in document["notes"]
                 if incident in _INCIDENTS
             ],
@@ -179,5 +186,5 @@ def decode_report(data: bytes) -> MemberReport:
         raise PeerError(f"a peer sent a malformed status report: {error!r}") from None
 
 
-_VIEWS: Final = frozenset(each.value for each in View)
-_INCIDENTS: Final = frozenset(each.value for each in Incident)
+_VIEWS: Final = frozenset(item.value for item in PeerState)
+_INCIDENTS: Final = frozenset(item.value for item in Incident)

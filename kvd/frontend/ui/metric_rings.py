@@ -17,7 +17,7 @@ import attrs
 from kvd.errors import PeerError
 
 
-class Figure(IntEnum):
+class SampledMetric(IntEnum):
     """
     The figures of a sample, in the order in which members send them to each other.
 
@@ -35,7 +35,7 @@ class Figure(IntEnum):
 RINGS: Final = {1: 600, 10: 2160, 60: 1440}
 """Samples that are kept, by their distance in seconds: 4,200 of 24 bytes, 100 KB."""
 
-PIECE_SAMPLES_MAX: Final = 500
+CHUNK_SAMPLES_MAX: Final = 500
 """The most that one member asks another for in one question: 12 KB."""
 
 _CODES: Final = 1 << 24  # whole numbers that a float of four bytes holds
@@ -47,7 +47,7 @@ def member_code(member_id: int) -> int:
 
 
 @attrs.frozen
-class Window:
+class SampleWindow:
     """
     The samples that are looked at.
 
@@ -74,9 +74,9 @@ class Samples:
     first: int
     columns: tuple[Sequence[float], ...]
 
-    def of(self, figure: Figure) -> Sequence[float]:
+    def column(self, metric: SampledMetric) -> Sequence[float]:
         """The values of one figure."""
-        return self.columns[figure]
+        return self.columns[metric]
 
     def encode(self) -> bytes:
         """Encode the values as little-endian floats, one figure after another."""
@@ -84,7 +84,7 @@ class Samples:
         return struct.pack(f"<{len(values)}f", *values)
 
 
-def decode_samples(data: bytes, window: Window) -> Samples:
+def decode_samples(data: bytes, window: SampleWindow) -> Samples:
     """
     Decode what :meth:`Samples.encode` made, perhaps in a release with other figures.
 
@@ -99,18 +99,19 @@ def decode_samples(data: bytes, window: Window) -> Samples:
             value if isfinite(value) else nan  # a page could not read it
             for value in struct.unpack_from(f"<{count}f", data, begin)
         ]
-        for begin in range(0, len(data), size)[: len(Figure)]
+        for begin in range(0, len(data), size)[: len(SampledMetric)]
     ]
-    missing = [[nan] * count] * (len(Figure) - len(columns))
+    missing = [[nan] * count] * (len(SampledMetric) - len(columns))
     return Samples(window.step_seconds, window.first, (*columns, *missing))
 
 
-def joined(pieces: Sequence[Samples], *, first: int) -> Samples:
+def concatenate_samples(chunks: Sequence[Samples], *, first: int) -> Samples:
     """Join pieces that follow one another, the first of which is to begin there."""
     columns = tuple(
-        [value for piece in pieces for value in piece.of(figure)] for figure in Figure
+        [value for chunk in chunks for value in chunk.column(metric)]
+        for metric in SampledMetric
     )
-    return Samples(pieces[0].step_seconds, first, columns)
+    return Samples(chunks[0].step_seconds, first, columns)
 
 
 class _Ring:
@@ -122,26 +123,26 @@ class _Ring:
         self._newest = 0  # in steps since 1970
         self._seconds = 0  # seconds that were counted into the newest slot
         empty = [nan] * length
-        self._columns = [array("f", empty) for _ in Figure]
+        self._columns = [array("f", empty) for _ in SampledMetric]
 
     def add(self, second: int, sample: Sequence[float]) -> None:
         slot = second // self.step_seconds
         if slot != self._newest:
-            self._go_to(slot)
+            self._advance_to(slot)
         self._seconds += 1
         at = slot % self._length
-        behind = self._columns[Figure.BEHIND][at]
-        for figure, value in enumerate(sample):
-            column = self._columns[figure]
+        behind = self._columns[SampledMetric.BEHIND][at]
+        for metric, value in enumerate(sample):
+            column = self._columns[metric]
             old = column[at]
             if isnan(value):
                 continue
             if isnan(old):
                 column[at] = value
-            elif figure == Figure.WRITES:
+            elif metric == SampledMetric.WRITES:
                 column[at] = old + value
-            elif figure == Figure.BEHIND_MEMBER:
-                if sample[Figure.BEHIND] >= behind:
+            elif metric == SampledMetric.BEHIND_MEMBER:
+                if sample[SampledMetric.BEHIND] >= behind:
                     column[at] = value
             else:
                 column[at] = max(old, value)
@@ -156,22 +157,22 @@ class _Ring:
             for column in self._columns
         ]
         step = self.step_seconds
-        columns[Figure.WRITES] = [
+        columns[SampledMetric.WRITES] = [
             writes / (max(1, self._seconds) if slot == newest else step)
-            for slot, writes in enumerate(columns[Figure.WRITES], first)
+            for slot, writes in enumerate(columns[SampledMetric.WRITES], first)
         ]
         return Samples(step, first, tuple(columns))
 
-    def _go_to(self, slot: int) -> None:
+    def _advance_to(self, slot: int) -> None:
         """Begin another sample; a clock that was set back voids what is ahead of it."""
         least, most = sorted((slot, self._newest + 1))
         for column in self._columns:
-            for each in range(max(least, most - self._length + 1), most + 1):
-                column[each % self._length] = nan
+            for skipped in range(max(least, most - self._length + 1), most + 1):
+                column[skipped % self._length] = nan
         self._newest, self._seconds = slot, 0
 
 
-class FigureRings:
+class MetricRings:
     """
     The figures of one member.
 
@@ -186,11 +187,11 @@ class FigureRings:
         Add the sample of one second.
 
         :param second: time in seconds since 1970.
-        :param sample: the value of each :class:`Figure`.
+        :param sample: the value of each :class:`SampledMetric`.
         """
         for ring in self._rings.values():
             ring.add(second, sample)
 
-    def read(self, window: Window) -> Samples:
+    def read(self, window: SampleWindow) -> Samples:
         """Read samples, ``nan`` where there are none."""
         return self._rings[window.step_seconds].read(window.first, window.count)

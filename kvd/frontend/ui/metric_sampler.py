@@ -13,19 +13,19 @@ from twisted.logger import Logger
 from kvd.base.histogram import Peak
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.member_history import Incident, MemberHistory, Note
-from kvd.frontend.ui.metric_rings import Figure, FigureRings, member_code
+from kvd.frontend.ui.member_history import Incident, IncidentRecord, MemberHistory
+from kvd.frontend.ui.metric_rings import MetricRings, SampledMetric, member_code
 from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 
 NO_VOTES_SECONDS: Final = 3
 """A member that has asked for votes in vain for so long is worth a note."""
-NEAR_ENTRIES: Final = 10
+CAUGHT_UP_LAG_MAX: Final = 10
 """Maximum lag of a follower that counts as caught up: under load it always lacks a few entries."""
 
 
 @attrs.define(eq=False, slots=False)
-class FigureSampler:
+class MetricSampler:
     """
     Fills the rings and the history of this member.
 
@@ -41,7 +41,7 @@ class FigureSampler:
 
     def __attrs_post_init__(self) -> None:
         self._node = self._member.node
-        self.rings = FigureRings()
+        self.rings = MetricRings()
         self.history = MemberHistory(self._member.now_ms)
         failed = partial(
             self._log.failure,
@@ -69,20 +69,22 @@ class FigureSampler:
     def _sample(self) -> None:
         status = self._node.status()
         self._observe(status)
-        self._note_snapshot()
-        self._note_room(out_of_space=status.out_of_space)
-        self._note_votes(status)
-        self._note_returns(status)
+        self._record_new_snapshot()
+        self._record_disk_space_change(out_of_space=status.out_of_space)
+        self._record_failed_election(status)
+        self._record_reconnections(status)
         written = self._member.v2.index + self._member.v3.revision
         before, self._written = self._written, written
-        sample = [nan] * len(Figure)
+        sample = [nan] * len(SampledMetric)
         if before is not None and written >= before:  # a snapshot may set it back
-            sample[Figure.WRITES] = written - before
+            sample[SampledMetric.WRITES] = written - before
         sync = self._sync()
-        sample[Figure.SYNC_MS] = _milliseconds(sync.take() if sync else None)
-        sample[Figure.LOOP_MS] = _milliseconds(self._loop_lag.take())
-        sample[Figure.BEHIND], sample[Figure.BEHIND_MEMBER] = _last_follower(status)
-        sample[Figure.LEADS] = status.is_leader
+        sample[SampledMetric.SYNC_MS] = _milliseconds(sync.take() if sync else None)
+        sample[SampledMetric.LOOP_MS] = _milliseconds(self._loop_lag.take())
+        sample[SampledMetric.BEHIND], sample[SampledMetric.BEHIND_MEMBER] = (
+            _slowest_follower(status)
+        )
+        sample[SampledMetric.LEADS] = status.is_leader
         self.rings.add(self._next_second(), sample)
 
     def _next_second(self) -> int:
@@ -102,7 +104,7 @@ class FigureSampler:
         # Without a leader the removal may be an old one, seen as the log is read again.
         if status.leader:
             for gone in self._members - others:
-                self._note(Incident.REMOVED, about=gone)
+                self._record_incident(Incident.REMOVED, about=gone)
         self._members = others
         self.history.observe(
             self._member.now_ms,
@@ -112,66 +114,70 @@ class FigureSampler:
             heard=status.connected,
         )
 
-    def _note(self, incident: Incident, number: int = 0, *, about: int = 0) -> None:
+    def _record_incident(
+        self, incident: Incident, number: int = 0, *, about: int = 0
+    ) -> None:
         member_id = about or self._node.member_id
-        self.history.note(Note(self._member.now_ms, incident, member_id, number))
+        self.history.note(
+            IncidentRecord(self._member.now_ms, incident, member_id, number)
+        )
 
-    def _note_snapshot(self) -> None:
+    def _record_new_snapshot(self) -> None:
         newest = self._node.snapshots.newest
         index = newest.index if newest is not None else 0
         if newest is not None and self._snapshot_index not in {None, index}:
-            self._note(Incident.SNAPSHOT, self._node.snapshots.newest_bytes)
+            self._record_incident(Incident.SNAPSHOT, self._node.snapshots.newest_bytes)
         self._snapshot_index = index
 
-    def _note_room(self, *, out_of_space: bool) -> None:
+    def _record_disk_space_change(self, *, out_of_space: bool) -> None:
         if out_of_space != self._out_of_space:
             self._out_of_space = out_of_space
             incident = Incident.NO_ROOM if out_of_space else Incident.ROOM
-            self._note(incident, self._node.disk_space.free_bytes or 0)
+            self._record_incident(incident, self._node.disk_space.free_bytes or 0)
 
-    def _note_votes(self, status: MemberStatus) -> None:
-        asks = status.raft.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}
+    def _record_failed_election(self, status: MemberStatus) -> None:
+        is_campaigning = status.raft.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}
         if status.leader:
             self._leaderless_seconds = 0
-        elif asks or self._leaderless_seconds:
+        elif is_campaigning or self._leaderless_seconds:
             self._leaderless_seconds += 1
             if self._leaderless_seconds == NO_VOTES_SECONDS:
-                self._note(Incident.NO_VOTES, status.raft.term)
+                self._record_incident(Incident.NO_VOTES, status.raft.term)
 
-    def _note_returns(self, status: MemberStatus) -> None:
+    def _record_reconnections(self, status: MemberStatus) -> None:
         """Note, as the leader, how far behind others are when they come back."""
         before, self._connected = self._connected, status.connected
         if not status.is_leader:
             self._returning.clear()
             return
-        lags = _lags(status)
+        lags = _follower_lags(status)
         for member_id in status.connected - (before or status.connected):
-            if lags.get(member_id, 0) > NEAR_ENTRIES:
-                self._note(Incident.BACK, lags[member_id], about=member_id)
+            if lags.get(member_id, 0) > CAUGHT_UP_LAG_MAX:
+                self._record_incident(Incident.BACK, lags[member_id], about=member_id)
                 self._returning.add(member_id)
         for member_id in self._returning & status.connected:
-            if lags.get(member_id, 0) <= NEAR_ENTRIES:
-                self._note(Incident.CAUGHT_UP, about=member_id)
+            if lags.get(member_id, 0) <= CAUGHT_UP_LAG_MAX:
+                self._record_incident(Incident.CAUGHT_UP, about=member_id)
                 self._returning.remove(member_id)
 
 
-def _lags(status: MemberStatus) -> dict[int, int]:
+def _follower_lags(status: MemberStatus) -> dict[int, int]:
     """
     The entries that each connected follower lacks, as the leader knows.
 
     A new leader does not know yet what a follower has: its ``match`` is 0 until it answers.
     """
     return {
-        each.member_id: status.raft.last_index - each.match
-        for each in status.raft.progress
-        if each.member_id in status.connected
-        and (each.match or each.state == "snapshot")
+        progress.member_id: status.raft.last_index - progress.match
+        for progress in status.raft.progress
+        if progress.member_id in status.connected
+        and (progress.match or progress.state == "snapshot")
     }
 
 
-def _last_follower(status: MemberStatus) -> tuple[float, float]:
+def _slowest_follower(status: MemberStatus) -> tuple[float, float]:
     """The entries that the last follower lacks, and its code; silent ones aside."""
-    lags = _lags(status) if status.is_leader else {}
+    lags = _follower_lags(status) if status.is_leader else {}
     if not lags:
         return nan, nan
     last = max(lags, key=lags.__getitem__)

@@ -8,12 +8,16 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from kvd.frontend.ui.cluster_events import Happening, happenings
-from kvd.frontend.ui.cluster_survey import SurveyAnswer
-from kvd.frontend.ui.health_summary import CATCHING_UP_ENTRIES, Condition, Situation
-from kvd.frontend.ui.member_history import Note
+from kvd.frontend.ui.cluster_events import ClusterEvent, build_cluster_events
+from kvd.frontend.ui.cluster_survey import SurveyResponse
+from kvd.frontend.ui.health_summary import (
+    CATCHING_UP_ENTRIES,
+    ClusterState,
+    MemberState,
+)
+from kvd.frontend.ui.member_history import IncidentRecord
 from kvd.frontend.ui.member_report import MemberReport
-from kvd.frontend.ui.timelines import LaneState, lanes, leaderships
+from kvd.frontend.ui.timelines import TimelineState, build_timelines, merge_leaderships
 from kvd.replica.node.interfaces import MemberStatus
 from kvd.store.membership.members import MemberRecord
 
@@ -37,7 +41,7 @@ def name_of(record: MemberRecord) -> str:
 
 
 @attrs.define(eq=False, kw_only=True, slots=False)
-class Overview:
+class ClusterOverview:
     """
     The members as this one sees them.
 
@@ -55,8 +59,8 @@ class Overview:
 
     _status: MemberStatus
     _records: Sequence[MemberRecord]
-    _told: Mapping[int, SurveyAnswer]
-    _before: Mapping[int, SurveyAnswer]
+    _told: Mapping[int, SurveyResponse]
+    _before: Mapping[int, SurveyResponse]
     _known: Mapping[int, MemberReport]
     now: int
     _former: Mapping[int, MemberRecord] = attrs.field(factory=dict)
@@ -64,61 +68,69 @@ class Overview:
     def __attrs_post_init__(self) -> None:
         self.records = sorted(self._records, key=name_of)
         self._own_id = self._status.raft.member_id
-        self.names = {each.member_id: name_of(each) for each in self.records}
-        told = {id_: each for id_, each in self._told.items() if self._is_there(id_)}
-        self.reports = {id_: each.report for id_, each in told.items() if each.report}
-        self.declined = frozenset(id_ for id_, each in told.items() if each.declined)
-        self.led = leaderships(self.reports.values())
-        self.lanes = lanes(
+        self.names = {item.member_id: name_of(item) for item in self.records}
+        told = {
+            id_: item for id_, item in self._told.items() if self._is_connected(id_)
+        }
+        self.reports = {id_: item.report for id_, item in told.items() if item.report}
+        self.declined = frozenset(id_ for id_, item in told.items() if item.declined)
+        self.leaderships = merge_leaderships(self.reports.values())
+        self.timelines = build_timelines(
             {member_id: member_id in self.declined for member_id in self.names},
             self.reports,
-            self.led,
+            self.leaderships,
         )
-        self.leaderless_since = None if self._status.leader else self._last_led()
+        self.leaderless_since = (
+            None if self._status.leader else self._last_leader_time()
+        )
         self._leader = self.reports.get(self._status.leader)
-        commits = [each.commit for each in self.reports.values()]
+        commits = [item.commit for item in self.reports.values()]
         self._commit = max([self._status.raft.commit, *commits])
 
-    def answers(self, member_id: int) -> bool:
+    def is_reachable(self, member_id: int) -> bool:
         """True for a member that answers, and for one that is there and was not asked."""
         if member_id in self._told:
             return member_id in self.reports or member_id in self.declined
-        return self._is_there(member_id)
+        return self._is_connected(member_id)
 
-    def _is_there(self, member_id: int) -> bool:
+    def _is_connected(self, member_id: int) -> bool:
         return member_id == self._own_id or member_id in self._status.connected
 
     # -- the verdict -----------------------------------------------------------------
 
-    def situation(self, floor_bytes: int) -> Situation:
+    def cluster_state(self, floor_bytes: int) -> ClusterState:
         """The situation that the verdict is about."""
         since = self.leaderless_since
-        return Situation(
-            members=[self._condition(each) for each in self.records],
+        return ClusterState(
+            members=[self._member_state(item) for item in self.records],
             up_seconds=(self.now - self.reports[self._own_id].began) / 1000,
             leaderless_seconds=max(0.001, (self.now - since) / 1000) if since else 0.0,
             floor_bytes=floor_bytes,
             commit=self._commit,
         )
 
-    def _condition(self, record: MemberRecord) -> Condition:
+    def _member_state(self, record: MemberRecord) -> MemberState:
         member_id = record.member_id
         report = self.reports.get(member_id)
         free = report.metric("kvd_disk_free_bytes") if report else None
         is_full = bool(report and report.metric("kvd_out_of_space"))
-        return Condition(
+        return MemberState(
             name=self.names[member_id],
             votes=not record.learner,
-            answers=self.answers(member_id),
+            reachable=self.is_reachable(member_id),
             started=bool(record.name),
             free_bytes=int(free or 0) if is_full else None,
-            behind=self._behind(member_id) or 0,
+            behind=self._lag_entries(member_id) or 0,
         )
 
-    def _last_led(self) -> int:
-        return self.led[-1].end if self.led else self.reports[self._own_id].began
+    def _last_leader_time(self) -> int:
+        return (
+            self.leaderships[-1].end
+            if self.leaderships
+            else self.reports[self._own_id].began
+        )
 
-    def _behind(self, member_id: int) -> int | None:
+    def _lag_entries(self, member_id: int) -> int | None:
         """
         The entries that a member has not applied.
 
@@ -139,36 +151,36 @@ class Overview:
 
     # -- for the page ----------------------------------------------------------------
 
-    def happenings(self) -> list[Happening]:
+    def cluster_events(self) -> list[ClusterEvent]:
         """All that the members remember, the oldest first."""
-        notes: list[Note] = []
+        notes: list[IncidentRecord] = []
         for report in self.reports.values():
             notes += report.notes
-        return happenings(
+        return build_cluster_events(
             names=self.names,
-            former={each: name_of(record) for each, record in self._former.items()},
-            led=self.led,
-            lanes=self.lanes,
+            former={item: name_of(record) for item, record in self._former.items()},
+            leaderships=self.leaderships,
+            timelines=self.timelines,
             notes=notes,
         )
 
     @property
     def has_lost_majority(self) -> bool:
         """True if too few voting members answer for anything to be written."""
-        voters = [each.member_id for each in self.records if not each.learner]
-        return 2 * sum(map(self.answers, voters)) <= len(voters)
+        voters = [item.member_id for item in self.records if not item.learner]
+        return 2 * sum(map(self.is_reachable, voters)) <= len(voters)
 
-    def lost_leader(self) -> str | None:
+    def unreachable_last_leader(self) -> str | None:
         """The name of the member that led last, if it does not answer any more."""
-        last = self.led[-1].member_id if self.led else 0
-        return None if self.answers(last) else self.names.get(last)
+        last = self.leaderships[-1].member_id if self.leaderships else 0
+        return None if self.is_reachable(last) else self.names.get(last)
 
     def leader(self) -> dict[str, object] | None:
         """The leader, with its term and since when it leads."""
         leader = self._status.leader
         if not leader:
             return None
-        since = [each.begin for each in self.led if each.member_id == leader]
+        since = [item.begin for item in self.leaderships if item.member_id == leader]
         return {
             "id": f"{leader:x}",
             "name": self.names.get(leader, f"{leader:x}"),
@@ -178,24 +190,24 @@ class Overview:
 
     def rows(self) -> list[dict[str, object]]:
         """The table of members."""
-        return [self._row(each) for each in self.records]
+        return [self._row(item) for item in self.records]
 
     def _row(self, record: MemberRecord) -> dict[str, object]:
         member_id = record.member_id
-        lane = self.lanes[member_id]
+        timeline = self.timelines[member_id]
         row: dict[str, object] = {
             "id": f"{member_id:x}",
             "name": self.names[member_id],
             "address": address_of(record),
             "client_urls": list(record.client_urls),
-            "state": self._state(record),
-            "since": lane[-1].begin if lane else None,
+            "state": self._display_state(record),
+            "since": timeline[-1].begin if timeline else None,
         }
         report = self.reports.get(member_id)
         if report is None:
             last = self._known.get(member_id)
             return {**row, "applied": last.applied if last else None}
-        behind = self._behind(member_id)
+        behind = self._lag_entries(member_id)
         if behind is not None and behind > CATCHING_UP_ENTRIES:
             row["catching_up"] = {"done": self._commit - behind, "of": self._commit}
         return {
@@ -204,19 +216,19 @@ class Overview:
             "behind": behind,
             "sync_ms": report.sync_ms,
             "round_trip_ms": self._round_trip_ms(member_id),
-            "watches": report.whole("kvd_watches"),
+            "watches": report.int_metric("kvd_watches"),
             "memory": report.memory,
-            "disk_free": report.whole("kvd_disk_free_bytes"),
+            "disk_free": report.int_metric("kvd_disk_free_bytes"),
             "up": (self.now - report.began) / 1000,
             "version": report.release,
         }
 
-    def _state(self, record: MemberRecord) -> str:
+    def _display_state(self, record: MemberRecord) -> str:
         member_id = record.member_id
-        if not self.answers(member_id):
-            return LaneState.SILENT.value
+        if not self.is_reachable(member_id):
+            return TimelineState.SILENT.value
         if member_id == self._status.leader:
-            return LaneState.LEADS.value
+            return TimelineState.LEADS.value
         report = self.reports.get(member_id)
         if report is not None and report.restoring:
             return "starts"
@@ -224,19 +236,23 @@ class Overview:
             return "learns"
         if report is not None and not report.leader:
             return "waits"
-        return LaneState.FOLLOWS.value
+        return TimelineState.FOLLOWS.value
 
     def _round_trip_ms(self, member_id: int) -> float | None:
         """From the leader to a follower and back, on average since ``before``."""
-        total, count = _trips(self._leader, member_id)
+        total, count = _round_trip_totals(self._leader, member_id)
         known = self._before.get(self._status.leader)
-        total_before, before = _trips(known.report if known else None, member_id)
+        total_before, before = _round_trip_totals(
+            known.report if known else None, member_id
+        )
         if before < count:
             total, count = total - total_before, count - before
         return round(total / count * 1000, 2) if count else None
 
 
-def _trips(report: MemberReport | None, member_id: int) -> tuple[float, float]:
+def _round_trip_totals(
+    report: MemberReport | None, member_id: int
+) -> tuple[float, float]:
     """The seconds of all round trips of the leader to a member, and their number."""
     if report is None:
         return 0.0, 0.0

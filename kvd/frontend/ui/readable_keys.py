@@ -10,19 +10,19 @@ from kvd.store.mvcc.intervals import EVERYTHING, Interval
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.permissions import Ranges
 
-BEHIND_SLASH: Final = b"0"
+BYTE_AFTER_SLASH: Final = b"0"
 """The byte after a slash."""
 
 EVERY_KEY: Final = Ranges([EVERYTHING])
 """All keys, as root may read them."""
 
 
-def below(prefix: bytes) -> Interval:
+def prefix_interval(prefix: bytes) -> Interval:
     """Make the interval of the keys in a directory, at any depth."""
-    return (prefix, prefix[:-1] + BEHIND_SLASH) if prefix else EVERYTHING
+    return (prefix, prefix[:-1] + BYTE_AFTER_SLASH) if prefix else EVERYTHING
 
 
-def encoded(path: str) -> bytes:
+def encode_path(path: str) -> bytes:
     """Encode a path of the page."""
     return path.encode("utf-8", "surrogateescape")
 
@@ -51,9 +51,9 @@ class ReadableKeys:
         keys: list[bytes] = []
         records: list[bytes] = []
         for part in self._ranges.parts_of(within):
-            more, of_them = self._store.some(part, most - len(keys))
+            more, more_records = self._store.some(part, most - len(keys))
             keys += more
-            records += of_them
+            records += more_records
             if len(keys) >= most:
                 break
         return keys, records
@@ -63,17 +63,17 @@ class ReadableKeys:
         may_read = self._ranges.contain((key, key + b"\0"))
         return self._store.history(key, most) if may_read else []
 
-    # -- what the names of keys tell, as :class:`kvd.frontend.ui.viewer.Sight` has it for v2 --
+    # -- what the names of keys tell, as :class:`kvd.frontend.ui.viewer.ReadableTree` has it for v2 --
 
-    def reads(self, path: str) -> bool:
+    def can_read(self, path: str) -> bool:
         """True if a key may be read."""
-        key = encoded(path)
+        key = encode_path(path)
         return self._ranges.contain((key, key + b"\0"))
 
-    def sees(self, path: str) -> bool:
+    def can_see(self, path: str) -> bool:
         """True if a key in a directory may be read, whether it is there or not."""
-        return any(self._ranges.parts_of(below(encoded(path))))
+        return any(self._ranges.parts_of(prefix_interval(encode_path(path))))
 
-    def sees_all(self, path: str) -> bool:
+    def can_read_all(self, path: str) -> bool:
         """True if all keys in a directory may be read."""
-        return self._ranges.contain(below(encoded(path)))
+        return self._ranges.contain(prefix_interval(encode_path(path)))

@@ -14,12 +14,12 @@ from kvd.frontend.ui.endpoints import (
     EventStream,
     Query,
     bad_request,
-    event_bytes,
-    keys_of_v3,
+    encode_sse_event,
+    require_v3_keys,
 )
-from kvd.frontend.ui.readable_keys import ReadableKeys, below, encoded
-from kvd.frontend.ui.v3_tree import batch_of, decoded
-from kvd.frontend.ui.viewer import NamesSeen, Sight, is_visible
+from kvd.frontend.ui.readable_keys import ReadableKeys, encode_path, prefix_interval
+from kvd.frontend.ui.v3_tree import decode_key, read_key_batch
+from kvd.frontend.ui.viewer import ReadableTree, VisibleNames, is_visible
 from kvd.frontend.v2.key_responses import FROZEN_BYTES
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.slices import SliceQueue
@@ -39,7 +39,7 @@ _BREADTH_MAX: Final = 10_000
 Hit: TypeAlias = tuple[str, bool]
 """A path, and whether it is a directory."""
 
-Found: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
+SearchSteps: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
 """
 Steps of a search: how many names were looked at, the work that it was, and what was found.
 
@@ -48,44 +48,44 @@ The unit of work is to look at a usual name of a large directory.
 
 
 @attrs.frozen
-class Search:
+class SearchEndpoint:
     """Searches the names of one store in slices, while the client takes hits."""
 
     v2: V2
     slices: SliceQueue
 
-    def answer(self, query: Query) -> EventStream:
+    def handle(self, query: Query) -> EventStream:
         """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
         wanted = query.text("for").lower().rstrip("/")
         if not wanted:
             raise bad_request("The search text is empty.")
-        of, held_bytes = None, 0
+        total, held_bytes = None, 0
         if query.root == "v3":
-            keys = keys_of_v3(query.viewer)
-            prefix = encoded(query.text("below"))
-            of = keys.count(below(prefix))
-            found = search_v3(keys, encoded(wanted), prefix)
+            keys = require_v3_keys(query.viewer)
+            prefix = encode_path(query.text("below"))
+            total = keys.count(prefix_interval(prefix))
+            found = search_v3(keys, encode_path(wanted), prefix)
         else:
             path = query.path("below")
-            found = search_v2(self.v2, wanted, path, query.viewer.sight)
+            found = search_v2(self.v2, wanted, path, query.viewer.readable_tree)
             held_bytes = FROZEN_BYTES
-        events = events_of(found, of)
+        events = encode_search_events(found, total)
         return EventStream(partial(BodyWriter, self.slices, events, held_bytes))
 
 
-def events_of(found: Found, of: int | None) -> Iterator[bytes]:
+def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:
     """Make messages of what is found, a slice of work in each piece."""
-    searched = count = told = work = 0
+    searched = count = reported = work = 0
     left = _PATHS_SIZE_MAX
     has_more = False
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     for looked_at, work_done, hits in found:
         searched += looked_at
         for path, is_directory in hits:
             if count == HITS_MAX or left < 0:
                 has_more = True
                 break
-            pieces.append(event_bytes("hit", {"path": path, "dir": is_directory}))
+            chunks.append(encode_sse_event("hit", {"path": path, "dir": is_directory}))
             count += 1
             left -= len(path)
         if has_more:
@@ -93,14 +93,14 @@ def events_of(found: Found, of: int | None) -> Iterator[bytes]:
         work += work_done
         if work >= _STEP_WORK:
             work = 0
-            if searched - told >= _PROGRESS_NAMES:
-                told = searched
-                progress = {"searched": searched, "of": of}
-                pieces.append(event_bytes("progress", progress))
-            yield b"".join(pieces)
-            pieces.clear()
+            if searched - reported >= _PROGRESS_NAMES:
+                reported = searched
+                progress = {"searched": searched, "of": total}
+                chunks.append(encode_sse_event("progress", progress))
+            yield b"".join(chunks)
+            chunks.clear()
     end = {"searched": searched, "found": count, "more": has_more}
-    yield b"".join((*pieces, event_bytes("end", end)))
+    yield b"".join((*chunks, encode_sse_event("end", end)))
 
 
 # -- v2 -------------------------------------------------------------------------------------
@@ -109,7 +109,7 @@ _Level: TypeAlias = tuple[str, Iterator[tuple[str, Directory | None]]]
 """A directory that was looked at, and those in it that were not."""
 
 
-def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
+def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchSteps:
     """
     Search the names below a path as they are now, those near the top first.
 
@@ -125,9 +125,9 @@ def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
     above, slash, last = wanted.rpartition("/")
     matches = str.startswith if slash else str.__contains__
 
-    def look_at(path: str, directory: Directory) -> Found:
+    def scan_directory(path: str, directory: Directory) -> SearchSteps:
         in_place = path.lower().endswith(above)
-        visible = sight.names_in(path or "/")
+        visible = sight.visible_names_in(path or "/")
         work = _DIRECTORY_WORK + len(path) // 64
         for part in directory.parts():
             hits: list[Hit] = []
@@ -148,7 +148,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
         waiting.append((path, _directories_in(directory, visible)))
 
     waiting: deque[_Level] = deque()
-    yield from look_at(path.rstrip("/"), top)
+    yield from scan_directory(path.rstrip("/"), top)
     while waiting:
         # Where there is no end of directories it goes on in depth, which takes less memory.
         in_depth = len(waiting) > _BREADTH_MAX
@@ -159,7 +159,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
             if directory is None:
                 yield 0, _PASSED_WORK, []
             else:
-                yield from look_at(f"{path}/{name}", directory)
+                yield from scan_directory(f"{path}/{name}", directory)
         elif in_depth:
             waiting.pop()
         else:
@@ -167,7 +167,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: Sight) -> Found:
 
 
 def _directories_in(
-    directory: Directory, visible: NamesSeen
+    directory: Directory, visible: VisibleNames
 ) -> Iterator[tuple[str, Directory | None]]:
     """Iterate over directories that may be seen; None stands for some other nodes."""
     for part in directory.parts():
@@ -183,16 +183,16 @@ def _directories_in(
 # -- v3 -------------------------------------------------------------------------------------
 
 
-def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> Found:
+def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> SearchSteps:
     """
     Search the keys with a prefix. What is found in the name of a directory is told once.
 
     :param wanted: text in lower case.
     """
-    least, end = below(prefix)
-    told: set[bytes] = set()
+    least, end = prefix_interval(prefix)
+    reported: set[bytes] = set()
     while True:
-        keys, _, work = batch_of(store, (least, end), _BATCH_KEYS)
+        keys, _, work = read_key_batch(store, (least, end), _BATCH_KEYS)
         if not keys:
             return
         least = keys[-1] + b"\0"
@@ -200,14 +200,14 @@ def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> Found:
         if wanted in b"\0".join(keys).lower():
             work *= 8
             for key in keys:
-                for path in _paths_with(wanted, key, len(prefix)):
-                    if path not in told and len(told) <= HITS_MAX:
-                        told.add(path)
-                        hits.append((decoded(path), path != key))
+                for path in _matching_paths(wanted, key, len(prefix)):
+                    if path not in reported and len(reported) <= HITS_MAX:
+                        reported.add(path)
+                        hits.append((decode_key(path), path != key))
         yield len(keys), work, hits
 
 
-def _paths_with(wanted: bytes, key: bytes, start: int) -> Iterator[bytes]:
+def _matching_paths(wanted: bytes, key: bytes, start: int) -> Iterator[bytes]:
     """
     Iterate over the key and the directories above it whose names have this in them.
 

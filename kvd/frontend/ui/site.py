@@ -20,10 +20,10 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.ui.change_history import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.changes import Root
 from kvd.frontend.ui.cluster_page import ClusterPage
-from kvd.frontend.ui.current_user import me
+from kvd.frontend.ui.current_user import describe_current_user
 from kvd.frontend.ui.endpoints import (
     Attachment,
     Endpoint,
@@ -31,14 +31,14 @@ from kvd.frontend.ui.endpoints import (
     Query,
     QueryError,
     bad_request,
-    json_bytes,
+    encode_json,
 )
-from kvd.frontend.ui.events import Events
-from kvd.frontend.ui.keys import Keys
-from kvd.frontend.ui.search import Search
-from kvd.frontend.ui.static_files import COMMON_HEADERS, FRESH, POLICY
-from kvd.frontend.ui.streams import Streams
-from kvd.frontend.ui.v3_tree import decoded
+from kvd.frontend.ui.events import EventsEndpoint
+from kvd.frontend.ui.keys import KeysEndpoints
+from kvd.frontend.ui.search import SearchEndpoint
+from kvd.frontend.ui.static_files import COMMON_HEADERS, NO_STORE, POLICY
+from kvd.frontend.ui.streams import LiveUpdateStreams
+from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.viewer import Viewer
 from kvd.net.http.exchange import AnyResponse, Request, Response, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
@@ -50,18 +50,18 @@ from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import Value
 
 _ROOTS: Final[dict[str, Root]] = {"v2": "v2", "v3": "v3"}
-_JSON: Final = POLICY + FRESH + b"Content-Type: application/json\r\n"
+_JSON: Final = POLICY + NO_STORE + b"Content-Type: application/json\r\n"
 _EVENTS: Final = (
     POLICY + b"Cache-Control: no-store, no-transform\r\n"
     b"X-Accel-Buffering: no\r\n"
     b"Content-Type: text/event-stream\r\n"
 )
-_OF_KEYS: Final = frozenset({"below", "key"})
+_KEY_PARAMETERS: Final = frozenset({"below", "key"})
 # A file of the store's would otherwise be a page of our own origin.
 _FILE: Final = (
     b"Content-Security-Policy: default-src 'none'; sandbox\r\n"
     + COMMON_HEADERS
-    + FRESH
+    + NO_STORE
     + b"Content-Type: application/octet-stream\r\n"
 )
 
@@ -73,7 +73,7 @@ class UiApi:
     :param port: port that serves the page, and authenticates its viewers. Before a member
         has had a leader the port is not open, and the member may not know what is current,
         rights included: it tells no keys.
-    :param lease_seconds: see :class:`kvd.frontend.ui.keys.Keys`, also for
+    :param lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, also for
         ``client_of``.
     """
 
@@ -84,7 +84,7 @@ class UiApi:
         self,
         port: ClientPort,
         *,
-        changes: ChangeMemory,
+        changes: ChangeHistory,
         cluster: ClusterPage,
         lease_seconds: Callable[[int], Deferred[int]],
         client_of: Callable[[int], str],
@@ -93,10 +93,10 @@ class UiApi:
         self._member = member = port.member
         self._slices = slices = port.slices
         self._cluster = cluster
-        self._keys = Keys(member, slices, changes, lease_seconds, client_of)
-        self._events = Events(changes, slices, member.wall_time_ns)
-        self._search = Search(member.v2, slices)
-        self._streams = Streams(member, slices, changes, cluster)
+        self._keys = KeysEndpoints(member, slices, changes, lease_seconds, client_of)
+        self._events = EventsEndpoint(changes, slices, member.wall_time_ns)
+        self._search = SearchEndpoint(member.v2, slices)
+        self._streams = LiveUpdateStreams(member, slices, changes, cluster)
         # Counters of its own: /v2/stats/store is as with etcd, which has no such page.
         self._authorization = port.authorization.with_stats(StoreStats())
 
@@ -104,7 +104,9 @@ class UiApi:
     @endpoint
     async def me(self, request: server.Request) -> AnyResponse:
         """Describe the current user and member."""
-        return await self._serve(request, partial(me, self._member), early=True)
+        return await self._serve(
+            request, partial(describe_current_user, self._member), early=True
+        )
 
     @app.route("/cluster", methods=["GET"])
     @endpoint
@@ -134,19 +136,19 @@ class UiApi:
     @endpoint
     async def events(self, request: server.Request) -> AnyResponse:
         """List recent changes."""
-        return await self._serve(request, self._events.answer)
+        return await self._serve(request, self._events.handle)
 
     @app.route("/search", methods=["GET"])
     @endpoint
     async def search(self, request: server.Request) -> AnyResponse:
         """Stream the results of a search as server-sent events."""
-        return await self._serve(request, self._search.answer)
+        return await self._serve(request, self._search.handle)
 
     @app.route("/stream", methods=["GET"])
     @endpoint
     async def stream(self, request: server.Request) -> AnyResponse:
         """Stream metrics and changes as server-sent events."""
-        return await self._serve(request, self._streams.answer, early=True)
+        return await self._serve(request, self._streams.handle, early=True)
 
     @app.handle_errors(Exception)
     def error(self, request: IRequest, failure: Failure) -> IResource:
@@ -167,7 +169,9 @@ class UiApi:
                 500, "unavailable", "Internal error. See the member's log."
             )
         value = {"code": error.code, "error": str(error), **error.details}
-        return ResponseResource(self._json(error.status, _JSON + error.headers, value))
+        return ResponseResource(
+            self._json_response(error.status, _JSON + error.headers, value)
+        )
 
     async def _serve(
         self, web_request: server.Request, operation: Endpoint, *, early: bool = False
@@ -181,26 +185,26 @@ class UiApi:
         """
         request = parsed(web_request)
         root, params = _read_query(request.query)
-        if not self._port.is_open and (not early or _OF_KEYS & set(params)):
+        if not self._port.is_open and (not early or _KEY_PARAMETERS & set(params)):
             text = (
                 "This member cannot serve keys until the cluster has elected a leader."
             )
             raise QueryError(503, "unavailable", text)
-        viewer = await self._viewer(request)
+        viewer = await self._authenticate_viewer(request)
         if not self._slices.has_time(SLICE_BYTES):
             # Requests that came together would take one long turn.
             await self._slices.turn_for(0)
-        reply = operation(Query(root, params, request, viewer))
-        if isinstance(reply, Awaitable):
-            reply = await reply
-        if isinstance(reply, EventStream):
-            return StreamedResponse(200, _EVENTS, reply.begin, cors=False)
-        if isinstance(reply, Attachment):
-            headers = b"%bContent-Disposition: %b\r\n" % (_FILE, reply.disposition)
-            return self._long(200, headers, reply.body)
-        return self._json(200, _JSON, reply)
+        result = operation(Query(root, params, request, viewer))
+        if isinstance(result, Awaitable):
+            result = await result
+        if isinstance(result, EventStream):
+            return StreamedResponse(200, _EVENTS, result.begin, cors=False)
+        if isinstance(result, Attachment):
+            headers = b"%bContent-Disposition: %b\r\n" % (_FILE, result.disposition)
+            return self._streamed_response(200, headers, result.body)
+        return self._json_response(200, _JSON, result)
 
-    async def _viewer(self, request: Request) -> Viewer:
+    async def _authenticate_viewer(self, request: Request) -> Viewer:
         """
         Find the user of each API that has some. One password may belong to users of both.
 
@@ -212,34 +216,38 @@ class UiApi:
         value = request.block.authorization
         of_v2, of_v3 = Principal(), ""
         if auth.enabled:
-            asking = self._authorization.authenticate(request)
-            found = await asking if isinstance(asking, Deferred) else asking
+            v2_pending = self._authorization.authenticate(request)
+            found = await v2_pending if isinstance(v2_pending, Deferred) else v2_pending
             of_v2 = found or of_v2
         if v3.accounts.enabled and not value:
             names = request.client.names
             of_v3 = next((name for name in names if name in v3.accounts.users), "")
         elif v3.accounts.enabled:
-            asked = self._port.v3_authentication.authenticate(
+            v3_pending = self._port.v3_authentication.authenticate(
                 value, request.client.address, lambda _: None
             )
-            principal = await asked if isinstance(asked, Deferred) else asked
+            principal = (
+                await v3_pending if isinstance(v3_pending, Deferred) else v3_pending
+            )
             of_v3 = "" if principal is None else principal.user
         is_known = bool(of_v2.user or of_v3)
         if value and not is_known and self._authorization.protects_writes:
             raise QueryError(401, "sign-in", "Incorrect user name or password.")
         return Viewer(of_v2, of_v3, request, auth, v3)
 
-    def _json(self, status: int, headers: bytes, value: object) -> AnyResponse:
-        body = json_bytes(value)
+    def _json_response(self, status: int, headers: bytes, value: object) -> AnyResponse:
+        body = encode_json(value)
         if len(body) > SLICE_BYTES:
-            return self._long(status, headers, body)
+            return self._streamed_response(status, headers, body)
         return Response(status, headers, body, cors=False)
 
-    def _long(self, status: int, headers: bytes, body: Value) -> AnyResponse:
+    def _streamed_response(
+        self, status: int, headers: bytes, body: Value
+    ) -> AnyResponse:
         """Make an answer that counts with its size while its client does not take it."""
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
-        begin = partial(BodyWriter, self._slices, _pieces(body), size)
+        begin = partial(BodyWriter, self._slices, _iter_chunks(body), size)
         return StreamedResponse(status, headers, begin, length=size, cors=False)
 
 
@@ -249,13 +257,13 @@ def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
     problem = add_query(fields, query)
     if problem:
         raise bad_request(f"Invalid query string: {problem}.")
-    params = {decoded(name): decoded(value) for name, value in fields.items()}
+    params = {decode_key(name): decode_key(value) for name, value in fields.items()}
     root = _ROOTS.get(params.get("root", "v2"))
     if root is None:
         raise bad_request("The root parameter must be v2 or v3.")
     return root, params
 
 
-def _pieces(value: Value) -> Iterator[bytes]:
+def _iter_chunks(value: Value) -> Iterator[bytes]:
     for at in range(0, len(value), SLICE_BYTES):
         yield bytes(value[at : at + SLICE_BYTES])

@@ -31,9 +31,9 @@ write a key must not run code in the browser of who looks at it.
 
 PREFIX: Final = "/ui/"
 API: Final = "/ui/api/"
-FRESH: Final = b"Cache-Control: no-store\r\n"
+NO_STORE: Final = b"Cache-Control: no-store\r\n"
 
-FOLDER: Final = Path(__file__).parent / "page"
+STATIC_DIRECTORY: Final = Path(__file__).parent / "page"
 _TYPES: Final = {
     ".css": b"text/css; charset=utf-8",
     ".html": b"text/html; charset=utf-8",
@@ -45,7 +45,7 @@ _OTHERS: Final = b"text/plain; charset=utf-8"
 _GZIP: Final = 16 + zlib.MAX_WBITS
 
 
-class PageFile:
+class StaticFile:
     """One file of the page."""
 
     def __init__(self, path: Path) -> None:
@@ -77,13 +77,13 @@ class PageFile:
         return Response(200, headers, self._compressed, cors=False)
 
 
-class PageFiles:
+class StaticFiles:
     """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
         self._files = {  # by their names in the URL
-            path.relative_to(FOLDER).as_posix(): PageFile(path)
-            for path in FOLDER.rglob("*")
+            path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
+            for path in STATIC_DIRECTORY.rglob("*")
             if path.is_file()
         }
 
@@ -95,7 +95,7 @@ class PageFiles:
         return _NOT_FOUND if file is None else file.answer(request)
 
 
-def is_entry(method: str, path: str, fields: HeaderBlock) -> bool:
+def should_redirect_to_ui(method: str, path: str, fields: HeaderBlock) -> bool:
     """Return true for a request that should be redirected to the web UI."""
     is_browser = fields.get(b"accept").startswith(b"text/html")
     return method in _METHODS and (path == "/ui" or (path == "/" and is_browser))
@@ -105,14 +105,16 @@ def redirect_to_ui(prefix: bytes) -> Response:
     """Send a browser to the page, relative to where a proxy may have put the member."""
     location = prefix + b"/ui/" if prefix else b"ui/"
     headers = b"Location: %b\r\nVary: Accept\r\n" % location
-    return Response(302, COMMON_HEADERS + FRESH + headers, b"", cors=False)
+    return Response(302, COMMON_HEADERS + NO_STORE + headers, b"", cors=False)
 
 
-def _guarded(response: Response) -> Response:
+def _with_security_headers(response: Response) -> Response:
     """Add the page's policy to an error."""
     return response._replace(headers=POLICY + response.headers, cors=False)
 
 
 _METHODS: Final = ("GET", "HEAD")
-_NOT_ALLOWED: Final = _guarded(common_responses.method_not_allowed(("GET",)))
-_NOT_FOUND: Final = _guarded(common_responses.NOT_FOUND)
+_NOT_ALLOWED: Final = _with_security_headers(
+    common_responses.method_not_allowed(("GET",))
+)
+_NOT_FOUND: Final = _with_security_headers(common_responses.NOT_FOUND)

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.ui.change_history import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.frontend.ui.changes import Change, Root, change_json, removes_directory
 from kvd.frontend.ui.cluster_page import ClusterPage
 from kvd.frontend.ui.endpoints import (
@@ -24,15 +24,15 @@ from kvd.frontend.ui.endpoints import (
     Query,
     QueryError,
     clean_path,
-    event_bytes,
+    encode_sse_event,
 )
-from kvd.frontend.ui.events import Lines, Scope, scope_of
+from kvd.frontend.ui.events import LineCollector, Scope, parse_scope
 from kvd.frontend.ui.folding import count_of, first_index_of, line_json
 from kvd.frontend.ui.live_changes import LiveChanges, changes_message
 from kvd.net.http.exchange import BodySink
 from kvd.net.http.slices import SliceQueue, run_in_slices
 
-FIGURES_SECONDS: Final = 1.0
+METRICS_INTERVAL_SECONDS: Final = 1.0
 CAUGHT_UP_LINES: Final = 200
 """Lines that a page gets which comes back after a break."""
 
@@ -44,19 +44,19 @@ _KEY_CHANGES: Final = 3  # of a key that are told in one tick
 Key: TypeAlias = tuple[Root, str]
 
 
-def _key_of(query: Query) -> Key | None:
+def _watched_key(query: Query) -> Key | None:
     """Read the key that a page looks at; None: there is none, or it may not be read."""
     path, viewer = query.text("key"), query.viewer
     if not path:
         return None
     if query.root == "v3":
-        return ("v3", path) if viewer.reads_v3(path) else None
+        return ("v3", path) if viewer.can_read_v3(path) else None
     path = clean_path(path)
-    return ("v2", path) if viewer.sight.reads(path) else None
+    return ("v2", path) if viewer.readable_tree.can_read(path) else None
 
 
 @attrs.define(eq=False)
-class OpenPage:
+class TabStream:
     """
     An open page.
 
@@ -70,7 +70,7 @@ class OpenPage:
     is_idle = True
     held_bytes = 0
 
-    _streams: Streams
+    _streams: LiveUpdateStreams
     address: str
     scope: Scope | None
     key: Key | None
@@ -78,46 +78,46 @@ class OpenPage:
     _missed: int = 0
     _index: int = 0
 
-    def tell(self, message: bytes) -> bool:
+    def try_send(self, message: bytes) -> bool:
         """Send a message, if the client reads."""
         if self._outlet.blocked:
             return False
         self._outlet.send(message)
         return True
 
-    def tell_changes(self, message: bytes, *, index: int, count: int) -> None:
+    def send_changes(self, message: bytes, *, index: int, count: int) -> None:
         """Send a message about so many changes, up to an index."""
         self._index = index
-        if not self.tell(message):
+        if not self.try_send(message):
             self._missed += count
 
     def resume(self) -> None:
         """See ``Stream.resume``."""
         if self._missed:
             missed, self._missed = self._missed, 0
-            told = changes_message([], index=self._index, count=0, missed=missed)
-            self.tell_changes(told, index=self._index, count=missed)
+            payload = changes_message([], index=self._index, count=0, missed=missed)
+            self.send_changes(payload, index=self._index, count=missed)
 
     def stop(self) -> None:
         """See ``Stream.stop``."""
-        self._streams.leave(self)
+        self._streams.remove_stream(self)
 
     def finish(self) -> None:
         """See ``Stream.finish``."""
-        self._streams.leave(self)
+        self._streams.remove_stream(self)
         self._outlet.end()
 
     def abort(self) -> None:
         """Cut the page off, since another one needs its place."""
-        self._streams.leave(self)
+        self._streams.remove_stream(self)
         self._outlet.abort()
 
 
-Group: TypeAlias = tuple[LiveChanges, dict[OpenPage, None]]
+Group: TypeAlias = tuple[LiveChanges, dict[TabStream, None]]
 
 
 @attrs.define(eq=False, slots=False)
-class Streams:
+class LiveUpdateStreams:
     """
     All open pages, at most ``ui-streams-max``.
 
@@ -131,140 +131,144 @@ class Streams:
 
     _member: ServedMember
     _slices: SliceQueue
-    _memory: ChangeMemory
+    _memory: ChangeHistory
     _cluster: ClusterPage
 
     def __attrs_post_init__(self) -> None:
-        self._rights = self._newest_rights
-        self._pages: dict[OpenPage, None] = {}
+        self._permissions_version = self._current_permissions_version
+        self._tabs: dict[TabStream, None] = {}
         self._groups: dict[Scope, Group] = {}
-        self._keys: dict[Key, dict[OpenPage, None]] = {}
+        self._keys: dict[Key, dict[TabStream, None]] = {}
         self._noticed_ms = 0
-        self._timers = Timers(self._member.clock, self._failed)
+        self._timers = Timers(self._member.clock, self._on_error)
 
-    def answer(self, query: Query) -> EventStream:
+    def handle(self, query: Query) -> EventStream:
         """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
         params, address = query.params, query.request.client.address
-        places = self._member.config.ui_streams_max
-        if len(self._pages) >= places and not self._make_room(address):
+        streams_max = self._member.config.ui_streams_max
+        if len(self._tabs) >= streams_max and not self._evict_from_busiest_client(
+            address
+        ):
             raise QueryError(
                 429,
                 "too-many",
                 "This member has too many live web UI connections (ui-streams-max).",
             )
         after = query.number("after", 0) if params.get("after") else None
-        scope = scope_of(query) if "below" in params else None
-        page = partial(OpenPage, self, address, scope, _key_of(query))
-        return EventStream(lambda outlet: self._begin(page(outlet), after))
+        scope = parse_scope(query) if "below" in params else None
+        tab = partial(TabStream, self, address, scope, _watched_key(query))
+        return EventStream(lambda outlet: self._start_stream(tab(outlet), after))
 
-    def _make_room(self, address: str) -> bool:
+    def _evict_from_busiest_client(self, address: str) -> bool:
         """Cut off a page of the address that has most, unless it would then have less."""
-        counts = Counter(page.address for page in self._pages)
-        ((greedy, count),) = counts.most_common(1)
+        counts = Counter(tab.address for tab in self._tabs)
+        ((busiest, count),) = counts.most_common(1)
         if count <= counts[address] + 1:
             return False
-        next(page for page in self._pages if page.address == greedy).abort()
+        next(tab for tab in self._tabs if tab.address == busiest).abort()
         return True
 
-    def _begin(self, page: OpenPage, after: int | None) -> OpenPage:
+    def _start_stream(self, tab: TabStream, after: int | None) -> TabStream:
         """
         Tell a page of the cluster, and of the changes that it wants.
 
         :param after: the index of the last that it knows; None: it asks for no older ones.
         """
-        self._end_after_change_of_rights()
-        if not self._pages:
-            self._memory.listen(self._tell_changes)
+        self._close_all_if_permissions_changed()
+        if not self._tabs:
+            self._memory.set_listener(self._broadcast_changes)
             self._noticed_ms = self._member.now_ms
-            self._timers.every(FIGURES_SECONDS, self._tell_figures)
-        self._pages[page] = None
-        page.tell(self._figures())
-        if page.key is not None:
-            self._keys.setdefault(page.key, {})[page] = None
-        if page.scope is not None:
+            self._timers.every(METRICS_INTERVAL_SECONDS, self._broadcast_metrics)
+        self._tabs[tab] = None
+        tab.try_send(self._metrics_message())
+        if tab.key is not None:
+            self._keys.setdefault(tab.key, {})[tab] = None
+        if tab.scope is not None:
             if after is None:
-                self._join(page, page.scope, None)
+                self._subscribe(tab, tab.scope, None)
             else:
-                self._catch_up(page, page.scope, after)
-        return page
+                self._catch_up(tab, tab.scope, after)
+        return tab
 
-    def leave(self, page: OpenPage) -> None:
+    def remove_stream(self, tab: TabStream) -> None:
         """Tell a page nothing more."""
-        if page not in self._pages:
+        if tab not in self._tabs:
             return
-        del self._pages[page]
-        if page.key is not None:
-            del self._keys[page.key][page]
-            if not self._keys[page.key]:
-                del self._keys[page.key]
-        if page.scope in self._groups:
-            self._groups[page.scope][1].pop(page, None)
-            if not self._groups[page.scope][1]:
-                del self._groups[page.scope]
-        if not self._pages:
-            self._memory.listen(None)
+        del self._tabs[tab]
+        if tab.key is not None:
+            del self._keys[tab.key][tab]
+            if not self._keys[tab.key]:
+                del self._keys[tab.key]
+        if tab.scope in self._groups:
+            self._groups[tab.scope][1].pop(tab, None)
+            if not self._groups[tab.scope][1]:
+                del self._groups[tab.scope]
+        if not self._tabs:
+            self._memory.set_listener(None)
             self._timers.stop()
 
-    def _end_after_change_of_rights(self) -> None:
-        if self._rights != self._newest_rights:
-            self._rights = self._newest_rights
-            self._end_all()
+    def _close_all_if_permissions_changed(self) -> None:
+        if self._permissions_version != self._current_permissions_version:
+            self._permissions_version = self._current_permissions_version
+            self._close_all()
 
     @property
-    def _newest_rights(self) -> tuple[int, object]:
+    def _current_permissions_version(self) -> tuple[int, object]:
         """A value that changes whenever the rights of any viewer do."""
         # The auth revision of v3 stays the same when authentication is turned on.
         return self._member.auth.index, self._member.v3.accounts.stamp
 
-    def _end_all(self) -> None:
-        for page in list(self._pages):
-            page.finish()
+    def _close_all(self) -> None:
+        for tab in list(self._tabs):
+            tab.finish()
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_error(self, failure: Failure) -> None:
         """End all streams after a bug of ours: their pages come back."""
         self._log.failure("error while sending updates to web UI clients", failure)
-        self._end_all()
+        self._close_all()
 
     # -- what is told -------------------------------------------------------------------
 
-    def _figures(self) -> bytes:
+    def _metrics_message(self) -> bytes:
         now = self._member.wall_time_ns() // 10**9
         roots: tuple[Root, ...] = "v2", "v3"
-        rate = sum(self._memory.past(root).rates.now(now) for root in roots)
-        return event_bytes("figures", {**self._cluster.brief(), "rate": rate})
+        rate = sum(self._memory.store_history(root).rates.now(now) for root in roots)
+        return encode_sse_event(
+            "figures", {**self._cluster.status_summary(), "rate": rate}
+        )
 
-    def _tell_figures(self) -> None:
-        self._end_after_change_of_rights()
-        if not self._pages:
+    def _broadcast_metrics(self) -> None:
+        self._close_all_if_permissions_changed()
+        if not self._tabs:
             return
-        messages = [self._figures()]
-        for notice in self._cluster.happened(self._noticed_ms):
-            messages.append(event_bytes("notice", notice))
+        messages = [self._metrics_message()]
+        for notice in self._cluster.events_after(self._noticed_ms):
+            messages.append(encode_sse_event("notice", notice))
             self._noticed_ms = cast(int, notice["time"])
         message = b"".join(messages)
-        for page in list(self._pages):
-            page.tell(message)
+        for tab in list(self._tabs):
+            tab.try_send(message)
 
-    def _tell_changes(self, root: Root, changes: Sequence[Change], missed: int) -> None:
+    def _broadcast_changes(
+        self, root: Root, changes: Sequence[Change], missed: int
+    ) -> None:
         """Tell pages of new changes of a store; see :data:`change_memory.Listener`."""
-        self._end_after_change_of_rights()
-        index = self._memory.past(root).index
+        self._close_all_if_permissions_changed()
+        index = self._memory.store_history(root).index
         # Most pages look where nothing has changed: one search in a text tells.
         paths = "\n".join(["", *[change[3] for change in changes]])
-        for scope, (live, pages) in list(self._groups.items()):
+        for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:
                 continue
             selected = live.select(changes) if f"\n{scope.path}" in paths else []
             if selected or missed:
                 message = live.message(selected, index=index, missed=missed)
-                for page in list(pages):
-                    page.tell_changes(
-                        message, index=index, count=len(selected) + missed
-                    )
+                for tab in list(tabs):
+                    tab.send_changes(message, index=index, count=len(selected) + missed)
         if self._keys:
-            self._tell_keys(root, changes)
+            self._notify_key_watchers(root, changes)
 
-    def _tell_keys(self, root: Root, changes: Sequence[Change]) -> None:
+    def _notify_key_watchers(self, root: Root, changes: Sequence[Change]) -> None:
         found: dict[str, list[Change]] = {}
         for change in changes:
             path = change[3]
@@ -277,54 +281,60 @@ class Streams:
         for path, own in found.items():
             message = b"".join(
                 [
-                    event_bytes("key", change_json(root, change, text_max=_KEY_TEXT))
+                    encode_sse_event(
+                        "key", change_json(root, change, text_max=_KEY_TEXT)
+                    )
                     for change in own[-_KEY_CHANGES:]
                 ]
             )
-            for page in list(self._keys.get((root, path), ())):
-                page.tell(message)
+            for tab in list(self._keys.get((root, path), ())):
+                tab.try_send(message)
 
     # -- pages that come back -------------------------------------------------------------
 
-    def _catch_up(self, page: OpenPage, scope: Scope, after: int) -> None:
+    def _catch_up(self, tab: TabStream, scope: Scope, after: int) -> None:
         """Tell a page what has happened since it left, in slices, before it hears of more."""
-        steps = self._tell_past(page, scope, after)
+        steps = self._send_history(tab, scope, after)
         caught_up = run_in_slices(self._slices, steps)
-        caught_up.addCallback(partial(self._join, page, scope))
-        caught_up.addErrback(self._failed)
+        caught_up.addCallback(partial(self._subscribe, tab, scope))
+        caught_up.addErrback(self._on_error)
 
-    def _join(self, page: OpenPage, scope: Scope, after: int | None) -> None:
+    def _subscribe(self, tab: TabStream, scope: Scope, after: int | None) -> None:
         """Tell a page of all new changes below a path, from the first after an index on."""
-        if page not in self._pages:
+        if tab not in self._tabs:
             return
         # First tell the other pages the pending changes, which this page gets from the past.
-        self._memory.tell()
+        self._memory.try_send()
         if after is not None:
-            for _ in self._tell_past(page, scope, after):
+            for _ in self._send_history(tab, scope, after):
                 pass
         if scope not in self._groups:
             self._groups[scope] = LiveChanges(scope), {}
-        self._groups[scope][1][page] = None
+        self._groups[scope][1][tab] = None
 
-    def _tell_past(
-        self, page: OpenPage, scope: Scope, after: int
+    def _send_history(
+        self, tab: TabStream, scope: Scope, after: int
     ) -> Generator[None, None, int]:
         """Tell a page what is remembered behind an index; returns up to which."""
         root = scope.root
-        index = self._memory.past(root).index
+        index = self._memory.store_history(root).index
         lost = self._memory.lost(root, scope.path)
-        lines = Lines(root, limit=CAUGHT_UP_LINES, kinds="", single=False)
-        for changes in self._memory.newest(root, below=scope.path, after=after):
-            if not lines.add(scope.visible(changes)):
+        lines = LineCollector(root, limit=CAUGHT_UP_LINES, kinds="", single=False)
+        for changes in self._memory.iter_newest_first(
+            root, below=scope.path, after=after
+        ):
+            if not lines.add(scope.filter_readable(changes)):
                 break
             yield
         if lines.complete():
             lost = max(lost, first_index_of(lines.found[-1]) - 1)
         missed = max(0, lost - after)
         if lines.found or missed:
-            told = [
+            payload = [
                 line_json(root, line, text_max=_CAUGHT_UP_TEXT) for line in lines.found
             ]
             count = sum(map(count_of, lines.found))
-            page.tell(changes_message(told, index=index, count=count, missed=missed))
+            tab.try_send(
+                changes_message(payload, index=index, count=count, missed=missed)
+            )
         return index

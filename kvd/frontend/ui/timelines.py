@@ -10,14 +10,14 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from kvd.frontend.ui.member_history import View
+from kvd.frontend.ui.member_history import PeerState
 from kvd.frontend.ui.member_report import MemberReport
 
 START_MS: Final = 5_000
 """A member that has just started has not missed those that it does not hear yet."""
 
 
-class LaneState(Enum):
+class TimelineState(Enum):
     """The states of a member on its lane; of several views the first one counts."""
 
     LEADS = "leads"
@@ -26,11 +26,11 @@ class LaneState(Enum):
     SILENT = "silent"
 
 
-_STATES: Final = tuple(LaneState)
+_STATES: Final = tuple(TimelineState)
 
 
 @attrs.frozen
-class LaneSpan:
+class TimelineSpan:
     """
     A part of a lane, in milliseconds since 1970.
 
@@ -39,7 +39,7 @@ class LaneSpan:
 
     begin: int
     end: int
-    state: LaneState
+    state: TimelineState
     term: int = 0
 
 
@@ -53,7 +53,7 @@ class Leadership:
     end: int
 
 
-def leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
+def merge_leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
     """
     All times of which a member remembers who led, in the order of their terms.
 
@@ -62,7 +62,7 @@ def leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
     found: dict[int, Leadership] = {}
     for report in reports:
         for span in report.spans:
-            if span.view is not View.LEADS:
+            if span.view is not PeerState.LEADS:
                 continue
             end = report.now if span.end is None else span.end
             other = found.get(span.term)
@@ -74,61 +74,72 @@ def leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
             )
     ordered = [found[term] for term in sorted(found)]
     return [
-        attrs.evolve(each, end=max(each.begin, min(each.end, following.begin)))
-        for each, following in pairwise(ordered)
+        attrs.evolve(
+            leadership, end=max(leadership.begin, min(leadership.end, following.begin))
+        )
+        for leadership, following in pairwise(ordered)
     ] + ordered[-1:]
 
 
-def lanes(
+def build_timelines(
     members: Mapping[int, bool],
     reports: Mapping[int, MemberReport],
     led: Iterable[Leadership],
-) -> dict[int, list[LaneSpan]]:
+) -> dict[int, list[TimelineSpan]]:
     """
     The lane of each member, from the oldest that is known until now; empty where nothing is.
 
     :param members: ids of the members; true: one does not tell of itself, since its release is
         older. While it does not lead its state is unknown.
     :param reports: reports of the members that answer.
-    :param led: see :func:`leaderships`.
+    :param led: see :func:`merge_leaderships`.
     """
     views: dict[int, list[_View]] = {member_id: [] for member_id in members}
-    for each in led:
-        if each.member_id in views:
-            view = (each.begin, each.end, LaneState.LEADS, each.term)
-            views[each.member_id].append(view)
+    for leadership in led:
+        if leadership.member_id in views:
+            view = (
+                leadership.begin,
+                leadership.end,
+                TimelineState.LEADS,
+                leadership.term,
+            )
+            views[leadership.member_id].append(view)
     for member_id, report in reports.items():
         if member_id in views:
-            views[member_id].append((report.began, report.now, LaneState.FOLLOWS, 0))
+            views[member_id].append(
+                (report.began, report.now, TimelineState.FOLLOWS, 0)
+            )
         for span in report.spans:
-            if span.member_id not in views or span.view is View.LEADS:
+            if span.member_id not in views or span.view is PeerState.LEADS:
                 continue
             end = report.now if span.end is None else span.end
-            if span.view is View.HEARD:
+            if span.view is PeerState.HEARD:
                 is_older = members[span.member_id]
-                state = LaneState.UNKNOWN if is_older else LaneState.FOLLOWS
+                state = TimelineState.UNKNOWN if is_older else TimelineState.FOLLOWS
             elif end < report.began + START_MS:
                 continue
             else:
-                state = LaneState.SILENT
+                state = TimelineState.SILENT
             views[span.member_id].append((span.begin, end, state, 0))
-    return {member_id: _lane(views[member_id]) for member_id in members}
+    return {member_id: _merge_views(views[member_id]) for member_id in members}
 
 
-def clipped(lane: Sequence[LaneSpan], begin: int, end: int) -> list[LaneSpan]:
+def clip_timeline(
+    timeline: Sequence[TimelineSpan], begin: int, end: int
+) -> list[TimelineSpan]:
     """The part of a lane that is in a window."""
     return [
-        attrs.evolve(each, begin=max(each.begin, begin), end=min(each.end, end))
-        for each in lane
-        if each.begin < end and each.end > begin
+        attrs.evolve(span, begin=max(span.begin, begin), end=min(span.end, end))
+        for span in timeline
+        if span.begin < end and span.end > begin
     ]
 
 
-_View: TypeAlias = tuple[int, int, LaneState, int]
+_View: TypeAlias = tuple[int, int, TimelineState, int]
 """A part of a lane as one member sees it; hundreds of objects would cost too much."""
 
 
-def _lane(views: Iterable[_View]) -> list[LaneSpan]:
+def _merge_views(views: Iterable[_View]) -> list[TimelineSpan]:
     """Lay views over each other; neighbours of one state become one."""
     changes: dict[int, list[tuple[tuple[int, int], int]]] = {}
     for begin, end, state, term in views:
@@ -136,7 +147,7 @@ def _lane(views: Iterable[_View]) -> list[LaneSpan]:
             key = (_STATES.index(state), term)
             changes.setdefault(begin, []).append((key, 1))
             changes.setdefault(end, []).append((key, -1))
-    lane: list[LaneSpan] = []
+    timeline: list[TimelineSpan] = []
     present: Counter[tuple[int, int]] = Counter()
     since, shown = 0, None
     for time in sorted(changes):
@@ -145,6 +156,6 @@ def _lane(views: Iterable[_View]) -> list[LaneSpan]:
         first = min((key for key, count in present.items() if count), default=None)
         if first != shown:
             if shown is not None:
-                lane.append(LaneSpan(since, time, _STATES[shown[0]], shown[1]))
+                timeline.append(TimelineSpan(since, time, _STATES[shown[0]], shown[1]))
             since, shown = time, first
-    return lane
+    return timeline

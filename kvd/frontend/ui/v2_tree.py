@@ -8,9 +8,13 @@ from typing import Final, cast
 import attrs
 
 from kvd.errors import RequestError
-from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, absent
-from kvd.frontend.ui.values import fitting, preview_of, whole_of
-from kvd.frontend.ui.viewer import Sight, is_visible
+from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, not_found_error
+from kvd.frontend.ui.values import (
+    count_names_that_fit,
+    full_value_json,
+    value_preview_json,
+)
+from kvd.frontend.ui.viewer import ReadableTree, is_visible
 from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import Value
@@ -33,27 +37,33 @@ class V2Tree:
     _wall_time_ns: Callable[[], int]
 
     def children(
-        self, query: ListingQuery, sight: Sight
+        self, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, Listing]:
         """
         List a directory, in steps.
 
         :raises QueryError: there is none.
         """
-        path, index = query.of, self._store.index
+        path, index = query.directory, self._store.index
         directory = self._find(path)
         if not isinstance(directory, Directory):
             raise QueryError(400, "not-a-directory", f"{path} is not a directory.")
-        count, names = yield from self._choose(directory, query, sight)
-        shown = names[: fitting(map(len, names), query.limit)]
+        count, names = yield from self._select_page_names(
+            directory, query, readable_tree
+        )
+        shown = names[: count_names_that_fit(map(len, names), query.limit)]
         above = path.rstrip("/")
         children = [
-            self._row(name, cast(Node, directory.get(name)), f"{above}/{name}", sight)
+            self._listing_entry(
+                name, cast(Node, directory.get(name)), f"{above}/{name}", readable_tree
+            )
             for name in shown
         ]
         return Listing(path, count, index, len(shown) < len(names), children)
 
-    def key(self, path: str, sight: Sight) -> Generator[None, None, dict[str, object]]:
+    def key(
+        self, path: str, readable_tree: ReadableTree
+    ) -> Generator[None, None, dict[str, object]]:
         """
         Describe a node, in steps.
 
@@ -62,14 +72,16 @@ class V2Tree:
         node = self._find(path)
         if isinstance(node, Directory):
             count = len(node)
-            if not sight.reads(path):
+            if not readable_tree.can_read(path):
                 query = ListingQuery(path, limit=0)
-                count, _ = yield from self._choose(node, query, sight)
+                count, _ = yield from self._select_page_names(
+                    node, query, readable_tree
+                )
             return {
                 "dir": True,
                 "created": node.created,
                 "modified": node.modified,
-                **self._lifetime(node.expiration_ns),
+                **self._ttl_field(node.expiration_ns),
                 "count": count,
             }
         value, created, modified, expiration_ns = file_parts(node)
@@ -77,8 +89,8 @@ class V2Tree:
             "dir": False,
             "created": created,
             "modified": modified,
-            **self._lifetime(expiration_ns),
-            **whole_of(value),
+            **self._ttl_field(expiration_ns),
+            **full_value_json(value),
         }
 
     def value(self, path: str) -> Value:
@@ -99,48 +111,54 @@ class V2Tree:
             # The error's cause is the first missing part of the path, or a file on the way.
             missing = error.cause
             nearest = missing.rpartition("/")[0] or "/"
-            raise absent(path, nearest) from error
+            raise not_found_error(path, nearest) from error
 
-    def _choose(
-        self, directory: Directory, query: ListingQuery, sight: Sight
+    def _select_page_names(
+        self, directory: Directory, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, tuple[int, list[str]]]:
         """
         Choose the first names of a page, and one more; hidden ones are left out.
 
         :returns: with the number of all that could be chosen.
         """
-        choice = _Choice(query, sight)
-        if len(directory) * choice.weight > _STEP_NAMES:
+        selector = _PageSelector(query, readable_tree)
+        if len(directory) * selector.weight > _STEP_NAMES:
             self._store.freeze()
         left = _STEP_NAMES
         for part in directory.parts():
-            choice.add(part)
-            left -= len(part) * choice.weight
+            selector.add(part)
+            left -= len(part) * selector.weight
             if left < 0:
                 left = _STEP_NAMES
                 yield
-        return choice.count, choice.first()
+        return selector.count, selector.first()
 
-    def _row(self, name: str, node: Node, path: str, sight: Sight) -> dict[str, object]:
+    def _listing_entry(
+        self, name: str, node: Node, path: str, readable_tree: ReadableTree
+    ) -> dict[str, object]:
         if isinstance(node, Directory):
             row: dict[str, object] = {"name": name, "dir": True}
-            row.update(self._lifetime(node.expiration_ns))
-            if sight.reads(path):
+            row.update(self._ttl_field(node.expiration_ns))
+            if readable_tree.can_read(path):
                 row["count"] = len(node)
             return row
         # The viewer may read only paths below this one, and a file has none.
-        if not sight.reads(path):
+        if not readable_tree.can_read(path):
             return {"name": name}
         value, _, _, expiration_ns = file_parts(node)
-        return {"name": name, **self._lifetime(expiration_ns), **preview_of(value)}
+        return {
+            "name": name,
+            **self._ttl_field(expiration_ns),
+            **value_preview_json(value),
+        }
 
-    def _lifetime(self, expiration_ns: int | None) -> dict[str, object]:
+    def _ttl_field(self, expiration_ns: int | None) -> dict[str, object]:
         if expiration_ns is None:
             return {}
         return {"ttl": ttl_seconds(expiration_ns, now_ns=self._wall_time_ns())}
 
 
-class _Choice:
+class _PageSelector:
     """
     The first names of a page, out of many that come in any order.
 
@@ -148,14 +166,14 @@ class _Choice:
     :ivar weight: weight of the work with one name.
     """
 
-    def __init__(self, query: ListingQuery, sight: Sight) -> None:
+    def __init__(self, query: ListingQuery, readable_tree: ReadableTree) -> None:
         self.count = 0
         self._after = query.after
         self._match = query.match.lower()
         self._most = query.limit + 1
         self._names: list[str] = []
         self._last: str | None = None  # no name behind it can be chosen any more
-        self._sight = sight.names_in(query.of)
+        self._sight = readable_tree.visible_names_in(query.directory)
         self.weight = 4 if self._match or self._sight is not None else 1
 
     def add(self, names: Collection[str]) -> None:

@@ -13,9 +13,18 @@ from typing import Final
 
 import attrs
 
-from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, absent
-from kvd.frontend.ui.readable_keys import BEHIND_SLASH, ReadableKeys, below, encoded
-from kvd.frontend.ui.values import fitting, preview_of, whole_of
+from kvd.frontend.ui.endpoints import Listing, ListingQuery, QueryError, not_found_error
+from kvd.frontend.ui.readable_keys import (
+    BYTE_AFTER_SLASH,
+    ReadableKeys,
+    encode_path,
+    prefix_interval,
+)
+from kvd.frontend.ui.values import (
+    count_names_that_fit,
+    full_value_json,
+    value_preview_json,
+)
 from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.records import lease_of, stamps, value_view
 
@@ -48,23 +57,25 @@ class V3Tree:
         :param query: a directory's name in ``after`` has its slash.
         :raises QueryError: there is none.
         """
-        prefix, index = encoded(query.of), self.store.revision
-        if prefix and not self.store.count(below(prefix)):
-            raise self._absent(prefix)
-        choice = _Choice(prefix, query)
+        prefix, index = encode_path(query.directory), self.store.revision
+        if prefix and not self.store.count(prefix_interval(prefix)):
+            raise self._not_found_error(prefix)
+        selector = _PageSelector(prefix, query)
         left = _STEP_KEYS
         for keys, records, work in self._entries(prefix):
-            choice.add(keys, records)
-            left -= _BATCH_KEYS_MIN + work * choice.weight
+            selector.add(keys, records)
+            left -= _BATCH_KEYS_MIN + work * selector.weight
             if left < 0:
                 left = _STEP_KEYS
                 yield
-        shown = choice.page[
-            : fitting((len(key) for key, _ in choice.page), query.limit)
+        shown = selector.page[
+            : count_names_that_fit((len(key) for key, _ in selector.page), query.limit)
         ]
-        children = [self._row(len(prefix), key, record) for key, record in shown]
-        more = len(shown) < len(choice.page)
-        return Listing(query.of, choice.count, index, more, children)
+        children = [
+            self._listing_entry(len(prefix), key, record) for key, record in shown
+        ]
+        more = len(shown) < len(selector.page)
+        return Listing(query.directory, selector.count, index, more, children)
 
     def key(self, path: str) -> dict[str, object]:
         """
@@ -74,9 +85,9 @@ class V3Tree:
 
         :raises QueryError: it is not there.
         """
-        key = encoded(path)
+        key = encode_path(path)
         is_directory = not key or key.endswith(_SLASH)
-        keys = self.store.count(below(key)) if is_directory else 0
+        keys = self.store.count(prefix_interval(key)) if is_directory else 0
         record = self._record(key)
         if record is not None and keys < 2:
             created, modified, version = stamps(record)
@@ -86,16 +97,16 @@ class V3Tree:
                 "created": created,
                 "modified": modified,
                 "version": version,
-                **whole_of(value_view(record)),
+                **full_value_json(value_view(record)),
             }
             return {**shown, "lease": f"{lease:x}"} if lease else shown
         if key and not keys:
-            raise self._absent(key)
+            raise self._not_found_error(key)
         return {"dir": True, "count": keys}
 
     def history(self, path: str) -> list[tuple[int, bytes | None]]:
         """List the last revisions of a key with its records, newest first."""
-        return self.store.history(encoded(path), HISTORY_MAX)
+        return self.store.history(encode_path(path), HISTORY_MAX)
 
     def value(self, path: str) -> memoryview:
         """
@@ -103,17 +114,17 @@ class V3Tree:
 
         :raises QueryError: it is not there.
         """
-        key = encoded(path)
+        key = encode_path(path)
         record = self._record(key)
         if record is None:
-            raise self._absent(key)
+            raise self._not_found_error(key)
         return value_view(record)
 
     def _record(self, key: bytes) -> bytes | None:
         _, records = self.store.some((key, key + b"\0"), 1)
         return records[0] if records else None
 
-    def _absent(self, key: bytes) -> QueryError:
+    def _not_found_error(self, key: bytes) -> QueryError:
         # The directories above may be half a million: those that are there are longer than
         # ``least``, and not longer than ``most``.
         least, most = 0, len(key) - 1
@@ -122,8 +133,8 @@ class V3Tree:
             end = key.rfind(_SLASH, least, middle) + 1
             end = end or key.find(_SLASH, middle, most) + 1
             if not end:
-                return absent(decoded(key), decoded(key[:least]))
-            if self.store.count(below(key[:end])):
+                return not_found_error(decode_key(key), decode_key(key[:least]))
+            if self.store.count(prefix_interval(key[:end])):
                 least = end
             else:
                 most = end - 1
@@ -135,12 +146,12 @@ class V3Tree:
         :returns: keys and records; of directories the prefix, and no record. And the work
             that it was, in usual keys.
         """
-        least, end = below(prefix)
+        least, end = prefix_interval(prefix)
         start = len(prefix)
         slashes = prefix.count(_SLASH)
         most = _BATCH_KEYS_MIN
         while True:
-            keys, records, work = batch_of(self.store, (least, end), most)
+            keys, records, work = read_key_batch(self.store, (least, end), most)
             if not keys:
                 return
             if b"".join(keys).count(_SLASH) == slashes * len(keys):
@@ -162,22 +173,27 @@ class V3Tree:
                 else:
                     found.append(key[: slash + 1])
                     found_records.append(b"")
-                    least = key[:slash] + BEHIND_SLASH
+                    least = key[:slash] + BYTE_AFTER_SLASH
                     at = bisect_left(keys, least, at)
             # Keys that a directory hides are fetched in vain.
             most = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
             yield found, found_records, work
 
-    def _row(self, start: int, key: bytes, record: bytes) -> dict[str, object]:
+    def _listing_entry(
+        self, start: int, key: bytes, record: bytes
+    ) -> dict[str, object]:
         if not record:
-            count = self.store.count(below(key))
-            return {"name": decoded(key[start:-1]), "dir": True, "count": count}
-        row = {"name": decoded(key[start:]), **preview_of(value_view(record))}
+            count = self.store.count(prefix_interval(key))
+            return {"name": decode_key(key[start:-1]), "dir": True, "count": count}
+        row = {
+            "name": decode_key(key[start:]),
+            **value_preview_json(value_view(record)),
+        }
         lease = lease_of(record)
         return {**row, "lease": f"{lease:x}"} if lease else row
 
 
-class _Choice:
+class _PageSelector:
     """
     The entries of a page, out of all in their order.
 
@@ -189,8 +205,8 @@ class _Choice:
         self.count = 0
         self.page: list[tuple[bytes, bytes]] = []
         self._start = len(prefix)
-        self._after = prefix + encoded(query.after) if query.after else b""
-        self._match = encoded(query.match.lower())
+        self._after = prefix + encode_path(query.after) if query.after else b""
+        self._match = encode_path(query.match.lower())
         self._most = query.limit + 1
         self.weight = 4 if self._match else 1
 
@@ -199,17 +215,17 @@ class _Choice:
         found: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
         if self._match:
             start, match = self._start, self._match
-            found = [each for each in found if match in each[0][start:].lower()]
+            found = [entry for entry in found if match in entry[0][start:].lower()]
             self.count += len(found)
         else:
             self.count += len(keys)
         if len(self.page) < self._most and keys[-1] > self._after:
             after = self._after
-            self.page += [each for each in found if each[0] > after]
+            self.page += [entry for entry in found if entry[0] > after]
             del self.page[self._most :]
 
 
-def batch_of(
+def read_key_batch(
     store: ReadableKeys, within: Interval, most: int
 ) -> tuple[list[bytes], list[bytes], int]:
     """
@@ -218,11 +234,11 @@ def batch_of(
     :returns: with the work that it is to look at them, in usual keys.
     """
     keys, records = store.some(within, most)
-    count = fitting(map(len, keys), most)
+    count = count_names_that_fit(map(len, keys), most)
     del keys[count:], records[count:]
     return keys, records, count + sum(map(len, keys)) // _USUAL_BYTES
 
 
-def decoded(key: bytes) -> str:
+def decode_key(key: bytes) -> str:
     """Decode a key for the page; bytes that are no UTF-8 become lone surrogates."""
     return key.decode("utf-8", "surrogateescape")

@@ -35,31 +35,31 @@ def as_text(value: Value, *, is_cut: bool = False) -> str | None:
         return None
 
 
-def _beginning(value: Value, characters: int) -> str | None:
+def _decode_prefix(value: Value, characters: int) -> str | None:
     """Decode the beginning of a value; None: it is no text."""
     size = _CHARACTER_BYTES_MAX * (characters + 1)
     text = as_text(value[:size], is_cut=len(value) > size)
     return None if text is None else text[:characters]
 
 
-def preview_of(value: Value) -> dict[str, object]:
+def value_preview_json(value: Value) -> dict[str, object]:
     """Show the first characters of a value, as a row of a list has them."""
-    text = _beginning(value, PREVIEW_CHARACTERS)
+    text = _decode_prefix(value, PREVIEW_CHARACTERS)
     shown: dict[str, object] = {"size": len(value), "text": text is not None}
     return shown if text is None else {**shown, "value": text}
 
 
-def whole_of(value: Value) -> dict[str, object]:
+def full_value_json(value: Value) -> dict[str, object]:
     """Show a value: all of it if it is text and not too long, else its first bytes."""
     is_long = len(value) > TEXT_BYTES_MAX
-    text = _beginning(value, PREVIEW_CHARACTERS) if is_long else as_text(value)
+    text = _decode_prefix(value, PREVIEW_CHARACTERS) if is_long else as_text(value)
     shown: dict[str, object] = {"size": len(value), "text": text is not None}
     if is_long or text is None:
         return {**shown, "head": bytes(value[:HEAD_BYTES]).hex()}
     return {**shown, "value": text}
 
 
-def fitting(sizes: Iterable[int], limit: int) -> int:
+def count_names_that_fit(sizes: Iterable[int], limit: int) -> int:
     """
     Count the names that an answer has room for: fewer than ``limit`` if they are long.
 

@@ -17,20 +17,20 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.permissions import EVERYTHING, NOTHING, Permissions, Texts
 
-Proof: TypeAlias = Literal["password", "certificate", "nobody"]
+AuthMethod: TypeAlias = Literal["password", "certificate", "nobody"]
 
 
-NamesSeen: TypeAlias = tuple[frozenset[str], tuple[str, ...]] | None
+VisibleNames: TypeAlias = tuple[frozenset[str], tuple[str, ...]] | None
 """The names that a viewer sees in a directory: whole names, and beginnings; None: all."""
 
 
-def is_visible(name: str, seen: NamesSeen) -> bool:
+def is_visible(name: str, seen: VisibleNames) -> bool:
     """True if a name is among those that a viewer sees."""
     return seen is None or name in seen[0] or name.startswith(seen[1])
 
 
 @attrs.frozen(slots=False)
-class Sight:
+class ReadableTree:
     """
     The part of the v2 tree that a viewer may read, at one moment.
 
@@ -42,51 +42,51 @@ class Sight:
     # The patterns to read, prepared for checking thousands of paths: whole paths, and beginnings.
 
     @cached_property
-    def _whole(self) -> frozenset[str]:
+    def _exact_paths(self) -> frozenset[str]:
         return frozenset(filter(None, self.permissions.read or ()))
 
     @cached_property
-    def _beginnings(self) -> tuple[str, ...]:
+    def _prefixes(self) -> tuple[str, ...]:
         patterns = self.permissions.read or ()
-        return tuple(each[:-1] for each in patterns if each.endswith("*"))
+        return tuple(pattern[:-1] for pattern in patterns if pattern.endswith("*"))
 
-    def reads(self, path: str) -> bool:
+    def can_read(self, path: str) -> bool:
         """True if ``GET /v2/keys`` with this path, or a slash behind it, would be answered."""
-        whole, other = self._whole, f"{path}/"
-        return other.startswith(self._beginnings) or path in whole or other in whole
+        whole, other = self._exact_paths, f"{path}/"
+        return other.startswith(self._prefixes) or path in whole or other in whole
 
-    def sees(self, path: str) -> bool:
+    def can_see(self, path: str) -> bool:
         """True if the path may be read, or leads to one that may."""
-        if self.reads(path):
+        if self.can_read(path):
             return True
-        below = _below(path)
+        below = _with_trailing_slash(path)
         return any(pattern.startswith(below) for pattern in self.permissions.read or ())
 
-    def sees_all(self, path: str) -> bool:
+    def can_read_all(self, path: str) -> bool:
         """True if all that is in a directory may be read."""
-        return self.names_in(path) is None
+        return self.visible_names_in(path) is None
 
-    def names_in(self, path: str) -> NamesSeen:
+    def visible_names_in(self, path: str) -> VisibleNames:
         """
-        Find the names in a directory for which :meth:`sees` is true.
+        Find the names in a directory for which :meth:`can_see` is true.
 
         Those who look at many names use :func:`is_visible`.
         """
-        above = _below(path)
-        if above.startswith(self._beginnings):
+        above = _with_trailing_slash(path)
+        if above.startswith(self._prefixes):
             return None
-        whole, beginnings = set(), []
+        whole, prefixes = set(), []
         for pattern in self.permissions.read or ():
             if pattern.startswith(above):
                 name, slash, _ = pattern[len(above) :].partition("/")
                 if name.endswith("*") and not slash:
-                    beginnings.append(name[:-1])
+                    prefixes.append(name[:-1])
                 else:
                     whole.add(name)
-        return frozenset(whole), tuple(beginnings)
+        return frozenset(whole), tuple(prefixes)
 
 
-EVERYWHERE = Sight(EVERYTHING)
+WHOLE_TREE = ReadableTree(EVERYTHING)
 
 
 @attrs.frozen
@@ -110,7 +110,7 @@ class Viewer:
         return self._principal.user or self.user_of_v3
 
     @property
-    def by(self) -> Proof:
+    def auth_method(self) -> AuthMethod:
         """The proof of the user's name."""
         if not self.user:
             return "nobody"
@@ -122,48 +122,50 @@ class Viewer:
         return self._auth.is_root(self._principal)
 
     @property
-    def _rights_in_v3(self) -> Rights | None:
+    def _v3_permissions(self) -> Rights | None:
         """The rights of the user of v3; None: there is none."""
         accounts = self._v3.accounts
         user = accounts.users.get(self.user_of_v3) if accounts.enabled else None
         return None if user is None else accounts.rights_of(user)
 
     @property
-    def is_root_of_v3(self) -> bool:
+    def is_v3_root(self) -> bool:
         """True if the viewer may do everything with v3, as root or without authentication."""
         if not self._v3.accounts.enabled:
             return self.is_root
-        rights = self._rights_in_v3
-        return rights is not None and rights.is_root
+        permissions_v3 = self._v3_permissions
+        return permissions_v3 is not None and permissions_v3.is_root
 
     @property
-    def keys_of_v3(self) -> ReadableKeys | None:
+    def readable_v3_keys(self) -> ReadableKeys | None:
         """The keys of v3 that the viewer may read now; None: none, whatever is written."""
-        if self.is_root_of_v3:
+        if self.is_v3_root:
             return ReadableKeys(self._v3, EVERY_KEY)
-        rights = self._rights_in_v3
-        if rights is None or not rights.read.size:
+        permissions_v3 = self._v3_permissions
+        if permissions_v3 is None or not permissions_v3.read.size:
             return None
-        return ReadableKeys(self._v3, rights.read)
+        return ReadableKeys(self._v3, permissions_v3.read)
 
-    def reads_v3(self, path: str) -> bool:
+    def can_read_v3(self, path: str) -> bool:
         """True if the viewer may read a key of v3."""
-        keys = self.keys_of_v3
-        return keys is not None and keys.reads(path)
+        keys = self.readable_v3_keys
+        return keys is not None and keys.can_read(path)
 
     @property
     def may_write(self) -> bool:
         """True if the viewer may write any key of any API."""
-        rights = self._rights_in_v3
-        if rights is not None and (rights.is_root or rights.write.size):
+        permissions_v3 = self._v3_permissions
+        if permissions_v3 is not None and (
+            permissions_v3.is_root or permissions_v3.write.size
+        ):
             return True
         is_open = self._auth.enabled or not self._v3.accounts.enabled
         return is_open and bool(self.permissions.write)
 
     @property
-    def sight(self) -> Sight:
+    def readable_tree(self) -> ReadableTree:
         """The part of the tree that the viewer may read now; for many paths in one turn."""
-        return EVERYWHERE if self.is_root else Sight(self.permissions)
+        return WHOLE_TREE if self.is_root else ReadableTree(self.permissions)
 
     @property
     def permissions(self) -> Permissions:
@@ -178,13 +180,14 @@ class Viewer:
             roles = user.roles
         have = [role.permissions for role in map(self._auth.role, roles or ()) if role]
         return Permissions(
-            _merged(each.read for each in have), _merged(each.write for each in have)
+            _merge_patterns(granted.read for granted in have),
+            _merge_patterns(granted.write for granted in have),
         )
 
 
-def _merged(patterns: Iterable[Texts]) -> tuple[str, ...]:
+def _merge_patterns(patterns: Iterable[Texts]) -> tuple[str, ...]:
     return tuple(sorted({text for texts in patterns for text in texts or ()}))
 
 
-def _below(path: str) -> str:
+def _with_trailing_slash(path: str) -> str:
     return path if path.endswith("/") else f"{path}/"

@@ -12,7 +12,12 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.frontend.admin.audit_log import AuditLog, Result, names, quoted
+from kvd.frontend.admin.audit_log import (
+    AuditLog,
+    AuditResult,
+    json_string,
+    key_list_field,
+)
 from kvd.frontend.v2.authentication import read_credentials
 from kvd.frontend.v2.keys import PREFIX
 from kvd.net.http.exchange import AnyResponse, Handler, PendingResponse, Request
@@ -66,19 +71,19 @@ class Audit:
         request.on_applied = None
         method, key, index = request.method, _key_of(request), result.etcd_index
         if method == "PUT":
-            fields = f'{_PUT}{quoted(key)},"index":{index}'
+            fields = f'{_PUT}{json_string(key)},"index":{index}'
         elif method == "DELETE":
-            fields = f'{_DELETE}[{quoted(key)}],"index":{index}'
+            fields = f'{_DELETE}[{json_string(key)}],"index":{index}'
         else:  # a key that is named by its index
             key = f"{key.removesuffix('/')}/{index:020d}"
-            fields = f'{_POST}{quoted(key)},"index":{index}'
+            fields = f'{_POST}{json_string(key)},"index":{index}'
         self._log.write(fields, request.user, request.client.address, "ok")
 
     def _on_other_applied(self, request: Request, result: object) -> None:
         """Record an import, or a change of accounts or members, likewise."""
         if isinstance(result, (Event, Done, MemberRecord)):
             request.on_applied = None
-            what = quoted(f"{request.method} {request.path}")
+            what = json_string(f"{request.method} {request.path}")
             fields = f'"api":"v2","what":{what}'
             self._log.write(fields, request.user, request.client.address, "ok")
 
@@ -99,7 +104,7 @@ class Audit:
 
         def expired(event: Event) -> None:
             if is_responsible(event.time_ns):
-                gone = names("deleted", [event.node.key])
+                gone = key_list_field("deleted", [event.node.key])
                 fields = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
                 self._log.write(fields, "", "", "ok")
 
@@ -124,11 +129,11 @@ class Audit:
         if status != 401 and method in _READS:
             return
         if is_for_keys:
-            what = quoted(f"{method} {PREFIX}")
-            fields = f'"api":"v2","what":{what},"key":{quoted(_key_of(request))}'
+            what = json_string(f"{method} {PREFIX}")
+            fields = f'"api":"v2","what":{what},"key":{json_string(_key_of(request))}'
         else:
-            fields = f'"api":"v2","what":{quoted(f"{method} {path}")}'
-        result: Result = "ok"
+            fields = f'"api":"v2","what":{json_string(f"{method} {path}")}'
+        result: AuditResult = "ok"
         if not 0 < status < 300:
             result = "unknown" if not status or status >= 500 else "failed"
             fields += f',"status":"{status or "CANCELLED"}"'
@@ -137,7 +142,7 @@ class Audit:
             claimed = read_credentials(request.block.authorization)
             # The client claimed a user's name, but did not prove it.
             if claimed is not None and not request.user:
-                fields += f',"name":{quoted(claimed.user)}'
+                fields += f',"name":{json_string(claimed.user)}'
         self._log.write(fields, request.user, request.client.address, result)
 
 

@@ -12,12 +12,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.config import Config
-from kvd.frontend.admin.password_checks import Lane, PasswordChecks, lane_of
+from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey, queue_key_for
 from kvd.frontend.admin.passwords import (
-    ComparedPasswords,
+    PasswordCache,
+    dummy_hash,
     hash_password,
     matches,
-    unmatched_hash,
 )
 from kvd.store.v2.commands import Principal
 
@@ -87,11 +87,11 @@ class Authentication:
         self._auth_index = auth_index
         self._checks = checks
         self._cost = config.bcrypt_cost  # of new passwords
-        self._unknown_user_hash = unmatched_hash(self._cost)
+        self._unknown_user_hash = dummy_hash(self._cost)
         # These caches hold whole ``Authorization`` fields, not passwords, so that the time of an
         # answer does not tell which users exist.
-        self._accepted = ComparedPasswords(secret, cache_max)
-        self._rejected = ComparedPasswords(secret, cache_max)
+        self._accepted = PasswordCache(secret, cache_max)
+        self._rejected = PasswordCache(secret, cache_max)
         self._in_flight: dict[bytes, _PendingCheck] = {}
 
     def authenticate(
@@ -122,7 +122,7 @@ class Authentication:
         :raises Unavailable: too many are being checked.
         """
         call = partial(_hash, password, self._cost)
-        return self._checks.run(call, Lane(address, ""))
+        return self._checks.run(call, QueueKey(address, ""))
 
     def _hash_of(self, user: str) -> bytes:
         return self._find_hash(user).encode() or self._unknown_user_hash
@@ -153,7 +153,7 @@ class Authentication:
     ) -> Principal | None:
         """Compare a password; once more if it was changed meanwhile: the new one decides."""
         user, password_hash, is_equal = credentials.user, b"", False
-        lane = lane_of(address, user)
+        lane = queue_key_for(address, user)
         while self._hash_of(user) != password_hash:
             password_hash = self._hash_of(user)
             compare = partial(matches, credentials.password, password_hash)

@@ -17,9 +17,9 @@ from twisted.python.failure import Failure
 from kvd.frontend.admin.audit_log import (
     NAMES_BYTES_MAX,
     AuditLog,
-    Result,
-    names,
-    quoted,
+    AuditResult,
+    json_string,
+    key_list_field,
 )
 from kvd.frontend.v3.calls import (
     Caller,
@@ -116,7 +116,9 @@ class Audit:
             if is_responsible(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
                 self.write_change(lease, revision, "", "")
-                self.log.remember(revision, f"the expiry of lease {lease_id:x}", "")
+                self.log.record_client(
+                    revision, f"the expiry of lease {lease_id:x}", ""
+                )
 
         self._machine.lease_expired = on_expired
 
@@ -139,7 +141,7 @@ class Audit:
     ) -> UnaryResult:
         call = AuditedCall(self, method, caller)
         if isinstance(request, pb.PutRequest):
-            call.request_fields = f',"key":{quoted(request.key)}'
+            call.request_fields = f',"key":{json_string(request.key)}'
             call.may_write = True
         else:
             call.request_fields = _format_request_fields(request)
@@ -185,7 +187,7 @@ def _change_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[st
         if size >= NAMES_BYTES_MAX:
             yield f'{fields}{_format_key_lists(put, deleted)},"more":true,"revision":{revision}'
             put, deleted, size = [], [], 0
-        name = quoted(key)
+        name = json_string(key)
         (deleted if is_deletion(record) else put).append(name)
         size += len(name.encode()) + 1
     yield f'{fields}{_format_key_lists(put, deleted)},"revision":{revision}'
@@ -286,7 +288,7 @@ class AuditedCall(Caller):
 
     def _record_error(self, refusal: Refusal) -> None:
         if refusal.status in _DENIED_STATUSES or refusal in _AUTHENTICATION_ERRORS:
-            result: Result = "refused"
+            result: AuditResult = "refused"
         elif not self.may_write:
             return
         else:
@@ -297,7 +299,7 @@ class AuditedCall(Caller):
             f'{self.request_fields},"status":"{Status(refusal.status).name}"', result
         )
 
-    def _write(self, fields: str, result: Result) -> None:
+    def _write(self, fields: str, result: AuditResult) -> None:
         self._log.write(
             self._method_fields() + fields, self.user, self.client.address, result
         )
@@ -311,9 +313,9 @@ def _format_request_fields(request: pb.Message) -> str:
     if isinstance(request, pb.TxnRequest):
         keys = list(islice(_iter_written_keys(request), _OPERATIONS_MAX))
         more = ',"more":true' if len(keys) == _OPERATIONS_MAX else ""
-        return names("keys", [key for key in keys if key is not None]) + more
+        return key_list_field("keys", [key for key in keys if key is not None]) + more
     if isinstance(request, pb.ImportKeysRequest):
-        return names("keys", [kv.key for kv in request.kvs[:_OPERATIONS_MAX]])
+        return key_list_field("keys", [kv.key for kv in request.kvs[:_OPERATIONS_MAX]])
     formatted = ""
     if isinstance(request, pb.Permission):
         formatted = f',"access":"{_ACCESS.get(request.permType, "unknown")}"'
@@ -327,9 +329,9 @@ def _format_request_fields(request: pb.Message) -> str:
             text = f'"{value & _ID_MAX:x}"' if name == "id" else value
             formatted += f',"{name}":{text}'
         elif isinstance(value, str | bytes):
-            formatted += f',"{name}":{quoted(value)}'
+            formatted += f',"{name}":{json_string(value)}'
         else:
-            formatted += names(name, value)
+            formatted += key_list_field(name, value)
     return formatted
 
 

@@ -9,12 +9,12 @@ from typing import Any, Final
 import attrs
 from twisted.logger import Logger
 
-from kvd.frontend.admin.password_checks import Lane, PasswordChecks, lane_of
+from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey, queue_key_for
 from kvd.frontend.admin.passwords import (
-    ComparedPasswords,
+    PasswordCache,
+    dummy_hash,
     hash_password,
     matches,
-    unmatched_hash,
 )
 from kvd.frontend.v3.authorization import Authorize, Tokens
 from kvd.frontend.v3.calls import Caller, Encoded
@@ -49,7 +49,7 @@ class Auth:
     _context: ServiceContext
     _tokens: Tokens
     _checks: PasswordChecks
-    _known: ComparedPasswords
+    _known: PasswordCache
     _authorize: Authorize
     _v2: AuthOfV2 | None = None
 
@@ -85,12 +85,12 @@ class Auth:
         name, revision = request.name, accounts.revision
         user = accounts.users.get(name)
         if user is None:
-            password_hash = unmatched_hash(self._context.config.bcrypt_cost)
+            password_hash = dummy_hash(self._context.config.bcrypt_cost)
         elif user.password_hash:
             password_hash = user.password_hash.encode()
         else:
             raise Refused(rpc_errors.NO_PASSWORD_USER)
-        lane = lane_of(caller.client.address, name)
+        lane = queue_key_for(caller.client.address, name)
         password = request.password.encode()
         if not self._known.has(password, password_hash):
             is_correct = await self._checks.run(
@@ -163,7 +163,7 @@ class Auth:
         if not no_password:
             request.hashedPassword = await self._checks.run(
                 partial(hash_password, password, self._context.config.bcrypt_cost),
-                Lane(caller.client.address, ""),
+                QueueKey(caller.client.address, ""),
             )
 
     # -- reads ----------------------------------------------------------------------------

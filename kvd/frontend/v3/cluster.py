@@ -9,7 +9,7 @@ import attrs
 from twisted.logger import Logger
 
 from kvd.base.gocompat import urls
-from kvd.frontend.admin.membership import Changed, Membership
+from kvd.frontend.admin.membership import Membership, MembershipResult
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.store.membership.feature_level import STAYING_LEARNERS
@@ -111,7 +111,7 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
         raise Refused(rpc_errors.MEMBER_BAD_URLS) from None
 
 
-def _raise_if_rejected(changed: Changed) -> MemberRecord:
+def _raise_if_rejected(changed: MembershipResult) -> MemberRecord:
     """:raises Refused: nothing was changed."""
     if isinstance(changed, MemberRecord):
         return changed

@@ -11,12 +11,17 @@ from prometheus_client.registry import Collector
 
 from kvd.base.process.host import StallWatchdog
 from kvd.base.process.logs import release
-from kvd.frontend.metrics.exposition import Sample, families, limit_samples, unlabelled
-from kvd.frontend.metrics.table import OWN, described
+from kvd.frontend.metrics.exposition import (
+    Sample,
+    group_into_families,
+    limit_samples,
+    unlabeled_samples,
+)
+from kvd.frontend.metrics.table import OWN, parse_descriptions
 from kvd.server.proxy.forwarder import Forwarder
 from kvd.server.proxy.port import ProxyPort
 
-PROXY: Final = described("""
+PROXY: Final = parse_descriptions("""
 counter   etcd_proxy_requests_total{method}                   Number of requests received for forwarding
 counter   etcd_proxy_handled_total{method,code}               Number of forwarded requests that received a response
 counter   etcd_proxy_dropped_total{method,proxying_error}     Number of failed forwarding attempts and of requests that received no response
@@ -36,7 +41,7 @@ class ProxyCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """All metrics as Prometheus's client library wants them."""
-        return families((*PROXY, *OWN), self.samples())
+        return group_into_families((*PROXY, *OWN), self.samples())
 
     def samples(self) -> Iterator[Sample]:
         """All values as they are now."""
@@ -51,7 +56,7 @@ class ProxyCollector(Collector):
         for method, taken in sorted(counts.taken_seconds.items()):
             yield Sample("etcd_proxy_handling_duration_seconds", taken, (method,))
         yield Sample("kvd_version", 1, (release(),))
-        yield from unlabelled(
+        yield from unlabeled_samples(
             kvd_proxy_endpoints=len(endpoints.urls),
             kvd_proxy_endpoints_available=len(endpoints.available()),
             kvd_connections=len(port.connections),

@@ -12,9 +12,9 @@ from kvd.config import Config
 from kvd.frontend.ui.static_files import (
     API,
     PREFIX,
-    PageFiles,
-    is_entry,
+    StaticFiles,
     redirect_to_ui,
+    should_redirect_to_ui,
 )
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Handler, Request, Response
@@ -58,7 +58,7 @@ class ProxyPort(HttpPort):
         self._metrics = metrics
         # Only the web page's files are served here; its API is forwarded to the members. An etcd
         # has no such API, and the page does without.
-        self._ui_files = None if config.ui == "off" else PageFiles()
+        self._ui_files = None if config.ui == "off" else StaticFiles()
         self._readonly = config.proxy == "readonly"
         self._request_bytes_max = config.request_bytes_max
 
@@ -103,7 +103,7 @@ class ProxyPort(HttpPort):
             return self._list_endpoints
         if self._ui_files is None or line.path.startswith(API):
             return None
-        if is_entry(line.method, line.path, fields):
+        if should_redirect_to_ui(line.method, line.path, fields):
             return constant_handler(redirect_to_ui(line.prefix))
         return self._ui_files.answer if line.path.startswith(PREFIX) else None
 

@@ -21,7 +21,7 @@ from kvd.base.process.logs import EMBEDDING
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
-from kvd.frontend.metrics.exposition import Exposition, ProcessFigures
+from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
 from kvd.net.http.client_shares import ClientShares
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
@@ -127,7 +127,7 @@ class ProxyService(PortService):
         )
 
     def _make_port(self) -> ProxyPort:
-        config, exposition = self.config, Exposition(self.reactor)
+        config, exposition = self.config, MetricsPage(self.reactor)
         forwarder = Forwarder(
             endpoints=self._endpoints,
             upstream=self._client,
@@ -144,7 +144,7 @@ class ProxyService(PortService):
             wall_time_ns=time.time_ns,
         )
         exposition.add(ProxyCollector(port, forwarder, self._watchdog))
-        exposition.add(ProcessFigures())
+        exposition.add(ProcessMetricsCollector())
         return port
 
     # -- start ----------------------------------------------------------------------

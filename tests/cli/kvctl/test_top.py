@@ -16,7 +16,7 @@ from kvd.cli.kvctl.top import (
     format_notes,
     format_plain,
 )
-from kvd.frontend.checks.observations import in_bytes, lag_of
+from kvd.frontend.checks.observations import format_bytes, replication_lag
 from tests.cli.kvctl.conftest import typed
 from tests.cli.kvctl.looks import member, missing, seen
 
@@ -215,16 +215,16 @@ def test_lag_is_what_the_leader_says_of_kvd_and_of_etcd():
     kvd = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am2}": 7})
     etcd = seen(state="leader", lags={"am2": 5})
     silent = seen(state="leader", commit=101)
-    assert lag_of(follower, [kvd, follower]) == 7
-    assert lag_of(follower, [etcd, follower]) == 5
-    assert lag_of(follower, [silent, follower]) == 11
-    assert lag_of(kvd, [kvd]) == 0
-    assert lag_of(seen("m2", applied=None), [silent]) is None
-    assert lag_of(seen("m2", commit=None, applied=4), []) is None
+    assert replication_lag(follower, [kvd, follower]) == 7
+    assert replication_lag(follower, [etcd, follower]) == 5
+    assert replication_lag(follower, [silent, follower]) == 11
+    assert replication_lag(kvd, [kvd]) == 0
+    assert replication_lag(seen("m2", applied=None), [silent]) is None
+    assert replication_lag(seen("m2", commit=None, applied=4), []) is None
 
 
 def test_a_member_ahead_of_an_older_look_does_not_lag_by_less_than_nothing():
-    assert lag_of(seen("m2", applied=105), [seen("m1", commit=100)]) == 0
+    assert replication_lag(seen("m2", applied=105), [seen("m1", commit=100)]) == 0
 
 
 def test_the_plain_table_stands_in_columns():
@@ -255,7 +255,7 @@ def test_the_plain_table_stands_in_columns():
     ],
 )
 def test_bytes_have_a_unit(value, shown):
-    assert in_bytes(value) == shown
+    assert format_bytes(value) == shown
 
 
 def headings(width):

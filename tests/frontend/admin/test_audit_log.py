@@ -22,8 +22,8 @@ from kvd.frontend.admin.audit_log import (
     TEXT_MAX,
     WRITE_SECONDS,
     AuditLog,
-    names,
-    quoted,
+    json_string,
+    key_list_field,
 )
 from tests.audit_lines import AuditLines, Worker
 
@@ -38,7 +38,7 @@ def audit_log(output):
 
 
 def write(lines, what):
-    lines.log.write(f'"what":{quoted(what)}', "ann", "::1", "ok")
+    lines.log.write(f'"what":{json_string(what)}', "ann", "::1", "ok")
 
 
 def written(lines):
@@ -47,23 +47,26 @@ def written(lines):
 
 def test_no_request_makes_a_line_longer_than_it_may_be(lines):
     worst = "\x00" * 10_000
-    assert json.loads(quoted(worst)) == worst[:TEXT_MAX] + "..."
+    assert json.loads(json_string(worst)) == worst[:TEXT_MAX] + "..."
     assert (
-        json.loads(quoted(b"\xff" * 10_000)) == ("\\xff" * TEXT_MAX)[:TEXT_MAX] + "..."
+        json.loads(json_string(b"\xff" * 10_000))
+        == ("\\xff" * TEXT_MAX)[:TEXT_MAX] + "..."
     )
     wide = AuditLines(lines.path.parent)
-    both = names("put", [worst] * 1000) + names("deleted", [worst] * 1000)
-    wide.log.write(f'"what":{quoted(worst)}{both}', worst, worst, "unknown")
+    both = key_list_field("put", [worst] * 1000) + key_list_field(
+        "deleted", [worst] * 1000
+    )
+    wide.log.write(f'"what":{json_string(worst)}{both}', worst, worst, "unknown")
     (line,) = wide.text.encode().splitlines()
     assert 30_000 < len(line) < LINE_BYTES_MAX
     assert len(json.loads(line)["put"]) == 2
 
 
 def test_names_say_that_there_are_more():
-    shown = json.loads(f"{{{names('put', [b'key'] * 10_000)[1:]}}}")
+    shown = json.loads(f"{{{key_list_field('put', [b'key'] * 10_000)[1:]}}}")
     assert 1000 < len(shown["put"]) < 10_000
     assert shown["more"] is True
-    assert not names("put", [])
+    assert not key_list_field("put", [])
 
 
 def test_bytes_that_are_no_text_are_shown_as_such(lines):
@@ -182,16 +185,16 @@ def test_a_member_that_stops_writes_the_last_lines_unless_the_disk_hangs(lines):
 def test_the_clients_behind_the_last_revisions_are_remembered(lines):
     log = lines.log
     for revision in range(1, 2 * CLIENTS_MIN + 2):
-        log.remember(revision, "ann", "::1")
+        log.record_client(revision, "ann", "::1")
     assert log.client_of(CLIENTS_MIN) == ""
     assert log.client_of(CLIENTS_MIN + 1) == log.client_of(revision) == "ann from ::1"
-    log.remember(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
+    log.record_client(revision + 1, "x" * 2 * CLIENT_CHARACTERS_MAX, "")
     assert log.client_of(revision + 1) == "x" * CLIENT_CHARACTERS_MAX
 
 
 def reject(lines, count, address="::2", result="refused"):
     for _ in range(count):
-        lines.log.write(f'"what":{quoted("x" * 900)}', "", address, result)
+        lines.log.write(f'"what":{json_string("x" * 900)}', "", address, result)
 
 
 def requests_in(records):

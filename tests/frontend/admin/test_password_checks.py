@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import Unavailable
-from kvd.frontend.admin.password_checks import Lane, PasswordChecks
+from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey
 
 
 class Bench:
@@ -32,7 +32,7 @@ class Bench:
             self.order.append(name)
             return name
 
-        answer = self.checks.run(call, Lane(address, user))
+        answer = self.checks.run(call, QueueKey(address, user))
         return answer.addErrback(self._refused, name)
 
     def _refused(self, failure, name: str) -> None:
@@ -76,11 +76,11 @@ def test_lanes_take_turns():
     ]
 
 
-@pytest.mark.parametrize("lane", [Lane("a", "bob"), Lane("b", "ann")])
+@pytest.mark.parametrize("lane", [QueueKey("a", "bob"), QueueKey("b", "ann")])
 def test_clients_with_a_wrong_password_come_behind_all_others(lane):
     """The address and the user, each by itself."""
     bench = Bench()
-    bench.checks.record_result(Lane("a", "ann"), right=False)
+    bench.checks.record_result(QueueKey("a", "ann"), right=False)
     bench.ask("running", "z", "z")
     for number in range(3):
         bench.ask(f"suspect{number}", *lane)
@@ -93,8 +93,8 @@ def test_clients_with_a_wrong_password_come_behind_all_others(lane):
 
 def test_a_right_password_clears_its_address_and_user():
     bench = Bench()
-    bench.checks.record_result(Lane("a", "ann"), right=False)
-    bench.checks.record_result(Lane("a", "ann"), right=True)
+    bench.checks.record_result(QueueKey("a", "ann"), right=False)
+    bench.checks.record_result(QueueKey("a", "ann"), right=True)
     bench.ask("running", "z", "z")
     bench.ask("ann", "a", "ann")
     bench.ask("other", "b", "bob")
@@ -105,15 +105,15 @@ def test_a_right_password_clears_its_address_and_user():
 def test_suspects_are_forgotten_when_there_are_too_many():
     bench = Bench()
     for number in range(5000):
-        bench.checks.record_result(Lane(f"a{number}", f"u{number}"), right=False)
+        bench.checks.record_result(QueueKey(f"a{number}", f"u{number}"), right=False)
     assert len(bench.checks._suspects) == 4096
-    assert not bench.checks._suspected(Lane("a0", "u0"))
-    assert bench.checks._suspected(Lane("a4999", "u4999"))
+    assert not bench.checks._had_recent_failure(QueueKey("a0", "u0"))
+    assert bench.checks._had_recent_failure(QueueKey("a4999", "u4999"))
 
 
 def test_when_there_is_no_room_a_suspects_newest_makes_way():
     bench = Bench(waiting_max=3)
-    bench.checks.record_result(Lane("bad", "x"), right=False)
+    bench.checks.record_result(QueueKey("bad", "x"), right=False)
     bench.ask("running", "z", "z")
     for number in range(4):
         bench.ask(f"guess{number}", "bad", f"u{number}")
@@ -160,7 +160,7 @@ def test_a_call_that_fails_fails_its_own_request_only():
     bench = Bench()
     failed = []
     checks = bench.checks
-    checks.run(lambda: 1 / 0, Lane("a", "u")).addErrback(failed.append)
+    checks.run(lambda: 1 / 0, QueueKey("a", "u")).addErrback(failed.append)
     other = bench.ask("other", "b", "v")
     (_, done), bench.running = bench.running[0], []
     done.errback(ZeroDivisionError())
@@ -181,7 +181,7 @@ class Looks(OrderedDict):
 
 def test_a_flood_of_suspects_is_refused_without_a_search_through_the_queue():
     bench = Bench(waiting_max=100)
-    bench.checks.record_result(Lane("bad", "x"), right=False)
+    bench.checks.record_result(QueueKey("bad", "x"), right=False)
     bench.ask("running", "z", "z")
     for number in range(100):
         bench.ask(f"guess{number}", "bad", f"u{number}")
@@ -202,7 +202,7 @@ def test_a_refused_check_that_is_repeated_at_once_finds_no_extra_room():
 
     bench.ask("running", "z", "z")
     for number in range(3):
-        answer = bench.checks.run(str, Lane("a", f"u{number}"))
+        answer = bench.checks.run(str, QueueKey("a", f"u{number}"))
         answer.addErrback(lambda _, name=f"flood{number}": again(name))
     bench.ask("good", "b", "bob")
     assert waiting == [3, 3]
@@ -214,5 +214,5 @@ def test_nothing_is_kept_of_finished_checks():
     for number in range(5):
         bench.ask(str(number), f"a{number}", "u")
     bench.finish()
-    assert not bench.checks._lanes
+    assert not bench.checks._queues
     assert not bench.checks._shares

@@ -6,12 +6,12 @@ import sys
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.allocator import resident_bytes
-from kvd.frontend.admin.process_diagnostics import ProcessDiagnosis
+from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.replica.storage.worker import WorkerLoad
 
 
 def host(busyness=None, **others):
-    return ProcessDiagnosis(
+    return ProcessDiagnostics(
         metrics=bytes,
         set_log_level=lambda level: True,
         busyness=busyness or WorkerLoad(lambda: 0.0),

@@ -151,7 +151,7 @@ def test_a_probe_says_ok_and_more_when_it_is_asked_for_it(port):
 
 
 def test_a_stuck_disk_is_not_alive(port):
-    port.diagnosis.problem = "busy for 9 s"
+    port.diagnostics.problem = "busy for 9 s"
     answer = port.request("GET", "/livez")
     assert answer.status == 503
     assert answer.body.decode() == (
@@ -328,7 +328,7 @@ def test_the_level_of_the_log_is_changed(port, body, level):
     assert said.startswith(b"HTTP/1.1 204 No Content\r\n")
     assert b"Content-" not in said
     assert end == "open"
-    assert port.diagnosis.levels == [level]
+    assert port.diagnostics.levels == [level]
 
 
 @pytest.mark.parametrize(("body", "message"), REFUSED)
@@ -336,7 +336,7 @@ def test_what_is_no_level_is_told(port, read, body, message):
     (answer,) = read(put(port, body)[0])
     assert (answer.status, answer["Content-Type"]) == (400, "application/json")
     assert json.loads(answer.body) == {"message": message}
-    assert port.diagnosis.levels == []
+    assert port.diagnostics.levels == []
 
 
 def test_a_body_that_is_too_long_for_a_level_is_none(port, read):
@@ -345,7 +345,7 @@ def test_a_body_that_is_too_long_for_a_level_is_none(port, read):
 
 
 def test_the_log_of_an_embedding_program_is_left_alone(port, read):
-    port.diagnosis.owns_log = False
+    port.diagnostics.owns_log = False
     (answer,) = read(put(port, '{"Level":"DEBUG"}')[0])
     assert answer.status == 501
     assert b"controlled by the application" in answer.body
@@ -372,7 +372,7 @@ def metrics_port(make_port):
     port = make_port(is_open=False)  # clients wait
     port.site = MetricsPort(
         config=Config(cors=(), host_whitelist=(), connections_max=2),
-        answer=port.site.render,
+        handler=port.site.render,
         clock=port.clock,
         wall_time_ns=port.wall_time_ns,
     )

@@ -10,7 +10,7 @@ from kvd.frontend.checks.clocks import (
     OffsetRange,
     check_clocks,
     clock_offset,
-    date_of,
+    parse_date_header,
 )
 from kvd.frontend.checks.findings import Level
 
@@ -47,8 +47,8 @@ def test_contradictory_samples_give_no_offset():
 
 def test_two_clocks_are_compared_by_what_is_certain():
     assert OffsetRange(1, 2).minus(OffsetRange(-1, 0.5)) == OffsetRange(0.5, 3)
-    assert OffsetRange(-1, 2).certainly == 0
-    assert OffsetRange(-4, -3).certainly == 3
+    assert OffsetRange(-1, 2).minimum_skew == 0
+    assert OffsetRange(-4, -3).minimum_skew == 3
 
 
 def levels(**members):
@@ -85,6 +85,6 @@ def test_a_clock_that_was_set_meanwhile_is_told():
 
 
 def test_the_date_is_found_in_the_headers():
-    assert date_of({"date": "Tue, 24 Nov 2026 16:06:32 GMT"}) == 1795536392.0
-    assert date_of({"date": "yesterday"}) is None
-    assert date_of({}) is None
+    assert parse_date_header({"date": "Tue, 24 Nov 2026 16:06:32 GMT"}) == 1795536392.0
+    assert parse_date_header({"date": "yesterday"}) is None
+    assert parse_date_header({}) is None

@@ -8,11 +8,11 @@ import pytest
 
 from kvd.frontend.checks.disk import (
     PROBE_WRITES,
-    check_folder,
+    check_data_dir,
+    check_fsync_latency,
     check_members_disks,
-    judge_probe,
-    kind_of,
-    probe,
+    file_system_type,
+    measure_fsync_latency,
 )
 from kvd.frontend.checks.findings import Level
 from tests.cli.kvctl.looks import seen
@@ -42,13 +42,13 @@ class Ticks:
 
 
 def test_the_probe_writes_so_often_and_leaves_nothing(tmp_path):
-    probed = probe(str(tmp_path), Ticks(0.001))
+    probed = measure_fsync_latency(str(tmp_path), Ticks(0.001))
     assert len(probed) == PROBE_WRITES
     assert os.listdir(tmp_path) == []
 
 
 def test_the_probe_ends_when_its_time_is_over(tmp_path):
-    assert len(probe(str(tmp_path), Ticks(1.0))) < 5
+    assert len(measure_fsync_latency(str(tmp_path), Ticks(1.0))) < 5
 
 
 def test_the_probe_leaves_nothing_when_it_fails(tmp_path, monkeypatch):
@@ -57,20 +57,20 @@ def test_the_probe_leaves_nothing_when_it_fails(tmp_path, monkeypatch):
 
     monkeypatch.setattr(os, "fdatasync", full)
     with pytest.raises(OSError, match="No space"):
-        probe(str(tmp_path), Ticks(0.001))
+        measure_fsync_latency(str(tmp_path), Ticks(0.001))
     assert os.listdir(tmp_path) == []
 
 
 def test_what_the_probe_calls_its_file_a_member_leaves_alone(tmp_path, monkeypatch):
     names = []
     monkeypatch.setattr(os, "fdatasync", lambda _: names.extend(os.listdir(tmp_path)))
-    probe(str(tmp_path), Ticks(0.001))
+    measure_fsync_latency(str(tmp_path), Ticks(0.001))
     assert all(name.endswith(".tmp") for name in names)
 
 
 def test_a_folder_that_is_not_there_is_an_error(tmp_path):
     with pytest.raises(FileNotFoundError):
-        probe(str(tmp_path / "none"), Ticks(0.001))
+        measure_fsync_latency(str(tmp_path / "none"), Ticks(0.001))
 
 
 @pytest.mark.parametrize(
@@ -79,13 +79,13 @@ def test_a_folder_that_is_not_there_is_an_error(tmp_path):
 )
 def test_the_slowest_of_a_hundred_decides(slowest, level):
     probed = [0.001] * 98 + [slowest] * 2
-    assert judge_probe("/srv", probed).level is level
-    assert judge_probe("/srv", [0.001] * 99 + [slowest]).level is Level.OK
+    assert check_fsync_latency("/srv", probed).level is level
+    assert check_fsync_latency("/srv", [0.001] * 99 + [slowest]).level is Level.OK
 
 
 def test_few_tries_are_judged_by_the_slowest():
-    assert judge_probe("/srv", [0.3]).level is Level.PROBLEM
-    assert judge_probe("/srv", [0.3, 0.1]).level is Level.PROBLEM
+    assert check_fsync_latency("/srv", [0.3]).level is Level.PROBLEM
+    assert check_fsync_latency("/srv", [0.3, 0.1]).level is Level.PROBLEM
 
 
 @pytest.mark.parametrize(
@@ -100,8 +100,8 @@ def test_few_tries_are_judged_by_the_slowest():
     ],
 )
 def test_the_file_system_of_a_folder_is_found(folder, kind):
-    assert kind_of(folder, MOUNTS) == kind
-    assert kind_of(folder, "") == ""
+    assert file_system_type(folder, MOUNTS) == kind
+    assert file_system_type(folder, "") == ""
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_the_file_system_of_a_folder_is_found(folder, kind):
     ],
 )
 def test_memory_is_no_disk_and_a_network_a_slow_one(folder, free, levels):
-    assert [each.level for each in check_folder(folder, MOUNTS, free)] == levels
+    assert [each.level for each in check_data_dir(folder, MOUNTS, free)] == levels
 
 
 def fsyncs(*counts):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.host_names import check_names, host_of, hosts_of
+from kvd.frontend.checks.host_names import advertised_hosts, check_names, host_of
 from tests.cli.kvctl.looks import member
 
 DNS = {
@@ -79,6 +79,6 @@ def test_the_host_of_a_url(url, host):
 
 
 def test_each_host_is_looked_up_once():
-    assert hosts_of(
+    assert advertised_hosts(
         [member("m1", host="b"), member("m2", host="a"), member("m3", host="b")]
     ) == ["a", "b"]

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
-from kvd.frontend.checks.observations import metrics_of, unreachable
+from kvd.frontend.checks.observations import parse_metrics, unreachable_observation
 from tests.cli.kvctl.looks import member, said, survey
 
 URL = "http://m1"
@@ -64,7 +64,7 @@ def test_a_member_that_tells_all_is_seen_whole():
         "cafe",
     )
     assert (seen.endpoint, seen.trouble, seen.at_seconds) == (URL, "", 7.0)
-    assert seen.answers
+    assert seen.is_reachable
 
 
 def test_metrics_are_found_by_name_and_labels():
@@ -72,22 +72,22 @@ def test_metrics_are_found_by_name_and_labels():
     assert seen.metric("etcd_http_received_total", method="PUT") == 7
     assert seen.total("etcd_http_received_total", method=("GET", "PUT", "POST")) == 12
     assert seen.total("etcd_http_received_total", method=("POST",)) == 0
-    assert seen.labelled("kvd_follower_lag_entries", "To") == {"b": 4}
-    assert seen.whole("process_resident_memory_bytes") == 69_000_000
-    assert seen.whole("kvd_store_index") is None
+    assert seen.by_label("kvd_follower_lag_entries", "To") == {"b": 4}
+    assert seen.int_metric("process_resident_memory_bytes") == 69_000_000
+    assert seen.int_metric("kvd_store_index") is None
 
 
 def test_without_metrics_there_are_no_sums():
     seen = observed({"/metrics": said(b"", 404)})
     assert seen.total("etcd_http_received_total", method=("GET",)) is None
     assert seen.trouble == "http://m1/metrics returned HTTP status 404"
-    assert seen.answers
+    assert seen.is_reachable
     assert seen.version == "3.4.23"
 
 
 def test_a_member_without_any_answer_does_not_answer():
     seen = observed(without=[target for _, target in ANSWERS])
-    assert not seen.answers
+    assert not seen.is_reachable
     assert seen.trouble == "http://m1/health: connection refused"
 
 
@@ -133,7 +133,7 @@ def test_an_answer_of_something_else_is_trouble(body):
 
 
 def test_text_that_is_no_metrics_is_none():
-    assert metrics_of("<html>{") == {}
+    assert parse_metrics("<html>{") == {}
 
 
 def test_an_endpoint_says_which_member_it_is():
@@ -153,6 +153,8 @@ def test_an_endpoint_says_which_member_it_is():
     ],
 )
 def test_why_a_member_cannot_be_asked_is_told(who, trouble):
-    seen = unreachable(who, ["refused", "timed out"], at_seconds=1.0)
-    assert (seen.trouble, seen.answers) == (trouble, False)
-    assert unreachable(member("m1"), [], at_seconds=0).trouble == "no response"
+    seen = unreachable_observation(who, ["refused", "timed out"], at_seconds=1.0)
+    assert (seen.trouble, seen.is_reachable) == (trouble, False)
+    assert (
+        unreachable_observation(member("m1"), [], at_seconds=0).trouble == "no response"
+    )

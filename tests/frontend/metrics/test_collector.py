@@ -9,8 +9,12 @@ from twisted.internet.task import Clock
 
 from kvd.base.histogram import Histogram
 from kvd.config import Config
-from kvd.frontend.metrics.collector import MemberCollector, Surroundings, call_samples
-from kvd.frontend.metrics.exposition import Exposition
+from kvd.frontend.metrics.collector import (
+    MemberCollector,
+    RuntimeMetricSources,
+    call_samples,
+)
+from kvd.frontend.metrics.exposition import MetricsPage
 from kvd.frontend.metrics.table import ETCD
 from kvd.server.options.table import OPTIONS
 from kvd.store.mvcc import messages as pb
@@ -27,15 +31,15 @@ def test_certificates_and_pauses_are_told_where_there_are_any():
     paused = Histogram((1.0,))
     paused.observe(0.5)
     for surroundings in (
-        Surroundings(loop=service._watchdog),
-        Surroundings(
+        RuntimeMetricSources(loop=service._watchdog),
+        RuntimeMetricSources(
             loop=service._watchdog,
             pauses=(paused,),
-            turns=paused,
+            iterations=paused,
             certificates=lambda: [("/etc/kvd.pem", 12.5)],
         ),
     ):
-        exposition = Exposition(Clock())
+        exposition = MetricsPage(Clock())
         exposition.add(
             MemberCollector(
                 node=parts.node,
@@ -46,7 +50,7 @@ def test_certificates_and_pauses_are_told_where_there_are_any():
                 transport=parts.transport,
                 storage=service._opened.persistence,
                 site=parts.site,
-                surroundings=surroundings,
+                runtime=surroundings,
             )
         )
         pages.append(exposition.page().decode())

@@ -8,7 +8,12 @@ from twisted.internet.task import Clock
 
 from kvd.base.histogram import Histogram
 from kvd.errors import InvariantViolated
-from kvd.frontend.metrics.exposition import Exposition, ProcessFigures, Sample, families
+from kvd.frontend.metrics.exposition import (
+    MetricsPage,
+    ProcessMetricsCollector,
+    Sample,
+    group_into_families,
+)
 from kvd.frontend.metrics.table import (
     DEPRECATED_NAMES,
     ETCD,
@@ -30,11 +35,11 @@ class Collected:
         self.samples = samples
 
     def collect(self):
-        return families(TABLE, self.samples)
+        return group_into_families(TABLE, self.samples)
 
 
 def page(*samples):
-    exposition = Exposition(Clock())
+    exposition = MetricsPage(Clock())
     exposition.add(Collected(*samples))
     return exposition.page().decode()
 
@@ -78,7 +83,7 @@ def test_an_undescribed_metric_is_a_bug():
 
 
 def test_two_members_of_one_process_share_nothing():
-    one, other = Exposition(Clock()), Exposition(Clock())
+    one, other = MetricsPage(Clock()), MetricsPage(Clock())
     one.add(Collected(Sample("b_total", 1)))
     other.add(Collected(Sample("b_total", 2)))
     assert b"b_total 1.0" in one.page()
@@ -87,7 +92,7 @@ def test_two_members_of_one_process_share_nothing():
 
 def test_requests_of_one_turn_get_the_same_page_and_later_ones_a_new_one():
     clock, collected = Clock(), Collected(Sample("b_total", 1))
-    exposition = Exposition(clock)
+    exposition = MetricsPage(clock)
     exposition.add(collected)
     page = exposition.page()
     collected.samples = (Sample("b_total", 2),)
@@ -97,8 +102,8 @@ def test_requests_of_one_turn_get_the_same_page_and_later_ones_a_new_one():
 
 
 def test_the_figures_of_the_process_have_etcds_names_too():
-    exposition = Exposition(Clock())
-    exposition.add(ProcessFigures())
+    exposition = MetricsPage(Clock())
+    exposition.add(ProcessMetricsCollector())
     found = {
         family.name: family.samples[0].value
         for family in text_string_to_metric_families(exposition.page().decode())
@@ -122,7 +127,7 @@ def test_the_table_is_sound():
 
 
 def test_some_values_by_name_and_labels():
-    exposition = Exposition(Clock())
+    exposition = MetricsPage(Clock())
     exposition.add(Collected(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1)))
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
 
@@ -133,7 +138,7 @@ def test_renamed_metric_is_also_exported_under_its_deprecated_name(current, old)
     histogram = Histogram((1.0,))
     histogram.observe(0.5)
     sample = Sample(current, histogram if kind == "histogram" else 7)
-    family, alias = families(OWN, [sample])
+    family, alias = group_into_families(OWN, [sample])
     assert (alias.name, alias.type) == (old, kind)
     assert alias.documentation == f"Deprecated: use {current} instead."
     assert alias.samples == [

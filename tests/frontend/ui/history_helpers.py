@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from kvd.frontend.ui.change_history import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.store.mvcc import machine as v3_machine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
@@ -21,7 +21,7 @@ class Stores:
 
     def __init__(self, bytes_max: int = 1 << 20) -> None:
         self.clock = Clock()
-        self.memory = ChangeMemory(clock=self.clock, bytes_max=bytes_max)
+        self.memory = ChangeHistory(clock=self.clock, bytes_max=bytes_max)
         self.v2, self.v3 = V2(), V3()
         self.time_ms = NOW_MS
         self.index = 0

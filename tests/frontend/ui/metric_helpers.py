@@ -47,7 +47,7 @@ class Pages:
             v3=V3(),
             auth=None,
             cluster=one.cluster,
-            diagnosis=None,
+            diagnostics=None,
             late_imports=FakeImports(()).late_imports,
             clock=self.world.clock,
             wall_time_ns=lambda: self.now_ns(member_id),

@@ -10,7 +10,7 @@ from twisted.internet.defer import fail, succeed
 
 from kvd.base.histogram import Peak
 from kvd.errors import PeerError
-from kvd.frontend.ui.change_history import ChangeMemory
+from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import Done
@@ -28,7 +28,7 @@ def messages(body: bytes) -> list[tuple[str, object]]:
     return told
 
 
-def add_page(port: Port) -> ChangeMemory:
+def add_page(port: Port) -> ChangeHistory:
     """Have a port serve the page; for the cluster's no figures are sampled."""
     member = port.member
     member.driver = SimpleNamespace(is_restoring=False)

@@ -1,6 +1,6 @@
 """Reports of members for tests."""
 
-from kvd.frontend.ui.member_history import Span, View
+from kvd.frontend.ui.member_history import PeerState, StateSpan
 from kvd.frontend.ui.member_report import MemberReport
 
 NOW = 1_766_188_800_000
@@ -31,11 +31,11 @@ def report(*spans, began=3600, **other):
         "release": "1.0",
         "memory": 1 << 20,
         "spans": [
-            Span(view, member, term, ago(begin), None if end is None else ago(end))
+            StateSpan(view, member, term, ago(begin), None if end is None else ago(end))
             for view, member, term, begin, end in spans
         ],
     }
     return MemberReport(**(known | other))
 
 
-LEADS, HEARD, MISSED = View.LEADS, View.HEARD, View.MISSED
+LEADS, HEARD, MISSED = PeerState.LEADS, PeerState.HEARD, PeerState.MISSED

@@ -25,7 +25,7 @@ def seen(memory, root="v2", **asked):
     asked.setdefault("below", "/" if root == "v2" else "")
     return [
         (change[0], change[3])
-        for step in memory.newest(root, **asked)
+        for step in memory.iter_newest_first(root, **asked)
         for change in step
     ]
 
@@ -35,7 +35,7 @@ def test_a_key_has_its_changes_with_what_was_there_before(stores):
     stores.set("/config/b", "x")
     stores.set("/config/a", "2")
     stores.delete("/config/a")
-    deleted, changed, created = stores.memory.changes_of("v2", "/config/a")
+    deleted, changed, created = stores.memory.recent_changes("v2", "/config/a")
     assert created == {
         "index": 1,
         "root": "v2",
@@ -59,7 +59,7 @@ def test_a_key_remembers_that_a_directory_above_it_was_removed(stores):
     stores.set("/a/b/d", "1")
     stores.delete("/a/b", recursive=True)
     stores.set("/a/b", "now a file")
-    removed, created = stores.memory.changes_of("v2", "/a/b/c")
+    removed, created = stores.memory.recent_changes("v2", "/a/b/c")
     assert (removed["path"], removed["dir"], removed["action"]) == (
         "/a/b",
         True,
@@ -71,7 +71,7 @@ def test_a_key_remembers_that_a_directory_above_it_was_removed(stores):
 def test_the_newest_changes_of_a_busy_key_are_enough(stores):
     for value in range(300):
         stores.set("/a/b", str(value))
-    changes = stores.memory.changes_of("v2", "/a/b", most=3)
+    changes = stores.memory.recent_changes("v2", "/a/b", limit=3)
     assert [change["new"] for change in changes] == ["299", "298", "297"]
 
 
@@ -81,14 +81,14 @@ def test_v3_has_its_own_changes(stores):
     stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a/b"))
     told = [
         (change["index"], change["action"], change.get("old"), change.get("new"))
-        for change in stores.memory.changes_of("v3", "a/b")
+        for change in stores.memory.recent_changes("v3", "a/b")
     ]
     assert told == [
         (4, "delete", "2", None),
         (3, "put", "1", "2"),
         (2, "put", None, "1"),
     ]
-    assert stores.memory.changes_of("v2", "/a/b") == []
+    assert stores.memory.recent_changes("v2", "/a/b") == []
 
 
 def test_values_that_are_no_text_or_long_have_a_size(stores):
@@ -96,35 +96,35 @@ def test_values_that_are_no_text_or_long_have_a_size(stores):
     stores.set("/a", b"\0")
     stores.set("/a", "x" * LONG_BYTES)
     stores.put(b"a", b"x" * LONG_BYTES)
-    long, control, binary = stores.memory.changes_of("v2", "/a")
+    long, control, binary = stores.memory.recent_changes("v2", "/a")
     assert (binary["text"], binary["new_size"], "new" in binary) == (False, 2, False)
     assert (control["text"], control["old_size"]) == (False, 2)
     assert (long["new_size"], "new" in long) == (LONG_BYTES, False)
-    assert stores.memory.changes_of("v3", "a")[0]["new_size"] == LONG_BYTES
+    assert stores.memory.recent_changes("v3", "a")[0]["new_size"] == LONG_BYTES
 
 
 def test_a_refresh_is_no_change(stores):
     stores.set("/a", "1")
     stores.do(Op.UPDATE, "/a", refresh=True)
-    assert [each["index"] for each in stores.memory.changes_of("v2", "/a")] == [1]
-    past = stores.memory.past("v2")
+    assert [each["index"] for each in stores.memory.recent_changes("v2", "/a")] == [1]
+    past = stores.memory.store_history("v2")
     assert past.index == 2
     assert past.rates.by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
     stores.do(Op.UPDATE, "/a", refresh=True)
-    assert stores.memory.past("v2").index == 3
+    assert stores.memory.store_history("v2").index == 3
 
 
 def test_changes_are_counted_by_directories_two_names_deep(stores):
     for path in ("/queue/1", "/a/b/c/d", "/a/b/e", "/a/x", "/top", f"/{'x' * 5000}/a"):
         stores.set(path)
-    counted = stores.memory.past("v2").rates.busiest(NOW_MS // 1000)
+    counted = stores.memory.store_history("v2").rates.busiest(NOW_MS // 1000)
     assert dict(counted) == {"/queue": 1, "/a/b": 2, "/a": 1, "/": 2}
 
 
 def test_directories_that_are_counted_are_limited(stores):
     for number in range(DIRECTORIES_MAX + 10):
         stores.set(f"/{number}/a")
-    rates = stores.memory.past("v2").rates
+    rates = stores.memory.store_history("v2").rates
     assert len(rates.busiest(NOW_MS // 1000)) == DIRECTORIES_MAX
 
 
@@ -240,7 +240,7 @@ def test_reading_the_log_again_remembers_the_same():
                 everything = pb.DeleteRangeRequest(key=b"c", range_end=b"d")
                 stores.ask(delete_range=everything)
             if number % 7 < take:
-                stores.memory.past("v2")
+                stores.memory.store_history("v2")
         return seen(stores.memory), seen(stores.memory, "v3")
 
     assert run(0) == run(5)
@@ -251,25 +251,27 @@ def test_the_time_of_any_index(stores):
     stores.time_ms += 3_600_000
     stores.set("/a")
     stores.set("/a")
-    times = stores.memory.past("v2").times
+    times = stores.memory.store_history("v2").times
     assert times.time_of(0) is None
     assert times.time_of(1) == times.since == NOW_MS + 1
     assert times.time_of(3) == NOW_MS + 3_600_002
-    assert stores.memory.past("v3").times.time_of(3) is None
+    assert stores.memory.store_history("v3").times.time_of(3) is None
 
 
 def test_the_past_of_a_key(stores):
     for path in ("/a/b", "/a/c"):
         stores.set(path)
     memory = stores.memory
-    past = memory.of_key("v2", "/a/b", 1)
+    past = memory.describe_key_history("v2", "/a/b", 1)
     assert past["changed"] == {"time": NOW_MS + 1, "action": "set"}
     assert [change["index"] for change in past["changes"]] == [1]
     assert past["changes_since"] is None
     # Refreshed, or forgotten: about when that was.
-    assert memory.of_key("v2", "/a/b", 2)["changed"] == {"time": NOW_MS + 1}
-    assert memory.of_key("v2", "/a", 0)["changed"] == {}
-    assert memory.of_key("v3", "a", 7)["changed"] == {"before": None}
+    assert memory.describe_key_history("v2", "/a/b", 2)["changed"] == {
+        "time": NOW_MS + 1
+    }
+    assert memory.describe_key_history("v2", "/a", 0)["changed"] == {}
+    assert memory.describe_key_history("v3", "a", 7)["changed"] == {"before": None}
 
 
 def test_a_snapshot_of_the_leader_leaves_a_gap():
@@ -282,10 +284,10 @@ def test_a_snapshot_of_the_leader_leaves_a_gap():
         leader.put(b"b/%d" % number)
     stores.restore_from(leader)
     memory = stores.memory
-    assert memory.past("v2").missed == memory.past("v3").missed == 100
+    assert memory.store_history("v2").missed == memory.store_history("v3").missed == 100
     assert seen(memory)[-2:] == [(102, "/b/100"), (1, "/a/1")]
     assert memory.since("v2", "/a/1") == leader.time_ms - 1999
-    assert memory.changes_of("v3", "b/1099")[0]["time"] is None
+    assert memory.recent_changes("v3", "b/1099")[0]["time"] is None
 
 
 def test_what_was_before_the_start_is_unknown():
@@ -301,7 +303,7 @@ def test_of_a_huge_revision_a_part_is_remembered(stores, monkeypatch):
         stores.put(key)
     monkeypatch.setattr("kvd.store.mvcc.transaction.NOTED_MAX", 2)
     stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
-    past = stores.memory.past("v3")
+    past = stores.memory.store_history("v3")
     assert (past.index, past.missed) == (5, 1)
 
 
@@ -310,7 +312,7 @@ def test_many_changes_of_few_revisions_take_several_turns(stores):
         for number in range(900):
             stores.put(b"%c/%d" % (directory, number))
     memory = stores.memory
-    memory.past("v3")
+    memory.store_history("v3")
     for directory in b"abcde":
         prefix = pb.DeleteRangeRequest(
             key=b"%c" % directory, range_end=b"%c" % (directory + 1)
@@ -326,10 +328,10 @@ def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
     memory.start()
     stores.set("/unheard")
     stores.clock.advance(0.1)
-    memory.listen(lambda root, changes, _: told.append((root, len(changes))))
+    memory.set_listener(lambda root, changes, _: told.append((root, len(changes))))
     stores.clock.advance(0.1)
     assert told == []
-    monkeypatch.setattr(change_history, "TAKEN_MAX", 2)
+    monkeypatch.setattr(change_history, "DRAIN_CHANGES_MAX", 2)
     for _ in range(3):
         stores.set("/a")
     stores.put(b"a")
@@ -345,7 +347,7 @@ def test_a_fault_of_a_listener_is_logged_and_the_feed_is_still_taken(
 ):
     memory = stores.memory
     memory.start()
-    memory.listen(lambda *_: 1 / 0)
+    memory.set_listener(lambda *_: 1 / 0)
     for _ in range(2):
         stores.set("/a")
         stores.clock.advance(0.1)

@@ -2,10 +2,10 @@
 
 from math import nan
 
-from kvd.frontend.ui.cluster_events import happenings, lost_leads
-from kvd.frontend.ui.member_history import Incident, Note
-from kvd.frontend.ui.metric_rings import Figure, Samples
-from kvd.frontend.ui.timelines import lanes, leaderships
+from kvd.frontend.ui.cluster_events import build_cluster_events, explain_lost_leadership
+from kvd.frontend.ui.member_history import Incident, IncidentRecord
+from kvd.frontend.ui.metric_rings import SampledMetric, Samples
+from kvd.frontend.ui.timelines import build_timelines, merge_leaderships
 from tests.frontend.ui.reports import HEARD, LEADS, MISSED, ago, report
 
 NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
@@ -13,12 +13,12 @@ NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
 
 def texts(*reports, notes=()):
     known = dict(enumerate(reports, 1))
-    led = leaderships(reports)
-    found = happenings(
+    led = merge_leaderships(reports)
+    found = build_cluster_events(
         names=NAMES,
         former={8: "etcd-8"},
-        led=led,
-        lanes=lanes(dict.fromkeys(NAMES, False), known, led),
+        leaderships=led,
+        timelines=build_timelines(dict.fromkeys(NAMES, False), known, led),
         notes=notes,
     )
     assert found == sorted(found, key=lambda each: each.time)
@@ -38,8 +38,10 @@ def test_elections():
 
 def test_a_removed_member_keeps_its_name():
     seen = report((LEADS, 8, 6, 900, 60), (LEADS, 1, 7, 60, None))
-    notes = [Note(ago(at), Incident.REMOVED, 8) for at in (58, 60, 59)]
-    notes.append(Note(ago(50), Incident.REMOVED, 9))  # before this process began
+    notes = [IncidentRecord(ago(at), Incident.REMOVED, 8) for at in (58, 60, 59)]
+    notes.append(
+        IncidentRecord(ago(50), Incident.REMOVED, 9)
+    )  # before this process began
     assert texts(seen, notes=notes) == [
         "etcd-8 became leader in term 6.",
         "etcd-1 became leader in term 7.",
@@ -53,9 +55,9 @@ def test_a_member_is_lost_and_comes_back():
         (HEARD, 3, 0, 900, 60), (MISSED, 3, 0, 60, 48), (HEARD, 3, 0, 48, None)
     )
     notes = [
-        Note(ago(47), Incident.BACK, 3, 412),
-        Note(ago(40), Incident.CAUGHT_UP, 3),
-        Note(ago(40), Incident.CAUGHT_UP, 9),  # removed since
+        IncidentRecord(ago(47), Incident.BACK, 3, 412),
+        IncidentRecord(ago(40), Incident.CAUGHT_UP, 3),
+        IncidentRecord(ago(40), Incident.CAUGHT_UP, 9),  # removed since
     ]
     assert texts(seen, notes=notes) == [
         "etcd-3 became unreachable.",
@@ -67,7 +69,7 @@ def test_a_member_is_lost_and_comes_back():
 def test_snapshots_written_together_are_one_happening():
     def wrote(*members, at):
         return [
-            Note(ago(at - each), Incident.SNAPSHOT, each, 14_000_000)
+            IncidentRecord(ago(at - each), Incident.SNAPSHOT, each, 14_000_000)
             for each in members
         ]
 
@@ -81,9 +83,9 @@ def test_snapshots_written_together_are_one_happening():
 
 def test_notes_of_a_member():
     notes = [
-        Note(ago(30), Incident.NO_ROOM, 1, 61_000_000),
-        Note(ago(20), Incident.ROOM, 1, 900_000_000),
-        Note(ago(10), Incident.NO_VOTES, 2, 8),
+        IncidentRecord(ago(30), Incident.NO_ROOM, 1, 61_000_000),
+        IncidentRecord(ago(20), Incident.ROOM, 1, 900_000_000),
+        IncidentRecord(ago(10), Incident.NO_VOTES, 2, 8),
     ]
     assert texts(report(), notes=notes) == [
         "etcd-1 is rejecting writes: only 61 MB of disk space is free.",
@@ -93,13 +95,13 @@ def test_notes_of_a_member():
 
 
 def test_why_a_member_lost_the_lead():
-    led = leaderships([report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))])
+    led = merge_leaderships([report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))])
 
     def texts_with(*, sync_ms=3.0, loop_ms=1.0, at=60, names=NAMES):
-        sample = [nan] * len(Figure)
-        sample[Figure.SYNC_MS], sample[Figure.LOOP_MS] = sync_ms, loop_ms
+        sample = [nan] * len(SampledMetric)
+        sample[SampledMetric.SYNC_MS], sample[SampledMetric.LOOP_MS] = sync_ms, loop_ms
         one = Samples(1, ago(at) // 1000, tuple((each,) for each in sample))
-        return [each.text for each in lost_leads(names, led, {1: one})]
+        return [each.text for each in explain_lost_leadership(names, led, {1: one})]
 
     assert texts_with() == []
     slow = ["etcd-1 lost leadership: an fsync took 1.9 s."]

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.ui.cluster_survey import SurveyAnswer
-from kvd.frontend.ui.health_summary import judge
-from kvd.frontend.ui.overview import Overview, address_of, name_of
+from kvd.frontend.ui.cluster_survey import SurveyResponse
+from kvd.frontend.ui.health_summary import summarize_health
+from kvd.frontend.ui.overview import ClusterOverview, address_of, name_of
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
@@ -107,7 +107,7 @@ def test_the_majority_is_lost():
         "If the missing members' data is permanently lost",
     ]
     assert f"m{one} is campaigning but receives no votes." in texts(shown)
-    assert pages.pages[one].brief()["verdict"]["state"] == "broken"
+    assert pages.pages[one].status_summary()["verdict"]["state"] == "broken"
 
 
 def test_a_member_alone():
@@ -187,7 +187,7 @@ def test_the_brief_once_a_second_asks_members_now_and_then():
     pages.world[one].link.ask = lambda *each: asked.append(each) or ask(*each)
     page = pages.pages[one]
     for _ in range(12):
-        brief = page.brief()
+        brief = page.status_summary()
         pages.world.run(1)
     assert len(asked) == 2 * 2  # both others, after five seconds again
     assert brief["leader"] == f"m{leader.member_id}"
@@ -204,13 +204,13 @@ def test_what_happened_is_told_once():
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
     page = pages.pages[one]
-    before = page.happened(0)
+    before = page.events_after(0)
     assert before[-1]["text"].startswith(f"m{leader.member_id} became leader in term")
     last = before[-1]["time"]
-    assert page.happened(last) == []
+    assert page.events_after(last) == []
     pages.stop(leader.member_id)
     pages.world.run(4)
-    new = [each["text"] for each in page.happened(last)]
+    new = [each["text"] for each in page.events_after(last)]
     assert f"m{leader.member_id} became unreachable." in new
     assert any(" became leader in term " in each for each in new)
 
@@ -242,13 +242,13 @@ def overview(*rows, leader=1, **known):
         connected=frozenset(reports),
         raft=SimpleNamespace(member_id=1, commit=900_000, term=7),
     )
-    return Overview(
+    return ClusterOverview(
         status=status,
         records=[
             MemberRecord(each, f"m{each}", (), (f"http://10.0.0.{each}:1",), each == 3)
             for each in reports
         ],
-        told={each: SurveyAnswer(row) for each, row in reports.items()},
+        told={each: SurveyResponse(row) for each, row in reports.items()},
         before={},
         known={},
         now=NOW,
@@ -272,7 +272,7 @@ def test_members_that_start_learn_or_lack_much():
     assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
     assert second["behind"] == 3  # its report is older
     assert third["catching_up"] == {"done": 412_000, "of": 900_000}
-    title = judge(seen.situation(0)).title
+    title = summarize_health(seen.situation(0)).title
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
 
 
@@ -287,7 +287,7 @@ def test_a_problem_that_only_the_checks_find_is_the_verdict():
     )
     del pages.more_metrics[2]
     for _ in range(8):
-        brief = pages.pages[1].brief()
+        brief = pages.pages[1].status_summary()
         pages.world.run(1)
     assert brief["verdict"]["state"] == "well"
 

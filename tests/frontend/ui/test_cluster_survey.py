@@ -7,8 +7,8 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import PeerError
-from kvd.frontend.ui.cluster_survey import REPORT, SAMPLES, ClusterSurvey, Window
-from kvd.frontend.ui.metric_rings import PIECE_SAMPLES_MAX, Figure, FigureRings
+from kvd.frontend.ui.cluster_survey import REPORT, SAMPLES, ClusterSurvey, SampleWindow
+from kvd.frontend.ui.metric_rings import CHUNK_SAMPLES_MAX, MetricRings, SampledMetric
 from tests.client_port import FakeImports
 from tests.frontend.ui.reports import NOW, report
 from tests.replica.node.fakes import World
@@ -21,9 +21,9 @@ class Surveys:
         self.world = World(3).start()
         self.surveys = {}
         for one in self.world.all():
-            rings = FigureRings()
+            rings = MetricRings()
             for second in range(600):
-                rings.add(second, [one.member_id] * len(Figure))
+                rings.add(second, [one.member_id] * len(SampledMetric))
             member = SimpleNamespace(
                 node=one.node,
                 cluster=one.cluster,
@@ -35,22 +35,22 @@ class Surveys:
             survey.start()
             self.surveys[one.member_id] = survey
 
-    def look(self, window):
-        looking = Deferred.fromCoroutine(self.surveys[1].look(window))
+    def poll_members(self, window):
+        looking = Deferred.fromCoroutine(self.surveys[1].poll_members(window))
         return self.world.result(looking)
 
 
 def test_long_windows_come_in_pieces():
-    told = Surveys().look(Window(1, 0, PIECE_SAMPLES_MAX + 50))
+    told = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
     for member_id in (1, 2, 3):
-        syncs = told[member_id].samples.of(Figure.SYNC_MS)
-        assert list(syncs) == [member_id] * (PIECE_SAMPLES_MAX + 50)
+        syncs = told[member_id].samples.column(SampledMetric.SYNC_MS)
+        assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
 def test_a_member_reports_once_the_modules_of_its_metrics_are_imported():
     imports = FakeImports()
     surveys = Surveys(imports)
-    looking = Deferred.fromCoroutine(surveys.surveys[1].look(Window()))
+    looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
     surveys.world.run(1)
     assert not looking.called
     imports.finish()
@@ -59,23 +59,26 @@ def test_a_member_reports_once_the_modules_of_its_metrics_are_imported():
 
 def test_pages_that_look_at_the_same_time_share_one_survey():
     surveys = Surveys()
-    window = Window(1, 0, 10)
+    window = SampleWindow(1, 0, 10)
     first, second = (
-        Deferred.fromCoroutine(surveys.surveys[1].look(window)) for _ in range(2)
+        Deferred.fromCoroutine(surveys.surveys[1].poll_members(window))
+        for _ in range(2)
     )
     told = surveys.world.result(first)
     assert surveys.world.result(second) is told
-    assert surveys.look(Window()) is told  # for who needs no samples
-    assert surveys.look(Window(1, 5, 10)) is not told
+    assert surveys.poll_members(SampleWindow()) is told  # for who needs no samples
+    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
     surveys.world.run(2)
-    assert surveys.look(Window(1, 5, 10)) is not told
+    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
 
 
 def test_a_viewer_that_goes_away_leaves_its_turn_to_the_next():
     surveys = Surveys()
-    going = Deferred.fromCoroutine(surveys.surveys[1].look(Window(1, 0, 10)))
+    going = Deferred.fromCoroutine(
+        surveys.surveys[1].poll_members(SampleWindow(1, 0, 10))
+    )
     going.addErrback(lambda _: None).cancel()
-    assert set(surveys.look(Window())) == {1, 2, 3}
+    assert set(surveys.poll_members(SampleWindow())) == {1, 2, 3}
 
 
 @pytest.mark.parametrize(
@@ -85,7 +88,7 @@ def test_a_viewer_that_goes_away_leaves_its_turn_to_the_next():
         b"[]",
         {"step_seconds": 7, "first": 0, "count": 1},
         {"step_seconds": 1, "first": 0, "count": 0},
-        {"step_seconds": 1, "first": 0, "count": PIECE_SAMPLES_MAX + 1},
+        {"step_seconds": 1, "first": 0, "count": CHUNK_SAMPLES_MAX + 1},
     ],
 )
 def test_questions_that_make_no_sense_are_declined(question):
@@ -98,6 +101,6 @@ def test_questions_that_make_no_sense_are_declined(question):
 def test_an_answer_that_makes_no_sense_is_as_none():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
-    told = surveys.look(Window())
+    told = surveys.poll_members(SampleWindow())
     assert told[2].declined
     assert told[3].report is not None

@@ -6,7 +6,13 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.ui.folding import Fold, count_of, directory_above, fold, line_json
+from kvd.frontend.ui.folding import (
+    FoldedChanges,
+    count_of,
+    fold_changes,
+    line_json,
+    parent_directory,
+)
 
 
 def changes(*paths):
@@ -28,19 +34,19 @@ def changes(*paths):
 
 def seen(lines):
     return [
-        (line.path, count_of(line)) if isinstance(line, Fold) else line[3]
+        (line.path, count_of(line)) if isinstance(line, FoldedChanges) else line[3]
         for line in lines
     ]
 
 
 def test_few_changes_stay_as_they_are():
     few = changes("/a", "/b")
-    assert fold("v2", few, lines_max=2) == few
+    assert fold_changes("v2", few, lines_max=2) == few
 
 
 def test_where_most_is_changed_is_folded_and_the_rest_is_not():
     many = changes("/config/a", *[f"/queue/{n}" for n in range(50)], "/b/1", "/b/2")
-    lines = fold("v2", many, lines_max=4)
+    lines = fold_changes("v2", many, lines_max=4)
     assert seen(lines) == ["/b/2", "/b/1", ("/queue", 50), "/config/a"]
     assert line_json("v2", lines[2], text_max=9) == {
         "folded": True,
@@ -56,22 +62,22 @@ def test_where_most_is_changed_is_folded_and_the_rest_is_not():
 
 def test_many_directories_are_folded_by_those_above():
     many = changes("/c/a", *[f"/a/{n % 20}/{n}" for n in range(100)], "/x")
-    assert seen(fold("v2", many, lines_max=3)) == ["/x", ("/a", 100), "/c/a"]
-    assert seen(fold("v2", many, lines_max=1)) == [("/", 102)]
+    assert seen(fold_changes("v2", many, lines_max=3)) == ["/x", ("/a", 100), "/c/a"]
+    assert seen(fold_changes("v2", many, lines_max=1)) == [("/", 102)]
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_however_deep_they_are_lines_are_limited(root):
     many = changes(*[f"/{n}/{'a/' * n}b" for n in range(99)])
-    lines = fold(root, many, lines_max=2)
+    lines = fold_changes(root, many, lines_max=2)
     assert len(lines) <= 2
     assert sum(map(count_of, lines)) == 99
 
 
 def test_directories_of_v3_are_prefixes():
     paths = {"a": "", "a/b": "a/", "a/b/": "a/", "/": "", "/a": "/", "a//b": "a//"}
-    assert {path: directory_above("v3", path) for path in paths} == paths
-    assert directory_above("v2", "/a") == directory_above("v2", "/") == "/"
+    assert {path: parent_directory("v3", path) for path in paths} == paths
+    assert parent_directory("v2", "/a") == parent_directory("v2", "/") == "/"
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -83,11 +89,11 @@ def test_no_change_is_lost_in_folding(seed):
         for _ in range(random.randint(0, 200))
     ]
     lines_max = random.randint(1, 20)
-    lines = fold(root, changes(*paths), lines_max=lines_max)
+    lines = fold_changes(root, changes(*paths), lines_max=lines_max)
     assert len(lines) <= lines_max
     assert sum(map(count_of, lines)) == len(paths)
     for line in lines:
-        if isinstance(line, Fold):
+        if isinstance(line, FoldedChanges):
             below = [path for path in paths if path.startswith(line.path)]
             assert count_of(line) <= len(below)
             assert count_of(line) <= line.last + 1 - line.first

@@ -2,16 +2,16 @@
 
 import pytest
 
-from kvd.frontend.ui.health_summary import Condition, Situation, judge
+from kvd.frontend.ui.health_summary import ClusterState, MemberState, summarize_health
 
 
 def cluster(size=3, *, silent=0, **last):
     members = [
-        Condition(name=f"etcd-{number}", answers=number <= size - silent)
+        MemberState(name=f"etcd-{number}", reachable=number <= size - silent)
         for number in range(1, size + 1)
     ]
     if last:
-        members[-1] = Condition(name=f"etcd-{size}", **last)
+        members[-1] = MemberState(name=f"etcd-{size}", **last)
     return members
 
 
@@ -78,14 +78,14 @@ def cluster(size=3, *, silent=0, **last):
             "watch: etcd-3 is catching up: 412,000 of 900,000 entries.",
         ),
         (
-            [*cluster(3), Condition(name="etcd-4", votes=False, answers=False)],
+            [*cluster(3), MemberState(name="etcd-4", votes=False, reachable=False)],
             {},
             "watch: etcd-4 is unreachable.",
         ),
     ],
 )
 def test_verdicts(members, other, verdict):
-    judged = judge(Situation(members=members, **other))
+    judged = summarize_health(ClusterState(members=members, **other))
     assert f"{judged.health.value}: {judged.title}" == verdict
 
 
@@ -120,7 +120,7 @@ def test_verdicts(members, other, verdict):
     ],
 )
 def test_how_many_more_may_fail(members, spare, advice):
-    judged = judge(Situation(members=members))
+    judged = summarize_health(ClusterState(members=members))
     assert (judged.spare, judged.advice) == (spare, advice)
 
 
@@ -134,4 +134,4 @@ def test_how_many_more_may_fail(members, spare, advice):
     ],
 )
 def test_healthy_cluster_reports_its_fault_tolerance(size, advice):
-    assert judge(Situation(members=cluster(size))).advice == advice
+    assert summarize_health(ClusterState(members=cluster(size))).advice == advice

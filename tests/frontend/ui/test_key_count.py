@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from twisted.internet.task import Clock
 
-from kvd.frontend.ui.key_count import KEPT_SECONDS, SLICE_NAMES, KeyCount
+from kvd.frontend.ui.key_count import CACHE_SECONDS, SLICE_NAMES, KeyCounter
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
@@ -18,7 +18,7 @@ def write(v2, *paths, **more):
 
 def test_a_few_keys_are_counted_at_each_look():
     v2 = V2()
-    keys = KeyCount(SimpleNamespace(v2=v2, v3=V3(), clock=Clock()))
+    keys = KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=Clock()))
     assert keys.count() == 0
     write(v2, "/a", "/b/c")
     assert keys.count() == 2
@@ -26,7 +26,7 @@ def test_a_few_keys_are_counted_at_each_look():
 
 def test_many_keys_are_counted_once_a_minute_in_slices():
     clock, v2 = Clock(), V2()
-    keys = KeyCount(SimpleNamespace(v2=v2, v3=V3(), clock=clock))
+    keys = KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=clock))
     write(v2, *(f"/many/{number}" for number in range(SLICE_NAMES)), "/a", "/b/c/d/e")
     write(v2, "/empty", value="", dir=True)
     write(v2, "/short", expiration_ns=2 * 10**18)
@@ -34,7 +34,7 @@ def test_many_keys_are_counted_once_a_minute_in_slices():
     clock.advance(0)
     write(v2, "/later")
     assert keys.count() == SLICE_NAMES + 3
-    clock.advance(KEPT_SECONDS)
+    clock.advance(CACHE_SECONDS)
     keys.count()
     clock.pump([0] * 20)
     assert keys.count() == SLICE_NAMES + 4

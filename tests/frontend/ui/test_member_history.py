@@ -4,10 +4,10 @@ from kvd.frontend.ui.member_history import (
     NOTES_MAX,
     SPANS_MAX,
     Incident,
+    IncidentRecord,
     MemberHistory,
-    Note,
-    Span,
-    View,
+    PeerState,
+    StateSpan,
 )
 
 
@@ -23,10 +23,10 @@ def test_spans_end_when_a_view_changes():
     observe(history, 200, leader=2, term=7, heard={2, 3})
     observe(history, 300, term=7, heard={3})
     assert set(history.spans) == {
-        Span(View.LEADS, 2, 7, 100, 300),
-        Span(View.HEARD, 2, 0, 100, 300),
-        Span(View.MISSED, 2, 0, 300),
-        Span(View.HEARD, 3, 0, 100),
+        StateSpan(PeerState.LEADS, 2, 7, 100, 300),
+        StateSpan(PeerState.HEARD, 2, 0, 100, 300),
+        StateSpan(PeerState.MISSED, 2, 0, 300),
+        StateSpan(PeerState.HEARD, 3, 0, 100),
     }
 
 
@@ -34,7 +34,7 @@ def test_what_is_remembered_is_limited():
     history = MemberHistory(0)
     for now in range(SPANS_MAX + 10):
         observe(history, now, leader=2, term=now, heard={2, 3})
-        history.note(Note(now, Incident.SNAPSHOT, 1, now))
+        history.note(IncidentRecord(now, Incident.SNAPSHOT, 1, now))
     assert len(history.spans) == SPANS_MAX + 3
     assert len(history.notes) == NOTES_MAX
     assert history.notes[-1].time == now

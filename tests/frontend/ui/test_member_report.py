@@ -6,11 +6,11 @@ import attrs
 import pytest
 
 from kvd.errors import PeerError
-from kvd.frontend.ui.member_history import Incident, Note, Span
+from kvd.frontend.ui.member_history import Incident, IncidentRecord, StateSpan
 from kvd.frontend.ui.member_report import decode_report, encode_report
 from tests.frontend.ui.reports import LEADS, MISSED, NOW, ago, report
 
-NOTE = Note(ago(5), Incident.SNAPSHOT, 1, 14)
+NOTE = IncidentRecord(ago(5), Incident.SNAPSHOT, 1, 14)
 
 
 def known():
@@ -58,11 +58,11 @@ def test_figures_without_an_end_are_left_out():
 
 
 def test_another_clock():
-    moved = known().by_clock(2000)
+    moved = known().adjust_for_clock_offset(2000)
     assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
     assert moved.spans == [
-        Span(LEADS, 1, 7, ago(62)),
-        Span(MISSED, 3, 0, ago(62), ago(52)),
+        StateSpan(LEADS, 1, 7, ago(62)),
+        StateSpan(MISSED, 3, 0, ago(62), ago(52)),
     ]
     assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
-    assert known().by_clock(0) == known()
+    assert known().adjust_for_clock_offset(0) == known()

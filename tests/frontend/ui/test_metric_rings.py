@@ -7,75 +7,85 @@ import pytest
 from kvd.errors import PeerError
 from kvd.frontend.ui.metric_rings import (
     RINGS,
-    Figure,
-    FigureRings,
+    MetricRings,
+    SampledMetric,
     Samples,
-    Window,
+    SampleWindow,
+    concatenate_samples,
     decode_samples,
-    joined,
 )
 
 NOON = 1_766_188_800  # a multiple of 60
 
 
 def sample(**known):
-    return [known.get(figure.name.lower(), nan) for figure in Figure]
+    return [known.get(figure.name.lower(), nan) for figure in SampledMetric]
 
 
 def values(rings, figure, *, step=1, first, count):
-    found = rings.read(Window(step, first, count)).of(figure)
+    found = rings.read(SampleWindow(step, first, count)).column(figure)
     return [None if isnan(each) else round(each, 3) for each in found]
 
 
 def test_each_second_has_its_sample_and_others_none():
-    rings = FigureRings()
+    rings = MetricRings()
     for second in (0, 1, 3):
         rings.add(NOON + second, sample(writes=second + 0.5))
-    found = values(rings, Figure.WRITES, first=NOON - 1, count=6)
+    found = values(rings, SampledMetric.WRITES, first=NOON - 1, count=6)
     assert found == [None, 0.5, 1.5, None, 3.5, None]
 
 
 def test_a_coarser_ring_has_the_average_of_writes_and_the_worst_of_all_else():
-    rings = FigureRings()
+    rings = MetricRings()
     for second in range(15):
         rings.add(NOON + second, sample(writes=second, sync_ms=15 - second))
-    writes = values(rings, Figure.WRITES, step=10, first=NOON // 10, count=2)
+    writes = values(rings, SampledMetric.WRITES, step=10, first=NOON // 10, count=2)
     assert writes == [4.5, 12.0]  # the second is not full yet
-    syncs = values(rings, Figure.SYNC_MS, step=10, first=NOON // 10, count=2)
+    syncs = values(rings, SampledMetric.SYNC_MS, step=10, first=NOON // 10, count=2)
     assert syncs == [15, 5]
 
 
 def test_the_last_follower_keeps_its_name():
-    rings = FigureRings()
+    rings = MetricRings()
     for behind, member in ((5, 1), (9, 2), (3, 3)):
         rings.add(NOON + behind, sample(behind=behind, behind_member=member))
-    read = rings.read(Window(10, NOON // 10, 1))
-    assert (read.of(Figure.BEHIND)[0], read.of(Figure.BEHIND_MEMBER)[0]) == (9, 2)
+    read = rings.read(SampleWindow(10, NOON // 10, 1))
+    assert (
+        read.column(SampledMetric.BEHIND)[0],
+        read.column(SampledMetric.BEHIND_MEMBER)[0],
+    ) == (9, 2)
 
 
 def test_the_oldest_sample_goes_first():
-    rings, length = FigureRings(), RINGS[1]
+    rings, length = MetricRings(), RINGS[1]
     for second in range(length + 2):
         rings.add(NOON + second, sample(writes=second))
-    assert values(rings, Figure.WRITES, first=NOON, count=4) == [None, None, 2, 3]
+    assert values(rings, SampledMetric.WRITES, first=NOON, count=4) == [
+        None,
+        None,
+        2,
+        3,
+    ]
 
 
 def test_after_a_long_gap_nothing_old_is_left():
-    rings = FigureRings()
+    rings = MetricRings()
     for second in range(RINGS[1]):
         rings.add(NOON + second, sample(writes=1))
     later = NOON + 10 * RINGS[1]
     rings.add(later, sample(writes=2))
-    found = values(rings, Figure.WRITES, first=later - RINGS[1] + 1, count=RINGS[1])
+    found = values(
+        rings, SampledMetric.WRITES, first=later - RINGS[1] + 1, count=RINGS[1]
+    )
     assert found == [None] * (RINGS[1] - 1) + [2]
 
 
 def test_a_clock_that_is_set_back_voids_what_is_ahead():
-    rings = FigureRings()
+    rings = MetricRings()
     for second in range(10):
         rings.add(NOON + second, sample(writes=second))
     rings.add(NOON + 4, sample(writes=50))
-    assert values(rings, Figure.WRITES, first=NOON + 2, count=5) == [
+    assert values(rings, SampledMetric.WRITES, first=NOON + 2, count=5) == [
         2,
         3,
         50,
@@ -85,34 +95,36 @@ def test_a_clock_that_is_set_back_voids_what_is_ahead():
 
 
 def test_pieces_are_joined_as_they_were_sent():
-    rings = FigureRings()
+    rings = MetricRings()
     for second in range(6):
         rings.add(NOON + second, sample(writes=second, loop_ms=0.5))
     pieces = [
-        decode_samples(rings.read(Window(1, first, 3)).encode(), Window(1, first, 3))
+        decode_samples(
+            rings.read(SampleWindow(1, first, 3)).encode(), SampleWindow(1, first, 3)
+        )
         for first in (NOON, NOON + 3)
     ]
-    whole = joined(pieces, first=NOON)
-    assert whole.of(Figure.WRITES) == [0, 1, 2, 3, 4, 5]
-    assert whole.of(Figure.LOOP_MS) == [0.5] * 6
+    whole = concatenate_samples(pieces, first=NOON)
+    assert whole.column(SampledMetric.WRITES) == [0, 1, 2, 3, 4, 5]
+    assert whole.column(SampledMetric.LOOP_MS) == [0.5] * 6
 
 
-@pytest.mark.parametrize("figures", [2, len(Figure) + 2])
+@pytest.mark.parametrize("figures", [2, len(SampledMetric) + 2])
 def test_releases_with_other_figures_understand_each_other(figures):
     data = Samples(1, NOON, ((1.0, 2.0),) * figures).encode()
-    read = decode_samples(data, Window(1, NOON, 2))
-    assert len(read.columns) == len(Figure)
-    assert read.of(Figure.SYNC_MS) == [1.0, 2.0]
-    assert isnan(read.of(Figure.LEADS)[0]) == (figures == 2)
+    read = decode_samples(data, SampleWindow(1, NOON, 2))
+    assert len(read.columns) == len(SampledMetric)
+    assert read.column(SampledMetric.SYNC_MS) == [1.0, 2.0]
+    assert isnan(read.column(SampledMetric.LEADS)[0]) == (figures == 2)
 
 
 @pytest.mark.parametrize(("data", "count"), [(b"123", 1), (b"", 0)])
 def test_samples_of_another_length_are_refused(data, count):
     with pytest.raises(PeerError):
-        decode_samples(data, Window(1, NOON, count))
+        decode_samples(data, SampleWindow(1, NOON, count))
 
 
 def test_figures_without_an_end_are_unknown():
     data = Samples(1, NOON, ((inf, 2.0),)).encode()
-    read = decode_samples(data, Window(1, NOON, 2))
+    read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert isnan(read.columns[0][0])

@@ -7,8 +7,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvd.base.histogram import Peak
-from kvd.frontend.ui.metric_rings import Figure, Window
-from kvd.frontend.ui.metric_sampler import FigureSampler
+from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
+from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.raft.messages import Configuration, Role
 
 NOON = 1_766_188_800
@@ -30,7 +30,7 @@ class Sampled:
         self.learners = frozenset({3})
         self.callbacks = []
         self.v2, self.v3 = self, SimpleNamespace(revision=0)
-        self.sampler = FigureSampler(self, lambda: self.sync, self.lag)
+        self.sampler = MetricSampler(self, lambda: self.sync, self.lag)
         self.sampler.start()
 
     @property
@@ -74,8 +74,8 @@ class Sampled:
     def sample(self, figure):
         """The newest value of a figure."""
         second = NOON + int(self.clock.seconds())
-        read = self.sampler.rings.read(Window(1, second, 1))
-        return read.of(figure)[0]
+        read = self.sampler.rings.read(SampleWindow(1, second, 1))
+        return read.column(figure)[0]
 
     def notes(self):
         return [
@@ -91,13 +91,13 @@ def sampled():
 
 def test_what_a_sample_has(sampled):
     sampled.run()
-    assert isnan(sampled.sample(Figure.WRITES))  # nothing to compare with
-    assert isnan(sampled.sample(Figure.SYNC_MS))
+    assert isnan(sampled.sample(SampledMetric.WRITES))  # nothing to compare with
+    assert isnan(sampled.sample(SampledMetric.SYNC_MS))
     sampled.written, sampled.lags[3] = 34, 5
     sampled.sync.observe(0.25)
     sampled.lag.observe(0.5)
     sampled.run()
-    assert [sampled.sample(each) for each in Figure] == [34, 250, 500, 5, 3, 1]
+    assert [sampled.sample(each) for each in SampledMetric] == [34, 250, 500, 5, 3, 1]
 
 
 def test_a_store_that_a_snapshot_set_back_has_no_writes(sampled):
@@ -105,7 +105,7 @@ def test_a_store_that_a_snapshot_set_back_has_no_writes(sampled):
     sampled.run()
     sampled.written = 50
     sampled.run()
-    assert isnan(sampled.sample(Figure.WRITES))
+    assert isnan(sampled.sample(SampledMetric.WRITES))
 
 
 def test_a_timer_that_is_not_exact_leaves_no_gap(sampled):
@@ -113,8 +113,8 @@ def test_a_timer_that_is_not_exact_leaves_no_gap(sampled):
     sampled.run(3)  # at 2.999, 3.999, 4.999 by the clock
     sampled.clock.advance(0.002)
     sampled.run(2)
-    read = sampled.sampler.rings.read(Window(1, NOON + 2, 4))
-    assert list(read.of(Figure.LEADS)) == [1] * 4
+    read = sampled.sampler.rings.read(SampleWindow(1, NOON + 2, 4))
+    assert list(read.column(SampledMetric.LEADS)) == [1] * 4
 
 
 def test_a_follower_that_comes_back_behind_and_catches_up(sampled):
@@ -133,14 +133,14 @@ def test_a_follower_that_comes_back_behind_and_catches_up(sampled):
 def test_what_a_new_leader_does_not_know_is_no_lag(sampled):
     sampled.lags = {2: 3, 3: 1000}
     sampled.run()
-    assert sampled.sample(Figure.BEHIND) == 3
+    assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
 def test_a_silent_follower_is_not_the_last_one(sampled):
     sampled.lags = {2: 3, 3: 500}
     sampled.connected = frozenset({2})
     sampled.run()
-    assert sampled.sample(Figure.BEHIND) == 3
+    assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
 def test_a_removal_is_noted_but_not_one_of_long_ago(sampled):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvd.frontend.ui.events import Scope
-from kvd.frontend.ui.viewer import EVERYWHERE, Sight, is_visible
+from kvd.frontend.ui.viewer import WHOLE_TREE, ReadableTree, is_visible
 from kvd.frontend.v2.audit import Audit
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import (
@@ -332,16 +332,16 @@ def test_counters_of_etcd_are_left_alone(guarded):
 
 
 def test_the_names_in_a_directory_are_those_that_are_seen():
-    sight = Sight(
+    sight = ReadableTree(
         Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
     )
     names = ["a", "b", "ba", "begin", "beg", "deep", "er", "one", "sl", "web", "*"]
     for path in ("/", "/deep", "/deep/er", "/web", "/begin", "/x", "/sl", "/none"):
-        seen = sight.names_in(path)
+        seen = sight.visible_names_in(path)
         for name in names:
             whole = f"{path.rstrip('/')}/{name}"
             assert is_visible(name, seen) == sight.sees(whole), whole
-    assert EVERYWHERE.names_in("/") is None
+    assert WHOLE_TREE.visible_names_in("/") is None
 
 
 paths = st.text("/a*", max_size=6)
@@ -354,11 +354,11 @@ def test_a_path_is_read_if_its_get_is_answered(patterns, path):
     allowed = any(
         permissions.allow(each, write=False, recursive=False) for each in asked
     )
-    assert Sight(permissions).reads(path) == allowed
+    assert ReadableTree(permissions).reads(path) == allowed
 
 
 def test_rights_of_many_patterns_are_looked_up_quickly():
-    sight = Sight(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
+    sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
     scope = Scope("v2", "/", sight)
     assert turn_ms(lambda: scope.visible(changes)) < TURN_MAX_MS

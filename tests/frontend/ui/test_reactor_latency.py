@@ -4,12 +4,12 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvd.frontend.ui.endpoints import ListingQuery
-from kvd.frontend.ui.events import Lines
+from kvd.frontend.ui.events import LineCollector
 from kvd.frontend.ui.folding import count_of
-from kvd.frontend.ui.search import events_of, search_v2, search_v3
+from kvd.frontend.ui.search import encode_search_events, search_v2, search_v3
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import V3Tree
-from kvd.frontend.ui.viewer import EVERYWHERE, Sight
+from kvd.frontend.ui.viewer import WHOLE_TREE, ReadableTree
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import encode_record
@@ -58,20 +58,20 @@ def longest(make_steps):
 
 
 def searched(found):
-    for _ in events_of(found, None):
+    for _ in encode_search_events(found, None):
         yield
 
 
 @pytest.mark.parametrize("options", [{}, {"after": "key-5"}, {"match": "77"}])
 def test_a_page(v2, v3, options):
     query = ListingQuery("/big", **options)
-    assert longest(lambda: V2Tree(v2, int).children(query, EVERYWHERE)) < TURN_MAX_MS
+    assert longest(lambda: V2Tree(v2, int).children(query, WHOLE_TREE)) < TURN_MAX_MS
     query = ListingQuery("big/", **options)
     assert longest(lambda: V3Tree(v3).children(query)) < TURN_MAX_MS
 
 
 def test_a_page_of_what_may_be_read(v2):
-    sight = Sight(Permissions(("/big/key-1*", "/big/key-20000"), None))
+    sight = ReadableTree(Permissions(("/big/key-1*", "/big/key-20000"), None))
     query = ListingQuery("/big")
     assert longest(lambda: V2Tree(v2, int).children(query, sight)) < TURN_MAX_MS
 
@@ -79,7 +79,7 @@ def test_a_page_of_what_may_be_read(v2):
 @pytest.mark.parametrize("wanted", ["nothing", "big"])
 def test_a_search(v2, v3, wanted):
     def in_v2():
-        yield from searched(search_v2(v2, wanted, "/", EVERYWHERE))
+        yield from searched(search_v2(v2, wanted, "/", WHOLE_TREE))
 
     def in_v3():
         yield from searched(search_v3(v3, wanted.encode(), b""))
@@ -92,10 +92,10 @@ def test_the_changes_of_one_second():
     page = Page()
     for number in range(20_000):
         page.put_now(f"/{number % 300}/{number}/x", "v")
-    page.changes.past("v2")
+    page.changes.store_history("v2")
 
     def folded():
-        lines = Lines("v2", limit=200, kinds="", single=False)
+        lines = LineCollector("v2", limit=200, kinds="", single=False)
         for changes in page.changes.newest("v2", below="/"):
             lines.add(changes)
             yield

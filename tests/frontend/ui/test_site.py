@@ -8,7 +8,12 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.ui.endpoints import Attachment, EventStream, QueryError, event_bytes
+from kvd.frontend.ui.endpoints import (
+    Attachment,
+    EventStream,
+    QueryError,
+    encode_sse_event,
+)
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES
 from tests.frontend.ui.page import Page
 
@@ -168,7 +173,7 @@ class Quiet:
     def __init__(self, outlet):
         self.outlet = outlet
         self.told = []
-        outlet.send(event_bytes("figures", {"text": "a\nb"}, index=7))
+        outlet.send(encode_sse_event("figures", {"text": "a\nb"}, index=7))
 
     def stop(self):
         self.told.append("stop")

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from kvd.frontend.ui.live_changes import BYTES_EACH_SECOND
-from kvd.frontend.ui.streams import Streams
+from kvd.frontend.ui.live_changes import BYTES_PER_SECOND
+from kvd.frontend.ui.streams import LiveUpdateStreams
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import Switch
 from kvd.store.v2.commands import Command, Op, encode_command
@@ -74,7 +74,7 @@ class Tab:
 def live(page):
     """The page of a member whose memory has begun."""
     page.overview = FakeOverview()
-    page.streams = Streams(
+    page.streams = LiveUpdateStreams(
         page.site.member, page.site.slices, page.changes, page.overview
     )
     page.ui.api._streams = page.streams
@@ -150,7 +150,7 @@ def test_a_thousand_changes_a_second_are_a_few_messages(live):
         messages += tab.changes()
     count = sum(message["count"] for message in messages)
     assert (len(messages), count) == (50, 5005)
-    assert tab.bytes < BYTES_EACH_SECOND
+    assert tab.bytes < BYTES_PER_SECOND
     # A fold takes the place of the one that began where it does.
     last = {
         (line["path"], line.get("from", line.get("index"))): line
@@ -184,7 +184,7 @@ def test_long_values_and_names_do_not_make_more_bytes(live):
             live.put_now(f"/{'n' * 2000}{number}/{tick}{number}", "\u00e9" * 3000)
         live.clock.advance(0.1)
     assert sum(message["count"] for message in tab.changes()) == 2000
-    assert tab.bytes < 12 * BYTES_EACH_SECOND
+    assert tab.bytes < 12 * BYTES_PER_SECOND
 
 
 def open_page(page, address=""):
@@ -350,7 +350,7 @@ def test_a_stream_tells_what_a_get_would(live):
     live.put_now("/web/a", "y")
     live.clock.advance(0.1)
     assert ann.client.said == b"0\r\n\r\n"
-    assert not live.streams._pages
+    assert not live.streams._tabs
 
 
 def test_nothing_is_told_or_asked_without_an_open_page(live):

@@ -1,12 +1,18 @@
 """Lanes of members: leading, following, silent, unknown."""
 
-from kvd.frontend.ui.timelines import LaneSpan, LaneState, clipped, lanes, leaderships
+from kvd.frontend.ui.timelines import (
+    TimelineSpan,
+    TimelineState,
+    build_timelines,
+    clip_timeline,
+    merge_leaderships,
+)
 from tests.frontend.ui.reports import HEARD, LEADS, MISSED, NOW, ago, report
 
 
 def shown(members, reports):
     """The lanes, as state and seconds ago."""
-    found = lanes(members, reports, leaderships(reports.values()))
+    found = build_timelines(members, reports, merge_leaderships(reports.values()))
     return {
         member_id: [
             (each.state.value, (NOW - each.begin) / 1000, (NOW - each.end) / 1000)
@@ -32,7 +38,7 @@ def test_others_remember_who_led_while_a_member_was_down():
 def test_a_term_ends_when_the_next_has_a_leader():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
-    first, second = leaderships([slow, quick])
+    first, second = merge_leaderships([slow, quick])
     assert (first.member_id, first.term, first.end) == (1, 6, ago(50))
     assert (second.member_id, second.begin, second.end) == (2, ago(50), NOW)
 
@@ -60,10 +66,13 @@ def test_a_member_of_an_older_release_is_unknown_but_where_it_leads():
 
 
 def test_a_window_cuts_lanes():
-    lane = [LaneSpan(10, 20, LaneState.FOLLOWS), LaneSpan(20, 30, LaneState.SILENT)]
-    assert clipped(lane, 5, 25) == [
-        LaneSpan(10, 20, LaneState.FOLLOWS),
-        LaneSpan(20, 25, LaneState.SILENT),
+    lane = [
+        TimelineSpan(10, 20, TimelineState.FOLLOWS),
+        TimelineSpan(20, 30, TimelineState.SILENT),
     ]
-    assert clipped(lane, 40, 50) == []
-    assert clipped(lane, 12, 14) == [LaneSpan(12, 14, LaneState.FOLLOWS)]
+    assert clip_timeline(lane, 5, 25) == [
+        TimelineSpan(10, 20, TimelineState.FOLLOWS),
+        TimelineSpan(20, 25, TimelineState.SILENT),
+    ]
+    assert clip_timeline(lane, 40, 50) == []
+    assert clip_timeline(lane, 12, 14) == [TimelineSpan(12, 14, TimelineState.FOLLOWS)]

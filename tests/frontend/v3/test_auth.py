@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.password_checks import PasswordChecks
-from kvd.frontend.admin.passwords import ComparedPasswords, hash_password
+from kvd.frontend.admin.passwords import PasswordCache, hash_password
 from kvd.frontend.v3 import simple_tokens
 from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, Auth
 from kvd.frontend.v3.calls import Caller, Rpc, service_rpcs
@@ -57,7 +57,7 @@ class Cluster(Asked):
             context=self.context,
             tokens=self.tokens,
             checks=PasswordChecks(threads=self.threads, running_max=1, waiting_max=9),
-            known=ComparedPasswords(b"secret", 2),
+            known=PasswordCache(b"secret", 2),
             authorize=self.authorization.check,
         )
         stored = {

@@ -193,7 +193,7 @@ def test_a_body_that_does_not_come_is_refused(make_port):
 def test_ports_without_http2_close_on_its_preface():
     port = MetricsPort(
         config=Config(),
-        answer=lambda _request: EMPTY,
+        handler=lambda _request: EMPTY,
         clock=Clock(),
         wall_time_ns=lambda: 0,
     )

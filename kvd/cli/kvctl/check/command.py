@@ -74,14 +74,14 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
     yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
-    hosts = host_names.hosts_of(found.members)
+    hosts = host_names.advertised_hosts(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
     yield from host_names.check_names(found.members, lambda host: resolved[host]())
     advertised = [url for member in found.members for url in member.client_urls]
     yield from _check_server_certificates(
         [*cluster.endpoints, *advertised], files, jobs
     )
-    yield from certificate_expiry.check_reported(seen)
+    yield from certificate_expiry.check_reported_certificates(seen)
 
 
 _UNREACHABLE_HINT: Final = (
@@ -105,7 +105,9 @@ def _check_local_host(context: Context) -> Iterator[Finding]:
         )
     if data_dir:
         try:
-            yield disk.judge_probe(data_dir, disk.probe(data_dir, time.perf_counter))
+            yield disk.check_fsync_latency(
+                data_dir, disk.measure_fsync_latency(data_dir, time.perf_counter)
+            )
         except OSError as error:
             yield disk.problem(
                 f"cannot write to {data_dir}: {error.strerror or error}",
@@ -132,7 +134,7 @@ def _check_data_dir(data_dir: str) -> Iterator[Finding]:
     except OSError:
         mounts = ""
     space = os.statvfs(real)
-    yield from disk.check_folder(real, mounts, space.f_bavail * space.f_frsize)
+    yield from disk.check_data_dir(real, mounts, space.f_bavail * space.f_frsize)
 
 
 def _read_file(path: str) -> bytes:
@@ -154,7 +156,7 @@ def _date_samples(
             sent_at = time.time()
             with suppress(ClusterError):
                 response = cluster.query_endpoint(endpoint, "/version")
-                if date := clocks.date_of(response.headers):
+                if date := clocks.parse_date_header(response.headers):
                     taken.append(clocks.DateSample(sent_at, time.time(), date))
         return taken
 

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.check.certificates import (
     check_presented,
 )
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.frontend.checks.certificate_expiry import check_reported
+from kvd.frontend.checks.certificate_expiry import check_reported_certificates
 from kvd.frontend.checks.findings import Level
 from kvd.net.tls.certificates import issue, make_ca
 from tests.cli.kvctl.looks import seen
@@ -180,7 +180,8 @@ def test_what_members_tell_of_their_files_is_told_when_it_ends_soon():
         "kvd_certificate_days_left{file=ca.pem}": -1.0,
     }
     assert [
-        (each.level, each.seen) for each in check_reported([seen(metrics=metrics)])
+        (each.level, each.seen)
+        for each in check_reported_certificates([seen(metrics=metrics)])
     ] == [
         (Level.PROBLEM, "m1: ca.pem expired 1 days ago"),
         (Level.WARNING, "m1: peer.pem expires in 3 days"),
