@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import Directory, make_file
@@ -231,7 +231,9 @@ def main() -> None:
     if parser.parse_args().check:
         section = store.snapshot()
         again = V2()
-        at_once(again.restoring(version=section.version, chunks=section.chunks))()
+        run_to_completion(
+            again.restoring(version=section.version, chunks=section.chunks)
+        )()
         print(f"equal     {again.digest() == store.digest()}")
     del copy, chunks
     del store

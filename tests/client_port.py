@@ -29,8 +29,8 @@ from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.server.http_api import HttpApi
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
-from kvd.store.mvcc.machine import V3, at_once
-from kvd.store.state_machine import Applying
+from kvd.store.mvcc.machine import V3, run_to_completion
+from kvd.store.state_machine import IncrementalApply
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
@@ -135,8 +135,8 @@ class FakeMember:
             value = self.machines[machine].apply(
                 index=self.commit_index, time_ns=now_ns, body=body
             )
-            if isinstance(value, Applying):
-                value = at_once(value.steps)
+            if isinstance(value, IncrementalApply):
+                value = run_to_completion(value.steps)
             self.v2.internal_writes(self.machines["auth"].take_writes())
             answers.append((waiting, AppliedResult(self.commit_index, 2, value)))
         changes, self.changes = self.changes, []

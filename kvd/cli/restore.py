@@ -23,14 +23,14 @@ from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.restore import REVISION_MAX, history_of
+from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
 from kvd.store.membership.codec import dump, level_as_json
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.snapshot import VERSION
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
@@ -98,7 +98,7 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
     """:raises StorageError: the folder is not free."""
     # Make sure that a member will be able to read the data.
     section = v3.snapshot()
-    at_once(V3().restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(V3().restoring(version=section.version, chunks=section.chunks))()
     cluster = _cluster_without_members()
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], cluster)
@@ -129,8 +129,8 @@ def _read_snapshot(path: str, bump: int, *, skip_checksum: bool) -> V3:
             database = BoltReader(data)
             if not skip_checksum:
                 _verify_checksum(data)
-            history = history_of(database, bump=bump)
-            at_once(v3.restoring(version=VERSION, chunks=history))()
+            history = database_to_snapshot(database, bump=bump)
+            run_to_completion(v3.restoring(version=VERSION, chunks=history))()
         except StorageError as error:
             raise StorageError(str(error), path=path) from error
         except BlockingIOError as error:
@@ -163,7 +163,7 @@ def _cluster_without_members() -> ClusterMachine:
     state = {"members": [], "removed": [], "version": CLUSTER_VERSION}
     chunks = [dump(state | level_as_json(NEWEST))]
     version = cluster.snapshot().version
-    at_once(cluster.restoring(version=version, chunks=chunks))()
+    run_to_completion(cluster.restoring(version=version, chunks=chunks))()
     return cluster
 
 

@@ -25,7 +25,7 @@ A message, then by type what follows (``docs/design/peer-protocol.rst``)::
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
     TransferRequest    target:8
-    ChangeRefused      refusal:1 (its place in ChangeRefusal, from 0), the change
+    ChangeRejected      refusal:1 (its place in ChangeRejection, from 0), the change
 
 Every decoder raises :class:`PeerError`, and nothing else, for bytes that no encoder
 here makes.
@@ -62,15 +62,15 @@ _CHANGE: Final = struct.Struct(">BBQ")
 _META: Final = struct.Struct(">BQQ")
 _CONFIGURATION: Final = struct.Struct(">BHH")
 
-_HEAD: Final = struct.Struct(">BBQQQ")
-_REFUSAL: Final = struct.Struct(">B")
+_HEADER: Final = struct.Struct(">BBQQQ")
+_REJECTION: Final = struct.Struct(">B")
 _APPEND: Final = struct.Struct(">QQQI")
-_COLUMNS_OF_ONE: Final = struct.Struct(">QIB")
+_SINGLE_ENTRY_HEADER: Final = struct.Struct(">QIB")
 _COUNT: Final = struct.Struct(">I")
 
 _KINDS: Final = tuple(EntryKind)
 _CHANGES: Final = tuple(ChangeKind)
-_REFUSALS: Final = tuple(m.ChangeRefusal)
+_REJECTIONS: Final = tuple(m.ChangeRejection)
 _append: Final = cast("partial[Message]", partial(tuple.__new__, m.AppendEntries))
 _kind: Final = _KINDS.__getitem__
 
@@ -78,10 +78,10 @@ _kind: Final = _KINDS.__getitem__
 # -- values ------------------------------------------------------------------------------
 
 
-def _unpack(form: struct.Struct, data: Data, at: int) -> tuple[int, ...]:
-    """Read the numbers at ``at``; truncated data is a PeerError."""
+def _unpack(layout: struct.Struct, data: Data, offset: int) -> tuple[int, ...]:
+    """Read the numbers at ``offset``; truncated data is a PeerError."""
     try:
-        found: tuple[int, ...] = form.unpack_from(data, at)
+        found: tuple[int, ...] = layout.unpack_from(data, offset)
     except struct.error as error:
         raise PeerError(f"truncated Raft message: only {len(data)} bytes") from error
     return found
@@ -93,7 +93,7 @@ def _check(condition: object, problem: str) -> None:
         raise PeerError(problem)
 
 
-def _number_of(value: int) -> int:
+def _check_int63(value: int) -> int:
     """Check an index or a term, 0..2^63-1."""
     if value >> 63:
         raise PeerError(f"Raft index or term is out of range: {value}")
@@ -171,7 +171,7 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
     version, index, term = _unpack(_META, data, 0)
     _check(version == _VERSION, "unknown version of the snapshot metadata format")
     configuration = decode_configuration(data[_META.size :])
-    return SnapshotMeta(_number_of(index), _number_of(term), configuration)
+    return SnapshotMeta(_check_int63(index), _check_int63(term), configuration)
 
 
 # -- messages -----------------------------------------------------------------------------
@@ -180,8 +180,8 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
 def encode_message(message: Message) -> bytes:
     """Encode one message; any machine's data inside it stays as it is."""
     number, body = _ENCODERS[type(message)]
-    head = _HEAD.pack(_VERSION, number, message[0], message[1], message[2])
-    return head + body(message)
+    header = _HEADER.pack(_VERSION, number, message[0], message[1], message[2])
+    return header + body(message)
 
 
 def decode_message(data: Data) -> Message:
@@ -191,12 +191,14 @@ def decode_message(data: Data) -> Message:
     :param data: may be a view, of which only the data of entries is copied.
     :raises PeerError: not a message.
     """
-    version, number, to, sender, term = _unpack(_HEAD, data, 0)
+    version, number, to, sender, term = _unpack(_HEADER, data, 0)
     if version != _VERSION:
         raise PeerError(f"unknown Raft message version {version}")
     if not 0 < number <= len(_DECODERS):
         raise PeerError(f"unknown Raft message type {number}")
-    message, end = _DECODERS[number - 1](to, sender, _number_of(term), data, _HEAD.size)
+    message, end = _DECODERS[number - 1](
+        to, sender, _check_int63(term), data, _HEADER.size
+    )
     if end != len(data):
         raise PeerError(
             f"{len(data) - end} unexpected bytes after the end of a Raft message"
@@ -207,44 +209,46 @@ def decode_message(data: Data) -> Message:
 def _encode_append(message: m.AppendEntries) -> bytes:
     _, _, _, prev_index, prev_term, entries, commit = message
     count = len(entries)
-    head = _APPEND.pack(prev_index, prev_term, commit, count)
+    header = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
-        return head
+        return header
     if count == 1:  # a write that is alone; columns take several times as long
         _, term, kind, body = entries[0]
-        return b"".join((head, _COLUMNS_OF_ONE.pack(term, len(body), kind), body))
-    _, terms, kinds, datas = zip(*entries, strict=True)
-    columns = struct.pack(f">{count}Q{count}I", *terms, *map(len, datas))
-    return b"".join((head, columns, bytes(kinds), *datas))
+        return b"".join(
+            (header, _SINGLE_ENTRY_HEADER.pack(term, len(body), kind), body)
+        )
+    _, terms, kinds, payloads = zip(*entries, strict=True)
+    columns = struct.pack(f">{count}Q{count}I", *terms, *map(len, payloads))
+    return b"".join((header, columns, bytes(kinds), *payloads))
 
 
 def _decode_append(
-    to: int, sender: int, term: int, data: Data, at: int
+    to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
-    prev_index, prev_term, commit, count = _unpack(_APPEND, data, at)
-    at += _APPEND.size
-    _number_of(prev_index + count)
-    _number_of(commit)
+    prev_index, prev_term, commit, count = _unpack(_APPEND, data, offset)
+    offset += _APPEND.size
+    _check_int63(prev_index + count)
+    _check_int63(commit)
     _check(
         prev_term <= term, "the previous entry's term is higher than the leader's term"
     )
     entries: tuple[Entry, ...] = ()
     if count == 1:  # as in the encoder
-        entry_term, length, kind = _unpack(_COLUMNS_OF_ONE, data, at)
+        entry_term, length, kind = _unpack(_SINGLE_ENTRY_HEADER, data, offset)
         _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
         _check(kind < len(_KINDS), "unknown Raft entry type")
-        start = at + _COLUMNS_OF_ONE.size
-        at = start + length
-        _check(at <= len(data), "truncated Raft message: entry data is incomplete")
-        body = bytes(data[start:at])
+        start = offset + _SINGLE_ENTRY_HEADER.size
+        offset = start + length
+        _check(offset <= len(data), "truncated Raft message: entry data is incomplete")
+        body = bytes(data[start:offset])
         entries = (new_entry((prev_index + 1, entry_term, _KINDS[kind], body)),)
     elif count:
         _check(
-            count * 13 <= len(data) - at,
+            count * 13 <= len(data) - offset,
             "the entry count exceeds the size of the message",
         )
         _check(count <= ENTRIES_MAX, f"too many entries in one message: {count}")
-        columns = struct.unpack_from(f">{count}Q{count}I", data, at)
+        columns = struct.unpack_from(f">{count}Q{count}I", data, offset)
         terms = columns[:count]
         _check(
             prev_term <= terms[0]
@@ -252,35 +256,39 @@ def _decode_append(
             and (terms[0] == terms[-1] or list(terms) == sorted(terms)),
             "the terms of the entries are out of order",
         )
-        kinds, datas, at = _decode_datas(data, at + 12 * count, columns[count:])
+        kinds, payloads, offset = _decode_payloads(
+            data, offset + 12 * count, columns[count:]
+        )
         indexes = range(prev_index + 1, prev_index + count + 1)
-        entries = tuple(map(new_entry, zip(indexes, terms, kinds, datas, strict=True)))
-    return _append((to, sender, term, prev_index, prev_term, entries, commit)), at
+        entries = tuple(
+            map(new_entry, zip(indexes, terms, kinds, payloads, strict=True))
+        )
+    return _append((to, sender, term, prev_index, prev_term, entries, commit)), offset
 
 
-def _decode_datas(
-    data: Data, at: int, lengths: tuple[int, ...]
+def _decode_payloads(
+    data: Data, offset: int, lengths: tuple[int, ...]
 ) -> tuple[list[EntryKind], list[bytes], int]:
     """Decode kinds and data of entries; the third result is the offset behind them."""
-    numbers = data[at : at + len(lengths)]
+    numbers = data[offset : offset + len(lengths)]
     _check(max(numbers) < len(_KINDS), "unknown Raft entry type")
-    ends = list(accumulate(lengths, initial=at + len(lengths)))
+    ends = list(accumulate(lengths, initial=offset + len(lengths)))
     _check(ends[-1] <= len(data), "truncated Raft message: entry data is incomplete")
     if isinstance(data, bytes):
-        datas = [data[start:end] for start, end in pairwise(ends)]
+        payloads = [data[start:end] for start, end in pairwise(ends)]
     else:
-        datas = [bytes(data[start:end]) for start, end in pairwise(ends)]
-    return list(map(_kind, numbers)), datas, ends[-1]
+        payloads = [bytes(data[start:end]) for start, end in pairwise(ends)]
+    return list(map(_kind, numbers)), payloads, ends[-1]
 
 
-def _encode_install(message: m.InstallSnapshot) -> bytes:
+def _encode_install_snapshot(message: m.InstallSnapshot) -> bytes:
     return encode_snapshot_meta(message.meta)
 
 
-def _decode_install(
-    to: int, sender: int, term: int, data: Data, at: int
+def _decode_install_snapshot(
+    to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
-    meta = decode_snapshot_meta(data[at:])
+    meta = decode_snapshot_meta(data[offset:])
     _check(meta.term <= term, "the snapshot's term is higher than the leader's term")
     return m.InstallSnapshot(to, sender, term, meta), len(data)
 
@@ -294,42 +302,44 @@ def _encode_propose(message: m.Propose) -> bytes:
 
 
 def _decode_propose(
-    to: int, sender: int, term: int, data: Data, at: int
+    to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
-    (count,) = _unpack(_COUNT, data, at)
-    at += _COUNT.size
+    (count,) = _unpack(_COUNT, data, offset)
+    offset += _COUNT.size
     _check(
-        0 < count * 5 <= len(data) - at,
+        0 < count * 5 <= len(data) - offset,
         "the proposal count is zero or exceeds the size of the message",
     )
     _check(count <= ENTRIES_MAX, f"too many proposals in one message: {count}")
-    lengths = struct.unpack_from(f">{count}I", data, at)
-    kinds, datas, at = _decode_datas(data, at + 4 * count, lengths)
-    for kind, body in zip(kinds, datas, strict=True):
+    lengths = struct.unpack_from(f">{count}I", data, offset)
+    kinds, payloads, offset = _decode_payloads(data, offset + 4 * count, lengths)
+    for kind, body in zip(kinds, payloads, strict=True):
         _check(
             kind is not EntryKind.NOOP,
             "a forwarded proposal is a no-op entry, which only a leader creates",
         )
         if kind is EntryKind.CHANGE:
             decode_change(body)
-    return m.Propose(to, sender, term, tuple(zip(kinds, datas, strict=True))), at
+    return m.Propose(to, sender, term, tuple(zip(kinds, payloads, strict=True))), offset
 
 
-def _encode_refused(message: m.ChangeRefused) -> bytes:
-    return _REFUSAL.pack(_REFUSALS.index(message.refusal)) + message.change
+def _encode_change_rejected(message: m.ChangeRejected) -> bytes:
+    return _REJECTION.pack(_REJECTIONS.index(message.refusal)) + message.change
 
 
-def _decode_refused(
-    to: int, sender: int, term: int, data: Data, at: int
+def _decode_change_rejected(
+    to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
-    (number,) = _unpack(_REFUSAL, data, at)
-    _check(number < len(_REFUSALS), "unknown reason for rejecting a membership change")
-    change = bytes(data[at + _REFUSAL.size :])
+    (number,) = _unpack(_REJECTION, data, offset)
+    _check(
+        number < len(_REJECTIONS), "unknown reason for rejecting a membership change"
+    )
+    change = bytes(data[offset + _REJECTION.size :])
     decode_change(change)
-    return m.ChangeRefused(to, sender, term, _REFUSALS[number], change), len(data)
+    return m.ChangeRejected(to, sender, term, _REJECTIONS[number], change), len(data)
 
 
-def _numbers(
+def _make_fixed_size_codec(
     kind: type[Message], *flags: str, limited: bool = True
 ) -> tuple[type[Message], Callable[..., bytes], Callable[..., tuple[Message, int]]]:
     """
@@ -341,55 +351,59 @@ def _numbers(
     make = cast("Callable[[list[object]], Message]", partial(tuple.__new__, kind))
     fields = kind._fields
     count = len(fields) - 3 - len(flags)
-    form = struct.Struct(f">{count}Q{'B' * bool(flags)}")
-    places = [fields.index(flag) for flag in flags]
-    order = [at for at in range(3, len(fields)) if at not in places] + places
+    layout = struct.Struct(f">{count}Q{'B' * bool(flags)}")
+    flag_positions = [fields.index(flag) for flag in flags]
+    order = [
+        offset for offset in range(3, len(fields)) if offset not in flag_positions
+    ] + flag_positions
 
     def encode(message: tuple[int, ...]) -> bytes:
-        numbers = [message[at] for at in order]
+        numbers = [message[offset] for offset in order]
         while len(numbers) > count + 1:
             later = numbers.pop()
             numbers[-1] |= later << 1
-        return form.pack(*numbers)
+        return layout.pack(*numbers)
 
     def decode(
-        to: int, sender: int, term: int, data: Data, at: int
+        to: int, sender: int, term: int, data: Data, offset: int
     ) -> tuple[Message, int]:
-        numbers = _unpack(form, data, at)
+        numbers = _unpack(layout, data, offset)
         if limited:
             for number in numbers:
-                _number_of(number)
+                _check_int63(number)
         values: list[object] = [to, sender, term, *numbers[:count]]
-        if places:
+        if flag_positions:
             bits = numbers[count]
-            _check(not bits >> len(places), "unknown flags in a Raft message")
-            for place in places:
+            _check(not bits >> len(flag_positions), "unknown flags in a Raft message")
+            for place in flag_positions:
                 values.insert(place, bits & 1 == 1)
                 bits >>= 1
-        return make(values), at + form.size
+        return make(values), offset + layout.size
 
     return kind, encode, decode
 
 
-_FORMS: Final[
+_CODECS: Final[
     tuple[
         tuple[type[Message], Callable[..., bytes], Callable[..., tuple[Message, int]]],
         ...,
     ]
 ] = (
-    _numbers(m.RequestVote, "pre", "transfer"),
-    _numbers(m.VoteResponse, "granted", "pre"),
+    _make_fixed_size_codec(m.RequestVote, "pre", "transfer"),
+    _make_fixed_size_codec(m.VoteResponse, "granted", "pre"),
     (m.AppendEntries, _encode_append, _decode_append),
-    _numbers(m.AppendResponse, "rejected"),
-    _numbers(m.Heartbeat),
-    _numbers(m.HeartbeatResponse, "writable"),
-    (m.InstallSnapshot, _encode_install, _decode_install),
-    _numbers(m.TimeoutNow),
+    _make_fixed_size_codec(m.AppendResponse, "rejected"),
+    _make_fixed_size_codec(m.Heartbeat),
+    _make_fixed_size_codec(m.HeartbeatResponse, "writable"),
+    (m.InstallSnapshot, _encode_install_snapshot, _decode_install_snapshot),
+    _make_fixed_size_codec(m.TimeoutNow),
     (m.Propose, _encode_propose, _decode_propose),
-    _numbers(m.ReadIndexRequest),
-    _numbers(m.ReadIndexResponse),
-    _numbers(m.TransferRequest, limited=False),
-    (m.ChangeRefused, _encode_refused, _decode_refused),
+    _make_fixed_size_codec(m.ReadIndexRequest),
+    _make_fixed_size_codec(m.ReadIndexResponse),
+    _make_fixed_size_codec(m.TransferRequest, limited=False),
+    (m.ChangeRejected, _encode_change_rejected, _decode_change_rejected),
 )
-_ENCODERS: Final = {form[0]: (number, form[1]) for number, form in enumerate(_FORMS, 1)}
-_DECODERS: Final = tuple(form[2] for form in _FORMS)
+_ENCODERS: Final = {
+    layout[0]: (number, layout[1]) for number, layout in enumerate(_CODECS, 1)
+}
+_DECODERS: Final = tuple(layout[2] for layout in _CODECS)

@@ -22,7 +22,7 @@ from kvd.raft import (
 )
 from kvd.raft.messages import (
     NOBODY,
-    ChangeRefusal,
+    ChangeRejection,
     ConfigChange,
     Configuration,
     EntryKind,
@@ -142,7 +142,7 @@ class Raft(State):
         )
         return True
 
-    def propose_change(self, change: ConfigChange) -> ChangeRefusal | None:
+    def propose_change(self, change: ConfigChange) -> ChangeRejection | None:
         """
         Put a membership change into the log, or send it to the leader; None if that was
         possible.
@@ -164,11 +164,11 @@ class Raft(State):
         :param context: comes back in ``Ready.reads`` or ``Ready.dropped_reads``; no two
             reads have the same.
         """
-        return reads.ask(self, context)
+        return reads.request_read_index(self, context)
 
     def transfer(self, target: int) -> bool:
         """Hand leadership to ``target``, or ask the leader to; false: impossible."""
-        return transfer.begin(self, target)
+        return transfer.start(self, target)
 
     # -- work for the driver ----------------------------------------------------------------
 
@@ -200,11 +200,11 @@ class Raft(State):
 
     def restored(self, meta: SnapshotMeta) -> None:
         """Note that the machines hold the snapshot that was in ``Ready.restore``."""
-        snapshots.restored(self, meta)
+        snapshots.on_snapshot_restored(self, meta)
 
     def snapshot_made(self, meta: SnapshotMeta) -> None:
         """Note that a snapshot of our own is durable."""
-        snapshots.made(self, meta)
+        snapshots.on_snapshot_created(self, meta)
 
     def compact(self, index: int) -> None:
         """Drop entries up to ``index`` from memory, as far as a snapshot has them."""
@@ -212,8 +212,8 @@ class Raft(State):
 
     def report_unreachable(self, member_id: int) -> None:
         """Note that messages to a member were lost."""
-        replication.unreachable(self, member_id)
+        replication.handle_unreachable(self, member_id)
 
     def report_snapshot(self, member_id: int, ok: bool) -> None:
         """Note the end of the stream that followed an InstallSnapshot."""
-        snapshots.ended(self, member_id, ok)
+        snapshots.on_transfer_finished(self, member_id, ok)

@@ -26,7 +26,7 @@ from kvd.raft.messages import (
     NOBODY,
     AppendEntries,
     AppendResponse,
-    ChangeRefused,
+    ChangeRejected,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
@@ -58,17 +58,17 @@ def step(state: State, message: Message) -> None:
     if message.term - state.term > TERM_STEP_MAX and (
         state.term or message.term > TERM_FIRST_MAX
     ):
-        _refuse_term(state, message)
+        _reject_term(state, message)
         return
     match message:
         case AppendResponse():
-            if _is_current_answer(state, message):
-                replication.append_answered(state, message)
+            if _is_current_response(state, message):
+                replication.handle_append_response(state, message)
         case HeartbeatResponse():
-            if _is_current_answer(state, message):
-                replication.heartbeat_answered(state, message)
-                reads.acknowledged(state, message)
-                membership.establish(state)
+            if _is_current_response(state, message):
+                replication.handle_heartbeat_response(state, message)
+                reads.record_heartbeat_ack(state, message)
+                membership.advance_established(state)
         case AppendEntries():
             if _is_from_leader(state, message):
                 replication.handle_append(state, message)
@@ -79,36 +79,36 @@ def step(state: State, message: Message) -> None:
             if _is_from_leader(state, message):
                 snapshots.handle_install(state, message)
         case RequestVote():
-            if _is_timely(state, message):
+            if _accept_election_term(state, message):
                 election.handle_request_vote(state, message)
         case VoteResponse():
-            if _is_timely(state, message):
+            if _accept_election_term(state, message):
                 election.handle_vote_response(state, message)
         case TimeoutNow():
-            if _is_timely(state, message):
+            if _accept_election_term(state, message):
                 election.handle_timeout_now(state, message)
         case Propose():
-            _proposed(state, message)
+            _handle_propose(state, message)
         case ReadIndexRequest():
-            reads.requested(state, message)
+            reads.handle_read_index_request(state, message)
         case ReadIndexResponse():
-            reads.responded(state, message)
+            reads.handle_read_index_response(state, message)
         case TransferRequest():
-            transfer.requested(state, message)
-        case ChangeRefused():
+            transfer.handle_transfer_request(state, message)
+        case ChangeRejected():
             pass  # for the driver, which knows the waiting request
         case _:
             assert_never(message)
 
 
-def _refuse_term(state: State, message: Message) -> None:
+def _reject_term(state: State, message: Message) -> None:
     """
     Refuse a term that is too high: terms are kept for ever and only counted up.
 
     Logged once, not again until another sender is refused.
     """
-    if message.sender != state.doubted:
-        state.doubted = message.sender
+    if message.sender != state.last_rejected_sender:
+        state.last_rejected_sender = message.sender
         state.notice(
             "term_rejected",
             sender=f"{message.sender:x}",
@@ -117,7 +117,7 @@ def _refuse_term(state: State, message: Message) -> None:
         )
 
 
-def _is_current_answer(
+def _is_current_response(
     state: State, message: AppendResponse | HeartbeatResponse
 ) -> bool:
     """
@@ -146,7 +146,7 @@ def _is_from_leader(
         )
         return False
     if message.term == state.term:
-        invariants.leader_may_be_followed(state, message.sender)
+        invariants.check_single_leader(state, message.sender)
     if state.role is not Role.FOLLOWER or (
         (message.term, message.sender) != (state.term, state.leader)
     ):
@@ -155,7 +155,9 @@ def _is_from_leader(
     return True
 
 
-def _is_timely(state: State, message: RequestVote | VoteResponse | TimeoutNow) -> bool:
+def _accept_election_term(
+    state: State, message: RequestVote | VoteResponse | TimeoutNow
+) -> bool:
     """
     True if the message is to be handled. A later term becomes ours, unless a pre-vote only
     announces it.
@@ -185,7 +187,7 @@ def _is_timely(state: State, message: RequestVote | VoteResponse | TimeoutNow) -
     return True
 
 
-def _proposed(state: State, message: Propose) -> None:
+def _handle_propose(state: State, message: Propose) -> None:
     """
     Take a follower's proposals; if they are not taken, their client learns it by
     time-out.
@@ -197,4 +199,4 @@ def _proposed(state: State, message: Propose) -> None:
         state.notice("proposals_dropped", sender=f"{message.sender:x}")
     for kind, data in message.proposals:
         if kind is EntryKind.CHANGE:
-            membership.forwarded(state, message.sender, data)
+            membership.handle_forwarded_change(state, message.sender, data)

@@ -29,10 +29,10 @@ def tick(state: State) -> None:
     if state.role is Role.LEADER:
         _tick_leader(state)
     else:
-        _tick_other(state)
+        _tick_non_leader(state)
 
 
-def _tick_other(state: State) -> None:
+def _tick_non_leader(state: State) -> None:
     if state.role is Role.FOLLOWER and state.alone and state.may_campaign:
         campaign(state)  # no other voter to wait for
     elif state.election_elapsed >= state.election_timeout:
@@ -60,9 +60,9 @@ def _tick_leader(state: State) -> None:
     if state.heartbeat_elapsed >= config.heartbeat_ticks:
         state.heartbeat_elapsed = 0
         for progress in state.progress.values():
-            progress.heartbeat_passed()
+            progress.on_heartbeat_tick()
         reads.start_round(state)
-        membership.establish(state)
+        membership.advance_established(state)
 
 
 def is_quorum_active(state: State) -> bool:
@@ -87,12 +87,12 @@ def campaign(state: State, *, transfer: bool = False) -> None:
     if state.config.pre_vote and not transfer:
         roles.become_pre_candidate(state)
         _request_votes(state, state.term + 1, pre=True, transfer=False)
-        _count(state)
+        _tally_votes(state)
     else:
-        _stand(state, transfer=transfer)
+        _start_election(state, transfer=transfer)
 
 
-def _stand(state: State, *, transfer: bool) -> None:
+def _start_election(state: State, *, transfer: bool) -> None:
     roles.become_candidate(state)
     state.notice("campaigning", term=state.term)
     _request_votes(state, state.term, pre=False, transfer=transfer)
@@ -101,7 +101,7 @@ def _stand(state: State, *, transfer: bool) -> None:
 def _request_votes(state: State, term: int, *, pre: bool, transfer: bool) -> None:
     log = state.log
     outbox = state.messages if pre else state.after
-    known = _known(state)
+    known = _commit_index_and_term(state)
     for voter in sorted(state.configuration.voters):
         if voter != state.me:
             outbox.append(
@@ -124,11 +124,11 @@ def is_own_vote_durable(state: State) -> bool:
     return durable.term == state.term and durable.vote == state.me
 
 
-def own_vote_durable(state: State) -> None:
+def on_own_vote_durable(state: State) -> None:
     """Count our own vote, if it is what has become durable."""
     if is_own_vote_durable(state):
         state.votes[state.me] = True
-        _count(state)
+        _tally_votes(state)
 
 
 def handle_vote_response(state: State, message: VoteResponse) -> None:
@@ -136,7 +136,7 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
     Count a vote, or a refusal, in the present election; the first one of a member
     counts.
     """
-    learn(state, message)
+    adopt_commit_index(state, message)
     if message.pre:
         expected = state.term + 1 if message.granted else state.term
         counts = state.role is Role.PRE_CANDIDATE and message.term == expected
@@ -144,19 +144,19 @@ def handle_vote_response(state: State, message: VoteResponse) -> None:
         counts = state.role is Role.CANDIDATE and message.term == state.term
     if counts:
         state.votes.setdefault(message.sender, message.granted)
-        _count(state)
+        _tally_votes(state)
 
 
-def _count(state: State) -> None:
+def _tally_votes(state: State) -> None:
     result = vote_result(state.votes, state.configuration.voters)
     if result is VoteResult.LOST:
         roles.become_follower(state, state.term, NOBODY)
     elif result is VoteResult.WON:
         if state.role is Role.PRE_CANDIDATE:
-            _stand(state, transfer=False)
+            _start_election(state, transfer=False)
         else:
             roles.become_leader(state)
-            membership.took_over(state)
+            membership.on_elected(state)
 
 
 def handle_timeout_now(state: State, message: TimeoutNow) -> None:
@@ -170,14 +170,19 @@ def handle_timeout_now(state: State, message: TimeoutNow) -> None:
 
 def handle_request_vote(state: State, message: RequestVote) -> None:
     """Grant at most one real vote in a term, to a log that is up to date."""
-    learn(state, message)
+    adopt_commit_index(state, message)
     granted = may_vote_for(state, message) and is_up_to_date(state, message)
     if granted and not message.pre:
-        roles.give_vote(state, message.sender)
+        roles.cast_vote(state, message.sender)
     term = message.term if granted else state.term
     state.after.append(
         VoteResponse(
-            message.sender, state.me, term, granted, message.pre, *_known(state)
+            message.sender,
+            state.me,
+            term,
+            granted,
+            message.pre,
+            *_commit_index_and_term(state),
         )
     )
 
@@ -200,13 +205,13 @@ def is_up_to_date(state: State, message: RequestVote) -> bool:
     return (message.last_term, message.last_index) >= (log.last_term, log.last)
 
 
-def _known(state: State) -> tuple[int, int]:
+def _commit_index_and_term(state: State) -> tuple[int, int]:
     """Our commit index and its entry's term, sent with each RequestVote and answer."""
     commit = state.settled_commit
     return commit, max(state.log.term(commit), 0)
 
 
-def learn(state: State, message: RequestVote | VoteResponse) -> None:
+def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> None:
     """
     Take over the other side's commit index, if we have the same entry.
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kvd.raft.state import State
 
 
-def commit_may_advance(state: State, index: int) -> None:
+def check_commit_advance(state: State, index: int) -> None:
     """
     Check that the commit index never decreases and never passes the end of the log.
     """
@@ -34,7 +34,7 @@ def commit_may_advance(state: State, index: int) -> None:
         )
 
 
-def truncation_allowed(state: State, index: int) -> None:
+def check_truncation(state: State, index: int) -> None:
     """Check that nothing committed is replaced, and nothing at all by a leader."""
     if index <= state.commit:
         raise InvariantViolated(
@@ -47,7 +47,7 @@ def truncation_allowed(state: State, index: int) -> None:
         )
 
 
-def entries_follow(log: Log, first: Entry) -> None:
+def check_append_is_contiguous(log: Log, first: Entry) -> None:
     """Check that entries leave no gap, and that terms never fall."""
     if first[0] != log.last + 1:
         raise InvariantViolated(
@@ -60,7 +60,7 @@ def entries_follow(log: Log, first: Entry) -> None:
         )
 
 
-def entries_are_neighbours(entry: Entry, after: Entry) -> None:
+def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
     """Check that ``after`` may follow ``entry`` in a log read back from the disk."""
     if after[0] != entry[0] + 1 or after[1] < entry[1]:
         raise InvariantViolated(
@@ -69,13 +69,13 @@ def entries_are_neighbours(entry: Entry, after: Entry) -> None:
         )
 
 
-def term_may_advance(state: State, term: int) -> None:
+def check_term_advance(state: State, term: int) -> None:
     """Check that terms only grow, so that a vote is given once in each."""
     if term < state.term:
         raise InvariantViolated(f"the Raft term decreased from {state.term} to {term}")
 
 
-def vote_may_be_given(state: State, candidate: int) -> None:
+def check_single_vote(state: State, candidate: int) -> None:
     """Check that there is one vote in a term (raft paper 5.2)."""
     if state.vote not in {NOBODY, candidate}:
         raise InvariantViolated(
@@ -84,7 +84,7 @@ def vote_may_be_given(state: State, candidate: int) -> None:
         )
 
 
-def leader_may_be_followed(state: State, leader: int) -> None:
+def check_single_leader(state: State, leader: int) -> None:
     """Check that there is at most one leader in a term (election safety)."""
     if state.role is Role.LEADER or state.leader not in {NOBODY, leader}:
         raise InvariantViolated(
@@ -92,7 +92,7 @@ def leader_may_be_followed(state: State, leader: int) -> None:
         )
 
 
-def match_may_advance(progress: Progress, index: int, last: int) -> None:
+def check_match_advance(progress: Progress, index: int, last: int) -> None:
     """Check that a member keeps what it has stored, and has no more than the leader."""
     if index < progress.match or index > last:
         raise InvariantViolated(
@@ -101,7 +101,7 @@ def match_may_advance(progress: Progress, index: int, last: int) -> None:
         )
 
 
-def state_is_sound(state: State) -> None:
+def check_index_order(state: State) -> None:
     """Check the order of the indexes; cheap enough for every Ready."""
     log = state.log
     if not state.applied_index <= state.handed_out <= state.commit <= log.last:
@@ -117,7 +117,7 @@ def state_is_sound(state: State) -> None:
         )
 
 
-def snapshot_covering(state: State) -> SnapshotMeta:
+def require_covering_snapshot(state: State) -> SnapshotMeta:
     """The snapshot that holds what was compacted away, ready to be sent."""
     snapshot = state.snapshot
     if snapshot is None or snapshot.index < state.log.offset:

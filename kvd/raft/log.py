@@ -27,16 +27,16 @@ ENTRY_OVERHEAD_BYTES: Final = 24
 
 
 def make_entries(
-    first: int, term: int, kind: EntryKind, datas: Sequence[bytes]
+    first: int, term: int, kind: EntryKind, payloads: Sequence[bytes]
 ) -> list[Entry]:
     """Make entries of one kind from ``first`` on."""
-    if len(datas) == 1:  # a sixth of the instructions
-        return [new_entry((first, term, kind, datas[0]))]
-    indexes = range(first, first + len(datas))
-    return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), datas)))
+    if len(payloads) == 1:  # a sixth of the instructions
+        return [new_entry((first, term, kind, payloads[0]))]
+    indexes = range(first, first + len(payloads))
+    return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), payloads)))
 
 
-def _term(entry: Entry) -> int:
+def _entry_term(entry: Entry) -> int:
     return entry[1]
 
 
@@ -53,7 +53,7 @@ class Log:
     __slots__ = (
         "_base",
         "_ends",
-        "_sliced",
+        "_cached_slice",
         "changes",
         "entries",
         "handed",
@@ -75,7 +75,7 @@ class Log:
         # would take 40 bytes.
         self._ends = array("Q")
         self._base = 0
-        self._sliced: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())
+        self._cached_slice: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())
         self.offset = offset
         self.offset_term = offset_term
         self.last = offset
@@ -98,13 +98,13 @@ class Log:
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Entries ``first`` to ``last``, both included and both in the log."""
-        sliced = self._sliced
+        sliced = self._cached_slice
         if sliced[0] == first and sliced[1] == last:
             return sliced[2]  # two followers at the same place share one tuple
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
         entries = tuple(self.entries[start : last - self.offset])
-        self._sliced = (first, last, entries)
+        self._cached_slice = (first, last, entries)
         return entries
 
     def _bytes_to(self, index: int) -> int:
@@ -144,7 +144,7 @@ class Log:
         end = min(index, self.last) - self.offset
         if end < 0:
             return index
-        position = bisect_right(self.entries, term, 0, end, key=_term)
+        position = bisect_right(self.entries, term, 0, end, key=_entry_term)
         if position == 0 and self.offset_term > term:
             return max(self.offset - 1, 0)
         return self.offset + position
@@ -157,7 +157,7 @@ class Log:
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries that follow the last one."""
-        invariants.entries_follow(self, entries[0])
+        invariants.check_append_is_contiguous(self, entries[0])
         end, change = self._bytes_to(self.last), EntryKind.CHANGE
         for entry in entries:
             self.entries.append(entry)
@@ -174,7 +174,7 @@ class Log:
         del self._ends[position:]
         while self.changes and self.changes[-1] >= index:
             self.changes.pop()
-        self._sliced = (0, 0, ())
+        self._cached_slice = (0, 0, ())
         self.last = index - 1
         self.handed = min(self.handed, index - 1)
         self.stable = min(self.stable, index - 1)
@@ -194,13 +194,13 @@ class Log:
         del self.entries[:count]
         del self._ends[:count]
         self.changes = [change for change in self.changes if change > index]
-        self._sliced = (0, 0, ())
+        self._cached_slice = (0, 0, ())
 
     def saved(self, entries: Iterable[Entry]) -> None:
         """Append entries that were read back from the disk, and are durable."""
         found = list(entries)
         for before, entry in pairwise(found):
-            invariants.entries_are_neighbours(before, entry)
+            invariants.check_entries_are_consecutive(before, entry)
         if found:
             self.append(found)
         self.handed = self.stable = self.last

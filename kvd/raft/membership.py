@@ -16,8 +16,8 @@ from kvd.raft.codec import decode_change, encode_change
 from kvd.raft.messages import (
     NOBODY,
     ChangeKind,
-    ChangeRefusal,
-    ChangeRefused,
+    ChangeRejected,
+    ChangeRejection,
     ConfigChange,
     Configuration,
     EntryKind,
@@ -26,14 +26,16 @@ from kvd.raft.messages import (
     TimeoutNow,
 )
 from kvd.raft.progress import Progress, ProgressState
-from kvd.raft.quorum import majority, reached_by_majority
+from kvd.raft.quorum import majority, quorum_value
 from kvd.raft.state import State
 
 LAG_MAX = 1000
 """Most entries that a promoted learner may lack: a busy second brings more of them."""
 
 
-def changed(configuration: Configuration, change: ConfigChange) -> Configuration:
+def configuration_after(
+    configuration: Configuration, change: ConfigChange
+) -> Configuration:
     """Compute the configuration after a change."""
     voters, learners = configuration.voters, configuration.learners
     who = frozenset((change.member_id,))
@@ -50,57 +52,57 @@ def changed(configuration: Configuration, change: ConfigChange) -> Configuration
             assert_never(change.kind)
 
 
-def propose(state: State, change: ConfigChange) -> ChangeRefusal | None:
+def propose(state: State, change: ConfigChange) -> ChangeRejection | None:
     """Take a change into the log, or pass it to the leader; None: on its way."""
     if state.leader == NOBODY:
-        return ChangeRefusal.NO_LEADER
+        return ChangeRejection.NO_LEADER
     if state.has_unapplied_change:
-        return ChangeRefusal.PENDING
+        return ChangeRejection.PENDING
     data = encode_change(change)
     if state.role is not Role.LEADER:
         proposals = ((EntryKind.CHANGE, data),)
         state.messages.append(Propose(state.leader, state.me, 0, proposals))
         return None
-    refusal = refusal_of(state, change)
-    if refusal is None:
-        replication.append_own(state, EntryKind.CHANGE, (data,))
-        _look_ahead(state)
-    return refusal
+    rejection = validate_change(state, change)
+    if rejection is None:
+        replication.append_as_leader(state, EntryKind.CHANGE, (data,))
+        _detect_own_removal(state)
+    return rejection
 
 
-def forwarded(state: State, sender: int, data: bytes) -> None:
+def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
     """
     Handle a change that a follower passed on: taken, or refused with an answer.
 
     It is not passed on again, and a repetition is not taken for a new one (see
     ``docs/design/raft.rst``), so that a refusal is final.
     """
-    refusal: ChangeRefusal | None = ChangeRefusal.NO_LEADER
+    rejection: ChangeRejection | None = ChangeRejection.NO_LEADER
     if state.role is Role.LEADER:
-        refusal = propose(state, decode_change(data))
-    if refusal is not None:
-        state.notice("change_rejected", reason=refusal.value)
-        state.messages.append(ChangeRefused(sender, state.me, 0, refusal, data))
+        rejection = propose(state, decode_change(data))
+    if rejection is not None:
+        state.notice("change_rejected", reason=rejection.value)
+        state.messages.append(ChangeRejected(sender, state.me, 0, rejection, data))
 
 
-def _look_ahead(state: State) -> None:
+def _detect_own_removal(state: State) -> None:
     """
     Set ``leaving_at`` if the newest change in the log takes our own vote away.
 
     We then take no proposals any more: another member can win our vote only with a log
     that is as long as ours.
     """
-    if state.me not in _to_come(state).voters:
+    if state.me not in _pending_configuration(state).voters:
         state.leaving_at = state.log.changes[-1]
 
 
-def _to_come(state: State) -> Configuration:
+def _pending_configuration(state: State) -> Configuration:
     """The configuration once the newest change in the log is applied."""
     if not state.has_unapplied_change:
         return state.configuration
     index = state.log.changes[-1]
     change = decode_change(state.log.slice(index, index)[0].data)
-    return changed(state.configuration, change)
+    return configuration_after(state.configuration, change)
 
 
 def is_leader_leaving(state: State) -> bool:
@@ -109,26 +111,26 @@ def is_leader_leaving(state: State) -> bool:
 
     What is forwarded to it would be lost; its successor takes it.
     """
-    return state.leader not in _to_come(state).voters
+    return state.leader not in _pending_configuration(state).voters
 
 
-def took_over(state: State) -> None:
+def on_elected(state: State) -> None:
     """Find out, as a new leader, if a predecessor's unapplied change takes our vote."""
     if state.has_unapplied_change:
-        _look_ahead(state)
+        _detect_own_removal(state)
 
 
-def refusal_of(state: State, change: ConfigChange) -> ChangeRefusal | None:
+def validate_change(state: State, change: ConfigChange) -> ChangeRejection | None:
     """The reason why the leader does not take this change now, None if it does."""
     if state.transferring_to != NOBODY or state.leaving_at:
-        return ChangeRefusal.TRANSFERRING
+        return ChangeRejection.TRANSFERRING
     if not state.has_committed_in_term:
-        return ChangeRefusal.NOT_READY
-    if not replication.has_room(state, len(change.context)):
-        return ChangeRefusal.TOO_MUCH_UNCOMMITTED
-    after = changed(state.configuration, change)
+        return ChangeRejection.NOT_READY
+    if not replication.has_uncommitted_capacity(state, len(change.context)):
+        return ChangeRejection.TOO_MUCH_UNCOMMITTED
+    after = configuration_after(state.configuration, change)
     if not after.voters:
-        return ChangeRefusal.LAST_VOTER
+        return ChangeRejection.LAST_VOTER
     if after.voters == state.configuration.voters:
         return None
     progress = state.progress.get(change.member_id)
@@ -137,9 +139,9 @@ def refusal_of(state: State, change: ConfigChange) -> ChangeRefusal | None:
         and progress is not None
         and not _is_caught_up(state, progress)
     ):
-        return ChangeRefusal.NOT_CAUGHT_UP
+        return ChangeRejection.NOT_CAUGHT_UP
     if state.config.strict_reconfig and not _is_healthy(state, change, after):
-        return ChangeRefusal.UNHEALTHY
+        return ChangeRejection.UNHEALTHY
     return None
 
 
@@ -181,7 +183,7 @@ def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> boo
     needed = majority(len(after.voters))
     if change.kind is ChangeKind.ADD_VOTER and change.member_id not in state.progress:
         needed = len(state.configuration.voters)
-    in_touch = sum(
+    reachable = sum(
         1
         for voter in after.voters
         if voter == state.me
@@ -190,13 +192,13 @@ def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> boo
             and progress.recently_active
         )
     )
-    return in_touch >= needed
+    return reachable >= needed
 
 
 def apply(state: State, change: ConfigChange) -> Configuration:
     """Put a committed change into force."""
     before = state.configuration
-    state.configuration = changed(before, change)
+    state.configuration = configuration_after(before, change)
     state.undecided -= 1
     if state.configuration != before:
         state.notice(
@@ -207,11 +209,11 @@ def apply(state: State, change: ConfigChange) -> Configuration:
             learners=len(state.configuration.learners),
         )
         if state.role is Role.LEADER:
-            _lead_on(state, change.member_id)
+            _update_progress(state, change.member_id)
     return state.configuration
 
 
-def _lead_on(state: State, member_id: int) -> None:
+def _update_progress(state: State, member_id: int) -> None:
     """Adjust a leader's progress to a change."""
     progress = state.progress.get(member_id)
     if not state.is_member(member_id):
@@ -229,10 +231,10 @@ def _lead_on(state: State, member_id: int) -> None:
     state.send_wanted = True
     # The majority may be smaller now.
     replication.maybe_commit(state)
-    reads.confirm(state)
+    reads.confirm_reads(state)
 
 
-def establish(state: State) -> None:
+def advance_established(state: State) -> None:
     """
     Advance ``established``, as leader: the disks of a majority know which membership
     changes up to this index are committed.
@@ -241,7 +243,7 @@ def establish(state: State) -> None:
     applied. The index passes all entries, not only changes: members that have compacted
     their logs no longer know which entries were changes, and wait for an index behind them.
     """
-    settled = reached_by_majority(
+    settled = quorum_value(
         [
             state.settled_commit if voter == state.me else state.progress[voter].settled
             for voter in state.configuration.voters
@@ -252,10 +254,10 @@ def establish(state: State) -> None:
     if state.log.has_change_between(before, state.established):
         reads.start_round(state)  # its heartbeats tell the members that wait for it
     if not state.is_voter and state.is_established:
-        _resign(state)
+        _step_down(state)
 
 
-def _resign(state: State) -> None:
+def _step_down(state: State) -> None:
     """
     Step down as a leader without a vote, once its removal is established (thesis
     4.2.2).
@@ -265,7 +267,14 @@ def _resign(state: State) -> None:
     complete log to campaign; of several, one whose disk has room.
     """
     voters = [state.progress[voter] for voter in state.configuration.voters]
-    best = max(voters, key=lambda one: (one.match, one.writable, one.member_id))
+    best = max(
+        voters,
+        key=lambda voter_progress: (
+            voter_progress.match,
+            voter_progress.writable,
+            voter_progress.member_id,
+        ),
+    )
     state.messages.append(TimeoutNow(best.member_id, state.me, state.term))
     state.notice("stepped_down", reason="removed")
     roles.become_follower(state, state.term, NOBODY)

@@ -246,7 +246,7 @@ class ReadIndexResponse(NamedTuple):
     context: int
 
 
-class ChangeRefusal(Enum):
+class ChangeRejection(Enum):
     """
     The reasons why a membership change is not taken into the log; nothing has happened.
     """
@@ -262,7 +262,7 @@ class ChangeRefusal(Enum):
     NO_SPACE = "the leader is low on disk space"
 
 
-class ChangeRefused(NamedTuple):
+class ChangeRejected(NamedTuple):
     """
     Reports that a forwarded change was not taken, and never will be by the sender.
 
@@ -272,7 +272,7 @@ class ChangeRefused(NamedTuple):
     to: int
     sender: int
     term: int
-    refusal: ChangeRefusal
+    refusal: ChangeRejection
     change: bytes
 
 
@@ -298,7 +298,7 @@ Message: TypeAlias = (
     | ReadIndexRequest
     | ReadIndexResponse
     | TransferRequest
-    | ChangeRefused
+    | ChangeRejected
 )
 
 

@@ -97,7 +97,7 @@ class Progress:
         """
         return self.active or self.was_active
 
-    def _become(self, state: ProgressState) -> None:
+    def _reset_state(self, state: ProgressState) -> None:
         self.state = state
         self.paused = False
         self.inflight.clear()
@@ -111,22 +111,22 @@ class Progress:
         else:
             self.next = self.match + 1
         self.snapshot_index = 0
-        self._become(ProgressState.PROBE)
+        self._reset_state(ProgressState.PROBE)
         self.paused = paused
 
     def become_replicate(self) -> None:
         """
         Send ahead of the answers, since the member is known to agree up to ``match``.
         """
-        self._become(ProgressState.REPLICATE)
+        self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
         """Send nothing more until the member has the snapshot that it needs."""
-        self._become(ProgressState.SNAPSHOT)
+        self._reset_state(ProgressState.SNAPSHOT)
         self.snapshot_index = index
 
-    def heartbeat_passed(self) -> None:
+    def on_heartbeat_tick(self) -> None:
         """
         Find out if the member has stalled; called at heartbeat ticks, not for the rounds
         that reads start.
@@ -153,7 +153,7 @@ class Progress:
             self.inflight_bytes -= inflight.popleft()[1]
         if index <= self.match:
             return False
-        invariants.match_may_advance(self, index, last)
+        invariants.check_match_advance(self, index, last)
         self.match = index
         self.next = max(self.next, index + 1)
         return True

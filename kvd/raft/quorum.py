@@ -19,7 +19,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def reached_by_majority(values: list[int]) -> int:
+def quorum_value(values: list[int]) -> int:
     """
     The highest number that a majority has reached, one number for each voter.
 
@@ -34,10 +34,10 @@ def reached_by_majority(values: list[int]) -> int:
 def vote_result(votes: Mapping[int, bool], voters: Collection[int]) -> VoteResult:
     """Count the votes of voters, each one once (raft paper 5.2)."""
     needed = majority(len(voters))
-    answers = [votes[voter] for voter in voters if voter in votes]
-    granted = sum(answers)
+    responses = [votes[voter] for voter in voters if voter in votes]
+    granted = sum(responses)
     if granted >= needed:
         return VoteResult.WON
-    if granted + len(voters) - len(answers) < needed:
+    if granted + len(voters) - len(responses) < needed:
         return VoteResult.LOST
     return VoteResult.PENDING

@@ -19,11 +19,11 @@ from kvd.raft.messages import (
     ReadIndexResponse,
     Role,
 )
-from kvd.raft.quorum import reached_by_majority
+from kvd.raft.quorum import quorum_value
 from kvd.raft.state import State
 
 
-def ask(state: State, context: int) -> bool:
+def request_read_index(state: State, context: int) -> bool:
     """
     Request a read index for a read of our own; false if no leader could confirm it now.
     """
@@ -31,7 +31,7 @@ def ask(state: State, context: int) -> bool:
     if state.leader == NOBODY or len(reads) >= state.config.reads_pending_max:
         return False
     if state.role is Role.LEADER:
-        _arrived(state, state.me, context)
+        _enqueue_read(state, state.me, context)
         return True
     number = reads.next_number
     reads.next_number += 1
@@ -40,15 +40,15 @@ def ask(state: State, context: int) -> bool:
     return True
 
 
-def requested(state: State, message: ReadIndexRequest) -> None:
+def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
     """
     Handle a follower's read; one that cannot be confirmed is left to time out there.
     """
     if state.role is Role.LEADER and len(state.reads) < state.config.reads_pending_max:
-        _arrived(state, message.sender, message.context)
+        _enqueue_read(state, message.sender, message.context)
 
 
-def responded(state: State, message: ReadIndexResponse) -> None:
+def handle_read_index_response(state: State, message: ReadIndexResponse) -> None:
     """Hand out a read that the leader has confirmed, unless it was given up since."""
     reads = state.reads
     context = reads.forwarded.pop(message.context, None)
@@ -58,18 +58,18 @@ def responded(state: State, message: ReadIndexResponse) -> None:
         state.confirmed.append(Read(context, message.index))
 
 
-def _arrived(state: State, asker: int, context: int) -> None:
+def _enqueue_read(state: State, requester: int, context: int) -> None:
     if state.alone and state.has_committed_in_term:
-        _answer(state, asker, context, state.commit)
+        _deliver_read_index(state, requester, context, state.commit)
     else:
-        state.reads.waiting.append((asker, context))
+        state.reads.waiting.append((requester, context))
 
 
-def _answer(state: State, asker: int, context: int, index: int) -> None:
-    if asker == state.me:
+def _deliver_read_index(state: State, requester: int, context: int, index: int) -> None:
+    if requester == state.me:
         state.confirmed.append(Read(context, index))
     else:
-        state.messages.append(ReadIndexResponse(asker, state.me, 0, index, context))
+        state.messages.append(ReadIndexResponse(requester, state.me, 0, index, context))
 
 
 def may_start_round(state: State) -> bool:
@@ -97,10 +97,10 @@ def start_round(state: State) -> None:
     if reads.waiting and state.has_committed_in_term:
         reads.rounds.append((number, commit, reads.waiting))
         reads.waiting = []
-        confirm(state)
+        confirm_reads(state)
 
 
-def acknowledged(state: State, message: HeartbeatResponse) -> None:
+def record_heartbeat_ack(state: State, message: HeartbeatResponse) -> None:
     """
     Note that a member still knew us as leader when it answered this round.
 
@@ -111,23 +111,23 @@ def acknowledged(state: State, message: HeartbeatResponse) -> None:
     if progress.round < message.round <= state.round:
         progress.round = message.round
         if state.reads.rounds:
-            confirm(state)
+            confirm_reads(state)
 
 
-def confirm(state: State) -> None:
+def confirm_reads(state: State) -> None:
     """Answer the reads whose round a majority has answered."""
     voters = state.configuration.voters
     rounds = state.reads.rounds
-    answered = reached_by_majority(
+    acknowledged_round = quorum_value(
         [
             state.round if voter == state.me else state.progress[voter].round
             for voter in voters
         ]
     )
-    while rounds and rounds[0][0] <= answered:
-        _, index, askers = rounds.popleft()
-        for asker, context in askers:
-            _answer(state, asker, context, index)
+    while rounds and rounds[0][0] <= acknowledged_round:
+        _, index, requesters = rounds.popleft()
+        for requester, context in requesters:
+            _deliver_read_index(state, requester, context, index)
 
 
 def tick(state: State) -> None:
@@ -148,9 +148,9 @@ def drop_all(state: State) -> None:
     dropped.extend(reads.older.values())
     dropped.extend(reads.forwarded.values())
     me = state.me
-    for _, _, askers in reads.rounds:
-        dropped.extend(context for asker, context in askers if asker == me)
-    dropped.extend(context for asker, context in reads.waiting if asker == me)
+    for _, _, requesters in reads.rounds:
+        dropped.extend(context for requester, context in requesters if requester == me)
+    dropped.extend(context for requester, context in reads.waiting if requester == me)
     reads.older = {}
     reads.forwarded = {}
     reads.rounds.clear()

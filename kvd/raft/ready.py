@@ -39,7 +39,7 @@ def ready(state: State) -> Ready:
         if reads.may_start_round(state):
             reads.start_round(state)
     state.send_wanted = False
-    invariants.state_is_sound(state)
+    invariants.check_index_order(state)
     persist = _next_persist(state)
     messages, state.messages = state.messages, []
     confirmed, state.confirmed = state.confirmed, []
@@ -60,7 +60,7 @@ def ready(state: State) -> Ready:
 
 
 def _must_persist(state: State) -> bool:
-    handed = state.handed_state
+    handed = state.submitted_state
     return (
         state.log.handed < state.log.last
         or state.term != handed.term
@@ -89,10 +89,10 @@ def _next_persist(state: State) -> Persist | None:
         return None
     log = state.log
     entries = log.slice(log.handed + 1, log.last) if log.handed < log.last else ()
-    handed, hard_state = state.handed_state, None
+    handed, hard_state = state.submitted_state, None
     term, vote, commit = state.term, state.vote, state.commit
     if (handed.term, handed.vote, handed.commit) != (term, vote, commit):
-        hard_state = state.handed_state = HardState(term, vote, commit)
+        hard_state = state.submitted_state = HardState(term, vote, commit)
     persist = Persist(hard_state, entries, state.incoming, tuple(state.after))
     log.handed = log.last
     state.incoming = None
@@ -136,15 +136,15 @@ def persisted(state: State, persist: Persist) -> None:
             if state.role is Role.LEADER:
                 state.send_wanted = True
             elif state.leader != NOBODY:
-                replication.say_settled(state, 0)
+                replication.send_heartbeat_response(state, 0)
     if persist.snapshot is not None:
-        snapshots.durable(state, persist.snapshot)
+        snapshots.on_snapshot_persisted(state, persist.snapshot)
     if state.incoming is None:
         state.log.stable = state.log.handed
     if state.role is Role.LEADER:
-        replication.own_entries_durable(state)
+        replication.on_own_entries_durable(state)
     elif state.role is Role.CANDIDATE:
-        election.own_vote_durable(state)
+        election.on_own_vote_durable(state)
 
 
 def applied(state: State, index: int) -> None:
@@ -157,7 +157,11 @@ def applied(state: State, index: int) -> None:
         state.applied_index <= index <= state.handed_out,
         "the applied index decreased or passed the last entry handed out",
     )
-    left = [each for each in state.log.changes if index < each <= state.handed_out]
+    left = [
+        change_index
+        for change_index in state.log.changes
+        if index < change_index <= state.handed_out
+    ]
     invariant(
         state.undecided == len(left),
         "a membership change was neither applied nor skipped",
@@ -165,4 +169,4 @@ def applied(state: State, index: int) -> None:
     state.applied_index = state.handed_out = index
     state.undecided = 0
     if state.role is Role.LEADER:
-        membership.establish(state)
+        membership.advance_established(state)

@@ -23,13 +23,13 @@ from kvd.raft.messages import (
     InstallSnapshot,
 )
 from kvd.raft.progress import Progress, ProgressState
-from kvd.raft.quorum import reached_by_majority
+from kvd.raft.quorum import quorum_value
 from kvd.raft.state import State
 
 # -- leader: its own log ----------------------------------------------------------------
 
 
-def has_room(state: State, size: int) -> bool:
+def has_uncommitted_capacity(state: State, size: int) -> bool:
     """
     True if ``size`` more bytes may be uncommitted; any size may where nothing else is.
 
@@ -39,10 +39,10 @@ def has_room(state: State, size: int) -> bool:
     return uncommitted == 0 or uncommitted + size <= state.config.uncommitted_bytes_max
 
 
-def append_own(state: State, kind: EntryKind, datas: Sequence[bytes]) -> None:
+def append_as_leader(state: State, kind: EntryKind, payloads: Sequence[bytes]) -> None:
     """Append new entries of the leader's term; they go out with the next Ready."""
     log = state.log
-    log.append(make_entries(log.last + 1, state.term, kind, datas))
+    log.append(make_entries(log.last + 1, state.term, kind, payloads))
     state.send_wanted = True
 
 
@@ -51,9 +51,9 @@ def propose(state: State, proposals: Sequence[bytes]) -> bool:
     size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
     if state.transferring_to != NOBODY or state.leaving_at:
         return False
-    if not has_room(state, size):
+    if not has_uncommitted_capacity(state, size):
         return False
-    append_own(state, EntryKind.NORMAL, proposals)
+    append_as_leader(state, EntryKind.NORMAL, proposals)
     return True
 
 
@@ -73,7 +73,7 @@ def send(state: State, progress: Progress) -> None:
     """Send a member entries, a probe, a snapshot or a new commit index."""
     last = state.log.last
     if progress.state is ProgressState.REPLICATE:
-        while progress.next <= last and not _is_full(state, progress):
+        while progress.next <= last and not _is_window_full(state, progress):
             if not _send_entries(state, progress):
                 return
         if progress.sent_commit < state.settled_commit:
@@ -86,7 +86,7 @@ def send(state: State, progress: Progress) -> None:
         _send_entries(state, progress)
 
 
-def _is_full(state: State, progress: Progress) -> bool:
+def _is_window_full(state: State, progress: Progress) -> bool:
     config = state.config
     return (
         len(progress.inflight) >= config.inflight_messages_max
@@ -136,7 +136,7 @@ def _append(state: State, progress: Progress, entries: tuple[Entry, ...]) -> Non
     progress.sent_commit = commit
 
 
-def _send_and_ask(state: State, progress: Progress) -> None:
+def _send_and_probe(state: State, progress: Progress) -> None:
     """Send entries, and an empty append that is refused if earlier ones were lost."""
     send(state, progress)
     if progress.state is ProgressState.REPLICATE:
@@ -147,7 +147,7 @@ def _send_snapshot(state: State, progress: Progress) -> None:
     if not progress.recently_active:
         progress.paused = True  # it does not answer; a heartbeat answer wakes us
         return
-    meta = invariants.snapshot_covering(state)
+    meta = invariants.require_covering_snapshot(state)
     state.messages.append(
         InstallSnapshot(progress.member_id, state.me, state.term, meta)
     )
@@ -158,7 +158,7 @@ def _send_snapshot(state: State, progress: Progress) -> None:
 # -- leader: answers --------------------------------------------------------------------
 
 
-def append_answered(state: State, message: AppendResponse) -> None:
+def handle_append_response(state: State, message: AppendResponse) -> None:
     """Take a follower's answer: it has stored entries, or says where its log ends."""
     progress = state.progress[message.sender]
     progress.active = True
@@ -184,13 +184,13 @@ def append_answered(state: State, message: AppendResponse) -> None:
         ):
             progress.become_replicate()
         maybe_commit(state)
-        transfer.step(state, progress)
+        transfer.maybe_send_timeout_now(state, progress)
     elif probing and index == progress.match:
         progress.become_replicate()
     state.send_wanted = True
 
 
-def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
+def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
     """
     Handle a heartbeat's answer, and send again what may have been lost on the way.
     """
@@ -200,7 +200,7 @@ def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
     progress.writable = message.writable
     if message.sender in state.configuration.learners:
         if progress.match and not message.settled:  # it may have an empty disk
-            unreachable(state, message.sender)
+            handle_unreachable(state, message.sender)
         elif progress.stalled and message.settled < state.settled_commit:
             progress.sent_commit = 0  # no heartbeat repeats it
             if progress.state is ProgressState.PROBE:
@@ -213,9 +213,9 @@ def heartbeat_answered(state: State, message: HeartbeatResponse) -> None:
     state.send_wanted = True
     if progress.match < state.log.last:
         if progress.state is ProgressState.REPLICATE:
-            _send_and_ask(state, progress)
+            _send_and_probe(state, progress)
     else:
-        transfer.step(state, progress)
+        transfer.maybe_send_timeout_now(state, progress)
 
 
 def maybe_commit(state: State) -> None:
@@ -225,7 +225,7 @@ def maybe_commit(state: State) -> None:
     Older entries become committed with it, never by counting.
     """
     progress = state.progress
-    index = reached_by_majority(
+    index = quorum_value(
         [progress[voter].match for voter in state.configuration.voters]
     )
     if index > state.commit and may_commit_by_counting(state, index):
@@ -238,13 +238,13 @@ def may_commit_by_counting(state: State, index: int) -> bool:
     return state.log.term(index) == state.term
 
 
-def own_entries_durable(state: State) -> None:
+def on_own_entries_durable(state: State) -> None:
     """Count the leader's own copy of the entries that its disk has (thesis 10.2.1)."""
     state.progress[state.me].accepted(state.log.stable, state.log.last)
     maybe_commit(state)
 
 
-def unreachable(state: State, member_id: int) -> None:
+def handle_unreachable(state: State, member_id: int) -> None:
     """
     Treat what was in flight as lost, and wait until the member is heard from.
 
@@ -268,30 +268,30 @@ def handle_append(state: State, message: AppendEntries) -> None:
     log = state.log
     prev_index = message.prev_index
     if prev_index < state.commit:
-        answer(state, message.sender, state.commit)
+        acknowledge_append(state, message.sender, state.commit)
         return
     if log.term(prev_index) != message.prev_term:
-        _refuse(state, message)
+        _reject_append(state, message)
         return
     last_new = prev_index
     entries = message.entries
     if entries:
         last_new = prev_index + len(entries)
         if prev_index < log.last:
-            entries = _without_known(state, message)
+            entries = _skip_existing_entries(state, message)
         if entries:
             log.append(entries)
-    commit = commit_known(message, last_new)
+    commit = verified_commit_index(message, last_new)
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
             # The leader told a commit index, and asked for nothing. If it lacks an earlier
             # answer, it asks after the next heartbeat, with an index that is known by then.
             return
-    answer(state, message.sender, last_new)
+    acknowledge_append(state, message.sender, last_new)
 
 
-def commit_known(message: AppendEntries, last_new: int) -> int:
+def verified_commit_index(message: AppendEntries, last_new: int) -> int:
     """
     The commit index, not beyond what this message has verified (raft paper figure 2,
     rule 5).
@@ -299,7 +299,7 @@ def commit_known(message: AppendEntries, last_new: int) -> int:
     return min(message.commit, last_new)
 
 
-def _without_known(state: State, message: AppendEntries) -> tuple[Entry, ...]:
+def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry, ...]:
     """
     Drop entries that we have; our log is cut where the first term differs, and only
     there.
@@ -311,18 +311,18 @@ def _without_known(state: State, message: AppendEntries) -> tuple[Entry, ...]:
         index = entry[0]
         if log.term(index) != entry[1]:
             if index <= log.last:
-                invariants.truncation_allowed(state, index)
+                invariants.check_truncation(state, index)
                 log.truncate(index)
             return message.entries[position:]
     return ()
 
 
-def answer(state: State, leader: int, index: int) -> None:
+def acknowledge_append(state: State, leader: int, index: int) -> None:
     """Report that everything up to ``index`` matches; leaves when it is durable."""
     state.after.append(AppendResponse(leader, state.me, state.term, index, False, 0, 0))
 
 
-def _refuse(state: State, message: AppendEntries) -> None:
+def _reject_append(state: State, message: AppendEntries) -> None:
     """
     Refuse entries with a hint that skips whole terms, in both directions (raft paper
     5.3, end).
@@ -348,10 +348,10 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
     if message.commit > state.commit:
         state.commit_to(message.commit)
     state.established = max(state.established, message.established)
-    say_settled(state, message.round)
+    send_heartbeat_response(state, message.round)
 
 
-def say_settled(state: State, number: int) -> None:
+def send_heartbeat_response(state: State, number: int) -> None:
     """
     Tell the leader our settled commit index, in answer to heartbeat round ``number`` or
     unasked (0).

@@ -21,8 +21,8 @@ from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
 
-def _move(state: State, role: Role, term: int, leader: int) -> None:
-    invariants.term_may_advance(state, term)
+def _transition(state: State, role: Role, term: int, leader: int) -> None:
+    invariants.check_term_advance(state, term)
     if term != state.term or leader != state.leader:
         reads.drop_all(state)
     if term != state.term:
@@ -46,37 +46,37 @@ def become_follower(state: State, term: int, leader: int) -> None:
     The election timer runs on: only a valid leader or a vote that we give resets it.
     """
     was_leader = state.role is Role.LEADER
-    _move(state, Role.FOLLOWER, term, leader)
+    _transition(state, Role.FOLLOWER, term, leader)
     if was_leader:
         state.election_elapsed = 0
-        state.draw_timeout()
+        state.randomize_election_timeout()
 
 
 def become_pre_candidate(state: State) -> None:
     """Ask whether we could win, in a term that no member enters yet (thesis 9.6)."""
-    _move(state, Role.PRE_CANDIDATE, state.term, NOBODY)
+    _transition(state, Role.PRE_CANDIDATE, state.term, NOBODY)
     state.votes[state.me] = True
     state.election_elapsed = 0
-    state.draw_timeout()
+    state.randomize_election_timeout()
 
 
 def become_candidate(state: State) -> None:
     """Begin a new term with our own vote, which counts once it is durable."""
-    _move(state, Role.CANDIDATE, state.term + 1, NOBODY)
-    give_vote(state, state.me)
-    state.draw_timeout()
+    _transition(state, Role.CANDIDATE, state.term + 1, NOBODY)
+    cast_vote(state, state.me)
+    state.randomize_election_timeout()
 
 
-def give_vote(state: State, candidate: int) -> None:
+def cast_vote(state: State, candidate: int) -> None:
     """Give our one vote in this term."""
-    invariants.vote_may_be_given(state, candidate)
+    invariants.check_single_vote(state, candidate)
     state.vote = candidate
     state.election_elapsed = 0
 
 
 def become_leader(state: State) -> None:
     """Begin the term with an empty entry (raft paper 8)."""
-    _move(state, Role.LEADER, state.term, state.me)
+    _transition(state, Role.LEADER, state.term, state.me)
     state.election_elapsed = 0
     state.heartbeat_elapsed = 0
     log = state.log

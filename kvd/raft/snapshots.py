@@ -12,7 +12,7 @@ from __future__ import annotations
 from kvd.errors import invariant
 from kvd.raft.messages import InstallSnapshot, SnapshotMeta
 from kvd.raft.progress import ProgressState
-from kvd.raft.replication import answer
+from kvd.raft.replication import acknowledge_append
 from kvd.raft.state import State
 
 
@@ -21,26 +21,26 @@ def handle_install(state: State, message: InstallSnapshot) -> None:
     meta = message.meta
     log = state.log
     if meta.index <= state.commit:
-        answer(state, message.sender, state.commit)
+        acknowledge_append(state, message.sender, state.commit)
     elif log.term(meta.index) == meta.term:
         # Everything up to there is in our log, and now known to be committed.
         state.commit_to(meta.index)
-        answer(state, message.sender, meta.index)
+        acknowledge_append(state, message.sender, meta.index)
     elif not state.is_installing:
         log.reset(meta.index, meta.term)
         state.commit_to(meta.index)
         state.incoming = meta
         state.notice("snapshot_accepted", index=meta.index, term=meta.term)
-        answer(state, message.sender, meta.index)
+        acknowledge_append(state, message.sender, meta.index)
 
 
-def durable(state: State, meta: SnapshotMeta) -> None:
+def on_snapshot_persisted(state: State, meta: SnapshotMeta) -> None:
     """Note that an accepted snapshot is on the disk."""
     state.snapshot = meta
     state.restore = meta
 
 
-def restored(state: State, meta: SnapshotMeta) -> None:
+def on_snapshot_restored(state: State, meta: SnapshotMeta) -> None:
     """Put the configuration of a restored snapshot into force."""
     invariant(
         state.restoring == meta,
@@ -51,7 +51,7 @@ def restored(state: State, meta: SnapshotMeta) -> None:
     state.configuration = meta.configuration
 
 
-def made(state: State, meta: SnapshotMeta) -> None:
+def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
     """Note that a snapshot of our own is durable and may be sent."""
     invariant(
         meta.index <= state.commit,
@@ -67,7 +67,7 @@ def compact(state: State, index: int) -> None:
         state.log.compact(min(index, state.applied_index, state.snapshot.index))
 
 
-def ended(state: State, member_id: int, ok: bool) -> None:
+def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
     """
     Note the end of a sent snapshot; probe when the member is heard from.
 
@@ -88,4 +88,4 @@ def tick(state: State) -> None:
         if progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_ticks += 1
             if progress.snapshot_ticks >= state.config.snapshot_retry_ticks:
-                ended(state, member_id, ok=False)
+                on_transfer_finished(state, member_id, ok=False)

@@ -50,8 +50,8 @@ class PendingReads:
         self.ticks = 0
 
     def __len__(self) -> int:
-        answering = sum(len(found[2]) for found in self.rounds)
-        return len(self.waiting) + answering + len(self.forwarded) + len(self.older)
+        in_rounds = sum(len(found[2]) for found in self.rounds)
+        return len(self.waiting) + in_rounds + len(self.forwarded) + len(self.older)
 
 
 class State:
@@ -74,9 +74,9 @@ class State:
     :ivar round: the last round of heartbeats that a leader has begun.
     :ivar writable: our disk has room, and works.
     :ivar send_wanted: true if a leader may have something to send.
-    :ivar doubted: the last member whose term was refused.
+    :ivar last_rejected_sender: the last member whose term was refused.
     :ivar persisting: the Persist that the driver has not yet reported as durable.
-    :ivar handed_state: the hard state that was last given to the disk;
+    :ivar submitted_state: the hard state that was last given to the disk;
         ``durable_state``: that is known to be there.
     """
 
@@ -95,13 +95,13 @@ class State:
 
         self.term = hard_state.term
         self.vote = hard_state.vote
-        self.handed_state = self.durable_state = hard_state
+        self.submitted_state = self.durable_state = hard_state
         self.snapshot = snapshot
         at = snapshot.index if snapshot is not None else 0
         self.log = Log(at, snapshot.term if snapshot is not None else 0)
         self.log.saved(entries)
         self.commit = max(hard_state.commit, at)
-        self._commit_what_the_changes_prove()
+        self._infer_commit_from_changes()
         invariant(
             self.commit <= self.log.last,
             f"index {self.commit} is committed, but the Raft log ends at "
@@ -122,7 +122,7 @@ class State:
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.election_timeout = 0
-        self.draw_timeout()
+        self.randomize_election_timeout()
 
         self.progress: dict[int, Progress] = {}
         self.round = 0
@@ -146,10 +146,10 @@ class State:
         self.notices: list[Notice] = []
         self.writable = True
         self.send_wanted = False
-        self.doubted = NOBODY
+        self.last_rejected_sender = NOBODY
         self.persisting: Persist | None = None
 
-    def _commit_what_the_changes_prove(self) -> None:
+    def _infer_commit_from_changes(self) -> None:
         """
         Commit up to the last membership change but one in the log.
 
@@ -162,7 +162,7 @@ class State:
         if len(changes) >= 2:
             self.commit = max(self.commit, changes[-2])
 
-    def draw_timeout(self) -> None:
+    def randomize_election_timeout(self) -> None:
         """Draw a new random election timeout, from [n, 2n) (raft paper 5.2)."""
         ticks = self.config.election_ticks
         self.election_timeout = ticks + self.randbelow(ticks)
@@ -173,7 +173,7 @@ class State:
 
     def commit_to(self, index: int) -> None:
         """Commit everything up to ``index``."""
-        invariants.commit_may_advance(self, index)
+        invariants.check_commit_advance(self, index)
         self.commit = index
 
     @property

@@ -12,12 +12,12 @@ from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
 
-def begin(state: State, target: int) -> bool:
+def start(state: State, target: int) -> bool:
     """
     Begin a transfer; false if the target cannot lead or there is no leader to ask.
 
     Also false while our own vote is being taken away: we hand over by ourselves as soon as
-    the other members can do without us (:func:`kvd.raft.membership.establish`).
+    the other members can do without us (:func:`kvd.raft.membership.advance_established`).
     """
     if state.role is not Role.LEADER:
         if state.leader == NOBODY:
@@ -31,14 +31,14 @@ def begin(state: State, target: int) -> bool:
         state.transfer_elapsed = 0
         state.notice("transfer_started", target=f"{target:x}")
         state.send_wanted = True
-        step(state, state.progress[target])
+        maybe_send_timeout_now(state, state.progress[target])
     return True
 
 
-def requested(state: State, message: TransferRequest) -> None:
+def handle_transfer_request(state: State, message: TransferRequest) -> None:
     """Handle a request that a follower passed on; it is never passed any further."""
     if state.role is Role.LEADER:
-        begin(state, message.target)
+        start(state, message.target)
 
 
 def abort(state: State, reason: str) -> None:
@@ -47,7 +47,7 @@ def abort(state: State, reason: str) -> None:
     state.transferring_to = NOBODY
 
 
-def step(state: State, progress: Progress) -> None:
+def maybe_send_timeout_now(state: State, progress: Progress) -> None:
     """Tell the target to campaign if it is complete; called when it was heard from."""
     if progress.member_id == state.transferring_to and progress.match == state.log.last:
         state.messages.append(TimeoutNow(progress.member_id, state.me, state.term))

@@ -40,8 +40,8 @@ from kvd.server.bootstrap.forced_log import committed_removals
 from kvd.server.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.server.v3_api import V3Api
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES, WebUi
-from kvd.store.membership.cluster_info import ClusterFacts
-from kvd.store.membership.directory_ids import FolderIds
+from kvd.store.membership.cluster_info import ClusterInfo
+from kvd.store.membership.directory_ids import DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import StateMachine
@@ -109,7 +109,7 @@ def node_settings(
     return NodeSettings(
         member_id=identity.member_id,
         cluster_id=identity.cluster_id,
-        folder_id=folder_id,
+        directory_id=folder_id,
         name=config.name,
         client_urls=config.advertise_client_urls,
         cluster_version=CLUSTER_VERSION,
@@ -188,7 +188,7 @@ class Components:
     def v3(self) -> V3:
         """The keys, leases and users of the v3 API."""
         untaken_max = undelivered_bytes_max(self.config.quota_backend_bytes)
-        return V3(untaken_bytes_max=untaken_max)
+        return V3(undelivered_bytes_max=untaken_max)
 
     @cached_property
     def cluster(self) -> ClusterMachine:
@@ -205,7 +205,7 @@ class Components:
     @cached_property
     def settings(self) -> NodeSettings:
         """The settings of the node."""
-        folder_id = self.folder.folder_id
+        folder_id = self.folder.directory_id
         return node_settings(self.config, self.identity, folder_id=folder_id)
 
     @cached_property
@@ -225,9 +225,9 @@ class Components:
             randbelow=self.world.randbelow,
         )
 
-    def _describe_cluster(self) -> ClusterFacts:
+    def _describe_cluster(self) -> ClusterInfo:
         cluster, applied = self.cluster, self.raft.applied_index
-        return ClusterFacts(
+        return ClusterInfo(
             self.settings.cluster_id,
             cluster.version,
             cluster.members() if applied >= self.log.hard_state.commit else (),
@@ -247,13 +247,13 @@ class Components:
             identity=PeerIdentity(
                 settings.member_id,
                 settings.cluster_id,
-                settings.folder_id,
+                settings.directory_id,
                 1 + world.randbelow(_PROCESS_ID_RANGE),
             ),
             persistence=self.storage,
             is_removed=lambda member_id: member_id in cluster.removed,
             may_go=lambda: self.raft.is_established,
-            folders=FolderIds(
+            folders=DirectoryIds(
                 founders=self.folder.founders,
                 begun=True,
                 own_id=settings.member_id,
@@ -374,7 +374,7 @@ class Components:
         audit = None
         if self.audit_log is not None:
             audit = AuditOfV2(self.audit_log)
-            audit.note_expired(self.v2, self._should_audit_expiry)
+            audit.on_expired(self.v2, self._should_audit_expiry)
         site = self.world.client_port(
             member=self.served,
             checks=self.checks,

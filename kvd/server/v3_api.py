@@ -33,7 +33,7 @@ from kvd.frontend.v3.simple_tokens import SimpleTokens
 from kvd.frontend.v3.v2_auth_guard import AuthenticateRoot, V2AuthGuard
 from kvd.frontend.v3.watches import Watches
 from kvd.store.bbolt.bolt_file import BoltFile
-from kvd.store.bbolt.export import database_of
+from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2.auth import Auth as AuthOfV2
 
@@ -119,7 +119,7 @@ class V3Api:
         """Begin a copy of the present state for etcd's tools."""
         store, node = self.context.store, self.context.member
         index, term = node.applied_index, node.applied_term
-        return database_of(store, self.cluster, index=index, term=term)
+        return export_database(store, self.cluster, index=index, term=term)
 
     def _auth_service(self) -> Auth:
         config = self.context.config

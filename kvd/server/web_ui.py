@@ -59,8 +59,8 @@ class WebUi:
         changes = ChangeHistory(
             clock=member.clock, bytes_max=member.config.ui_changes_bytes_max
         )
-        member.v2.note_changes(changes.feed.append)
-        member.v3.note_changes(changes.feed.append)
+        member.v2.observe_changes(changes.feed.append)
+        member.v3.observe_changes(changes.feed.append)
         return changes
 
     @cached_property

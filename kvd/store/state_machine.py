@@ -12,7 +12,7 @@ from kvd.errors import StorageError
 
 T = TypeVar("T")
 
-Restoring: TypeAlias = Generator[None, None, Callable[[], None]]
+RestoreSteps: TypeAlias = Generator[None, None, Callable[[], None]]
 """
 A restore on its way: each step costs a bounded slice of time, about 1 ms.
 
@@ -21,7 +21,7 @@ the place of the old one, in one short step.
 """
 
 
-Checking: TypeAlias = Generator[None, None, bytes]
+ChecksumSteps: TypeAlias = Generator[None, None, bytes]
 """
 The checksum of a state on its way: each step costs about 1 ms.
 
@@ -30,7 +30,7 @@ between two steps, and the same on every member with that state.
 """
 
 
-class Applying(ValueClass):
+class IncrementalApply(ValueClass):
     """
     A request that takes longer than a turn may: what ``apply`` returns instead of a result.
 
@@ -44,7 +44,7 @@ class Applying(ValueClass):
         self.steps: Final = steps
 
 
-def at_once(steps: Generator[None, None, T]) -> T:
+def run_to_completion(steps: Generator[None, None, T]) -> T:
     """Take all steps of something that is short, or for callers with no other work."""
     while True:
         try:
@@ -54,7 +54,7 @@ def at_once(steps: Generator[None, None, T]) -> T:
 
 
 @attrs.frozen
-class Missed:
+class MissedChanges:
     """
     Changes that a snapshot has skipped, for parts that are told of each change.
 
@@ -140,7 +140,7 @@ class StateMachine(Protocol):
     """
     The meaning of one kind of request; deterministic and pure.
 
-    It *returns* a refusal, or :class:`Applying`; an exception out of ``apply`` is our bug and
+    It *returns* a refusal, or :class:`IncrementalApply`; an exception out of ``apply`` is our bug and
     stops the member.
 
     :ivar required: true if every snapshot has a section of the machine. A machine of a later
@@ -173,7 +173,7 @@ class StateMachine(Protocol):
 
     def snapshot(self) -> Section: ...
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read what is to replace all state. Chunk borders are arbitrary, not those of
         ``snapshot``.
@@ -182,14 +182,14 @@ class StateMachine(Protocol):
         """
 
 
-class Bookkeeper(Protocol):
+class InternalWriter(Protocol):
     """A machine whose bookkeeping etcd keeps in its v2 store."""
 
     def take_writes(self) -> Sequence[InternalWrite]:
         """Take the writes since the last call, which the v2 store has to account for."""
 
 
-class BookkeepingMachine:
+class InternalWriterMachine:
     """
     The part that state machines have in common whose bookkeeping etcd keeps in its v2
     store: no client watches them, and nothing of theirs expires.
@@ -218,7 +218,7 @@ class BookkeepingMachine:
         return ()
 
 
-class Growing(Protocol):
+class FeatureLevelAware(Protocol):
     """
     A machine whose requests or section have got new forms since its first feature level.
 
@@ -232,14 +232,14 @@ class Growing(Protocol):
         """Note the cluster's new level: all members of that level must read our snapshots."""
 
 
-class Checked(Protocol):
+class Checksummable(Protocol):
     """A machine whose snapshots differ between members that have the same state."""
 
-    def checking(self) -> Checking:
+    def checking(self) -> ChecksumSteps:
         """Begin a checksum of the present state, in a time that does not depend on it."""
 
 
-class Revisioned(Protocol):
+class RevisionedMachine(Protocol):
     """A state machine that numbers its changes for watchers and fencing tokens."""
 
     @property
@@ -257,17 +257,17 @@ class Revisioned(Protocol):
 # Protocols that can be checked at run time do not compile.
 
 
-def is_bookkeeper(machine: object) -> TypeGuard[Bookkeeper]:
+def is_internal_writer(machine: object) -> TypeGuard[InternalWriter]:
     return hasattr(machine, "take_writes")
 
 
-def is_growing(machine: object) -> TypeGuard[Growing]:
+def is_feature_level_aware(machine: object) -> TypeGuard[FeatureLevelAware]:
     return hasattr(machine, "needs_feature_level")
 
 
-def is_checked(machine: object) -> TypeGuard[Checked]:
+def is_checksummable(machine: object) -> TypeGuard[Checksummable]:
     return hasattr(machine, "checking")
 
 
-def is_revisioned(machine: object) -> TypeGuard[Revisioned]:
+def is_revisioned(machine: object) -> TypeGuard[RevisionedMachine]:
     return hasattr(machine, "bump_revision")

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvd.base import sorted_map
 from kvd.base.sorted_map import SortedMap
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 
 REMOVALS = [
     *([("remove", first, last)] for first in (0, 4, 9, 30) for last in (2, 5, 9, None)),
@@ -72,7 +72,7 @@ def compare(changes, least, end, most):
                     del model[key]
             case "without", keys:
                 gone = sorted(keys & model.keys())
-                subject = at_once(subject.without(gone))
+                subject = run_to_completion(subject.without(gone))
                 for key in gone:
                     del model[key]
         found = between(model, least, end)

@@ -20,17 +20,17 @@ from kvd.replica.storage.disk import RealDisk
 from kvd.store.bbolt import bolt_file
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.bolt_reader import BoltReader
-from kvd.store.bbolt.export import database_of
-from kvd.store.bbolt.restore import REVISION_MAX, history_of
+from kvd.store.bbolt.export import export_database
+from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from tests.store.mvcc.conftest import Subject, finished
 
 
 def database(subject):
-    file = database_of(subject.v3, ClusterMachine(), index=7, term=2)
+    file = export_database(subject.v3, ClusterMachine(), index=7, term=2)
     finished(file.measure())
     return b"".join(file.pages())
 
@@ -61,8 +61,10 @@ def filled():
 
 def restored(data, **options):
     other = Subject()
-    at_once(
-        other.v3.restoring(version=1, chunks=history_of(BoltReader(data), **options))
+    run_to_completion(
+        other.v3.restoring(
+            version=1, chunks=database_to_snapshot(BoltReader(data), **options)
+        )
     )()
     return other
 
@@ -196,7 +198,9 @@ def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
     assert (other.v3.revision, other.v3.compacted_revision) == (4, 3)
     assert [kv.key for kv in everything(other, 3)] == [b"2"] * puts_last
     section = other.v3.snapshot()
-    at_once(Subject().v3.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        Subject().v3.restoring(version=section.version, chunks=section.chunks)
+    )()
 
 
 def test_proofs_of_a_name_end_with_a_restore():
@@ -208,7 +212,9 @@ def test_proofs_of_a_name_end_with_a_restore():
     assert accounts.is_current(Principal("ann", accounts.revision))
     section = other.v3.snapshot()
     again = Subject()
-    at_once(again.v3.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        again.v3.restoring(version=section.version, chunks=section.chunks)
+    )()
     assert again.v3.accounts.enabled
     assert list(again.v3.accounts.users) == ["ann"]
 
@@ -255,10 +261,10 @@ def test_a_page_that_is_below_itself_ends():
 def test_pages_that_are_below_several_others_end():
     file = BoltFile({b"key": lambda: iter([])})
     finished(file.measure())
-    leaf = file._tops[b"key"]
-    top = file._tops[b"key"] = leaf + 40  # each leads to the one before it, twice
+    leaf = file._root_pages[b"key"]
+    top = file._root_pages[b"key"] = leaf + 40  # each leads to the one before it, twice
     branches = (
-        bolt_file._branch(number, [(b"", number - 1)] * 2)
+        bolt_file._encode_branch(number, [(b"", number - 1)] * 2)
         for number in range(leaf + 1, top + 1)
     )
     data = b"".join((*file.pages(), *branches))

@@ -30,7 +30,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest
 from kvd.store.v2.accounts import PutUser
-from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.auth_codec import SetAuthEnabled
 from tests.client.cluster import result, waiting
 from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, change
@@ -63,7 +63,7 @@ class Inside:
         """Turn authentication on, with root and these, who may nothing; passwords pw."""
         for name in ("root", *names):
             change(self.port, PutUser(name, HASH))
-        change(self.port, Switch(on=True))
+        change(self.port, SetAuthEnabled(on=True))
 
 
 @pytest.fixture

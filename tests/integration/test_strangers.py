@@ -14,7 +14,7 @@ from kvd.raft.messages import RequestVote
 from kvd.replica.transport.commands import Hello, Members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
-from kvd.store.membership.cluster_info import decode_facts
+from kvd.store.membership.cluster_info import decode_cluster_info
 from tests.patience import until
 from tests.servers import HOST, Server, kill_all, start_all
 
@@ -65,7 +65,7 @@ def test_an_attacker_on_the_peer_port_leaves_nothing_behind(make_cluster):
     with Stranger(first) as stranger:
         piece = stranger.ask(Members, **versions, start=0)["piece"]
     assert b"folder" not in piece
-    facts = decode_facts(piece)
+    facts = decode_cluster_info(piece)
     ids = {record.name: record.member_id for record in facts.members}
     me, you = ids[second.name], ids[first.name]
     hello = {

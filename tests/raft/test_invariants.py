@@ -17,26 +17,26 @@ def state():
 def test_the_commit_index_neither_goes_back_nor_beyond_the_log(state):
     for index, why in ((1, "decreased"), (4, "lost")):
         with pytest.raises(InvariantViolated, match=why):
-            invariants.commit_may_advance(state, index)
+            invariants.check_commit_advance(state, index)
     with pytest.raises(EntriesLost):  # its disk, not a mistake of the program's
-        invariants.commit_may_advance(state, 4)
-    invariants.commit_may_advance(state, 3)
+        invariants.check_commit_advance(state, 4)
+    invariants.check_commit_advance(state, 3)
 
 
 def test_terms_and_votes_are_not_taken_back(state):
     with pytest.raises(InvariantViolated, match="decreased"):
-        invariants.term_may_advance(state, 1)
+        invariants.check_term_advance(state, 1)
     with pytest.raises(InvariantViolated, match="vote twice"):
-        invariants.vote_may_be_given(state, 3)
-    invariants.vote_may_be_given(state, 2)
+        invariants.check_single_vote(state, 3)
+    invariants.check_single_vote(state, 2)
 
 
 def test_a_match_index_neither_goes_back_nor_beyond_the_log():
     progress = Progress(2, match=3, next_index=4)
     for index in (2, 9):
         with pytest.raises(InvariantViolated, match="match index"):
-            invariants.match_may_advance(progress, index, 5)
-    invariants.match_may_advance(progress, 3, 5)
+            invariants.check_match_advance(progress, index, 5)
+    invariants.check_match_advance(progress, 3, 5)
 
 
 def test_indexes_out_of_order_are_noticed_at_the_next_ready():
@@ -53,9 +53,9 @@ def test_indexes_out_of_order_are_noticed_at_the_next_ready():
 def test_a_log_has_neither_gaps_nor_falling_terms(state):
     for wrong in (normal(5, 2), normal(4, 1)):
         with pytest.raises(InvariantViolated):
-            invariants.entries_follow(state.log, wrong)
+            invariants.check_append_is_contiguous(state.log, wrong)
     one, two = log_of([2, 2])
-    invariants.entries_are_neighbours(one, two)
+    invariants.check_entries_are_consecutive(one, two)
     for wrong in (normal(3, 2), normal(2, 1)):
         with pytest.raises(InvariantViolated):
-            invariants.entries_are_neighbours(one, wrong)
+            invariants.check_entries_are_consecutive(one, wrong)

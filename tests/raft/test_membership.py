@@ -9,8 +9,8 @@ from kvd.raft.messages import (
     AppendEntries,
     AppendResponse,
     ChangeKind,
-    ChangeRefusal,
-    ChangeRefused,
+    ChangeRejected,
+    ChangeRejection,
     ConfigChange,
     EntryKind,
     HardState,
@@ -55,7 +55,7 @@ def leading(**how):
 def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
     member = lone((1, 1), commit=2)
     lead(member)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRefusal.NOT_READY
+    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY
     assert member.log.last == 3, "the change went into the log"
     member.step(
         Propose(
@@ -96,7 +96,7 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
     member = leading()
     assert member.change(ChangeKind.ADD_LEARNER, 4) is None
     last = member.log.last
-    assert member.change(ChangeKind.ADD_LEARNER, 5) is ChangeRefusal.PENDING
+    assert member.change(ChangeKind.ADD_LEARNER, 5) is ChangeRejection.PENDING
     assert member.log.last == last
     two = tuple(
         (EntryKind.CHANGE, encode_change(ConfigChange(ChangeKind.ADD_LEARNER, n)))
@@ -109,7 +109,7 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
     assert member.raft.commit == last
     assert (
         member.raft.propose_change(ConfigChange(ChangeKind.ADD_LEARNER, 5))
-        is ChangeRefusal.PENDING
+        is ChangeRejection.PENDING
     )
     member.turn()
     member.step(Propose(1, 2, 0, two))
@@ -118,14 +118,14 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
 
 def test_a_follower_refuses_what_it_knows_to_be_pending():  # M02
     member = lone(term=1)
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRefusal.NO_LEADER
+    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.NO_LEADER
     follow(member, 2, term=1)
     assert member.change(ChangeKind.REMOVE, 3) is None
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 3))
     assert take(member) == [Propose(2, 1, 0, ((EntryKind.CHANGE, change),))]
     pending = change_entry(1, 1, ChangeKind.ADD_VOTER, 4)
     member.step(AppendEntries(1, 2, 1, 0, 0, (pending,), 0))
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRefusal.PENDING
+    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.PENDING
 
 
 def test_new_leader_rederives_pending_change():  # M03
@@ -140,7 +140,7 @@ def test_new_leader_rederives_pending_change():  # M03
     member.raft.step(AppendResponse(1, 2, member.raft.term, 3, False, 0, 0))
     assert member.raft.commit == 3
     refusal = member.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 2))
-    assert refusal is ChangeRefusal.PENDING
+    assert refusal is ChangeRejection.PENDING
     member.turn()
     ack(member, 2, 3)
     assert member.change(ChangeKind.REMOVE, 2) is None
@@ -168,7 +168,7 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     term = member.raft.term
     assert member.change(ChangeKind.REMOVE, 1) is None
     assert not member.propose(b"x"), "something after its own removal"
-    assert member.change(ChangeKind.REMOVE, 2) is ChangeRefusal.PENDING
+    assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.PENDING
     last = member.log.last
     ack(member, 2)
     assert member.raft.commit < last
@@ -176,7 +176,7 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     assert member.raft.commit == last
     assert member.state.configuration == configuration(2, 3, 4)
     assert member.raft.role is Role.LEADER, "gone before anybody knew"
-    assert member.change(ChangeKind.REMOVE, 2) is ChangeRefusal.TRANSFERRING
+    assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.TRANSFERRING
     # The disks of a majority of 2, 3, 4 must know; 1 itself does not count.
     for other in (2, 3, 4):
         member.step(HeartbeatResponse(1, other, term, member.state.round, last - 1))
@@ -263,7 +263,7 @@ def test_a_leader_without_a_vote_does_not_count_itself_for_commit():  # M05
     state = member.state
     assert not state.is_voter
     # An entry of its term on itself and one other of {2, 3} is on no majority.
-    replication.append_own(state, EntryKind.NOOP, (b"",))
+    replication.append_as_leader(state, EntryKind.NOOP, (b"",))
     member.turn()
     at = member.raft.commit
     ack(member, 2)
@@ -563,11 +563,13 @@ def test_a_refused_change_is_refused_at_its_asker():  # M02
     proposal = ((EntryKind.CHANGE, change),)
     assert leader.change(ChangeKind.UPDATE, 2) is None
     leader.step(Propose(1, 3, 0, proposal))
-    refused = [m for m in network.sent if isinstance(m, ChangeRefused)]
-    assert refused == [ChangeRefused(3, 1, 0, ChangeRefusal.PENDING, change)]
+    refused = [m for m in network.sent if isinstance(m, ChangeRejected)]
+    assert refused == [ChangeRejected(3, 1, 0, ChangeRejection.PENDING, change)]
     # Somebody who does not lead (any more) says so; nobody passes it on.
     network[2].step(Propose(2, 3, 0, proposal))
-    assert network.sent[-1] == ChangeRefused(3, 2, 0, ChangeRefusal.NO_LEADER, change)
+    assert network.sent[-1] == ChangeRejected(
+        3, 2, 0, ChangeRejection.NO_LEADER, change
+    )
     # To the core of the asker it means nothing.
     network[3].step(refused[0])
     network.settle()
@@ -579,8 +581,8 @@ def test_add_refused_when_it_would_lose_quorum():  # M08, etcd strict-reconfig-c
     leader = network.elect(1)
     network[3].crash()
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 4) is ChangeRefusal.UNHEALTHY
-    assert leader.change(ChangeKind.REMOVE, 2) is ChangeRefusal.UNHEALTHY
+    assert leader.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.UNHEALTHY
+    assert leader.change(ChangeKind.REMOVE, 2) is ChangeRejection.UNHEALTHY
     assert leader.change(ChangeKind.REMOVE, 3) is None
     network.settle()
     assert leader.change(ChangeKind.UPDATE, 2) is None
@@ -591,7 +593,7 @@ def test_add_refused_when_it_would_lose_quorum():  # M08, etcd strict-reconfig-c
     assert leader.change(ChangeKind.UPDATE, 2) is None
     network[5].crash()
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 6) is ChangeRefusal.UNHEALTHY
+    assert leader.change(ChangeKind.ADD_VOTER, 6) is ChangeRejection.UNHEALTHY
     assert leader.change(ChangeKind.ADD_LEARNER, 6) is None, "it costs nobody anything"
     network.settle()
     network.add(6)
@@ -616,7 +618,7 @@ def test_the_last_voter_is_not_removed():
     member = lone(voters=(1,))
     member.tick()
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
-        assert member.change(kind, 1) is ChangeRefusal.LAST_VOTER
+        assert member.change(kind, 1) is ChangeRejection.LAST_VOTER
 
 
 def test_snapshot_carries_membership():  # M10, etcd #18055
@@ -716,9 +718,9 @@ def test_learner_promotion_requires_caught_up():  # M15
     member = lone((1,) * 100, commit=100, learners=(4,))
     lead(member)
     ack(member, 2, 3)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRefusal.NOT_CAUGHT_UP
+    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_CAUGHT_UP
     ack(member, 4, index=50)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRefusal.NOT_CAUGHT_UP
+    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_CAUGHT_UP
     ack(member, 4, index=95)
     assert member.change(ChangeKind.ADD_VOTER, 4) is None
     ack(member, 2, 3)
@@ -888,7 +890,7 @@ def test_too_much_uncommitted_refuses_a_change():
     member = leading(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
     assert (
-        member.change(ChangeKind.ADD_LEARNER, 4) is ChangeRefusal.TOO_MUCH_UNCOMMITTED
+        member.change(ChangeKind.ADD_LEARNER, 4) is ChangeRejection.TOO_MUCH_UNCOMMITTED
     )
 
 

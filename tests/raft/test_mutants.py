@@ -32,7 +32,7 @@ from kvd.raft.messages import (
     Role,
 )
 from kvd.raft.progress import Progress
-from kvd.raft.quorum import VoteResult, majority, reached_by_majority
+from kvd.raft.quorum import VoteResult, majority, quorum_value
 from kvd.raft.state import State
 
 from . import test_election, test_membership, test_reads, test_replication
@@ -85,17 +85,17 @@ def append_is_acknowledged_before_it_is_durable(patch):
             AppendResponse(leader, state.me, state.term, index, False, 0, 0)
         )
 
-    patch.setattr(replication, "answer", eager)
+    patch.setattr(replication, "acknowledge_append", eager)
 
 
 def leader_counts_its_memory(patch):
-    original = replication.append_own
+    original = replication.append_as_leader
 
     def eager(state, kind, datas):
         original(state, kind, datas)
         state.progress[state.me].match = state.log.last
 
-    patch.setattr(replication, "append_own", eager)
+    patch.setattr(replication, "append_as_leader", eager)
 
 
 def durable_is_whatever_was_saved_last(patch):
@@ -133,15 +133,17 @@ def every_append_truncates(patch):
         state.log.truncate(message.prev_index + 1)
         return message.entries
 
-    patch.setattr(replication, "_without_known", naive)
+    patch.setattr(replication, "_skip_existing_entries", naive)
 
 
 def truncation_is_not_guarded(patch):
-    patch.setattr(invariants, "truncation_allowed", lambda state, index: None)
+    patch.setattr(invariants, "check_truncation", lambda state, index: None)
 
 
 def commit_is_not_limited(patch):
-    patch.setattr(replication, "commit_known", lambda message, last_new: message.commit)
+    patch.setattr(
+        replication, "verified_commit_index", lambda message, last_new: message.commit
+    )
 
 
 def strangers_votes_count(patch):
@@ -166,10 +168,10 @@ def votes_of_any_term_count(patch):
     def naive(state, message):
         if state.role is Role.CANDIDATE:
             state.votes.setdefault(message.sender, message.granted)
-            election._count(state)
+            election._tally_votes(state)
 
     patch.setattr(election, "handle_vote_response", naive)
-    patch.setattr(dispatch, "_is_timely", lambda state, message: True)
+    patch.setattr(dispatch, "_accept_election_term", lambda state, message: True)
 
 
 def longer_log_wins(patch):
@@ -184,7 +186,9 @@ def no_pre_vote(patch):
     patch.setattr(
         election,
         "campaign",
-        lambda state, *, transfer=False: election._stand(state, transfer=transfer),
+        lambda state, *, transfer=False: election._start_election(
+            state, transfer=transfer
+        ),
     )
 
 
@@ -223,23 +227,23 @@ def read_index_before_the_first_commit(patch):
 
 
 def read_joins_the_round_before_it(patch):
-    original = reads._arrived
+    original = reads._enqueue_read
 
     def eager(state, asker, context):
         if state.round and state.has_committed_in_term:
             state.reads.rounds.append((state.round, state.commit, [(asker, context)]))
-            reads.confirm(state)
+            reads.confirm_reads(state)
         else:
             original(state, asker, context)
 
-    patch.setattr(reads, "_arrived", eager)
+    patch.setattr(reads, "_enqueue_read", eager)
 
 
 def read_needs_no_round(patch):
     patch.setattr(
         reads,
-        "_arrived",
-        lambda state, asker, context: reads._answer(
+        "_enqueue_read",
+        lambda state, asker, context: reads._deliver_read_index(
             state, asker, context, state.commit
         ),
     )
@@ -251,10 +255,10 @@ def read_retries_share_a_number(patch):
         state.messages.append(ReadIndexRequest(state.leader, state.me, 0, 1))
         return True
 
-    original = reads.ask
+    original = reads.request_read_index
     patch.setattr(
         reads,
-        "ask",
+        "request_read_index",
         lambda state, context: (original if state.role is Role.LEADER else naive)(
             state, context
         ),
@@ -271,11 +275,11 @@ def read_index_is_what_is_applied_here(patch):
         if context is not None:
             state.confirmed.append(Read(context, state.applied_index))
 
-    patch.setattr(reads, "responded", naive)
+    patch.setattr(reads, "handle_read_index_response", naive)
 
 
 def proposals_are_passed_on(patch):
-    original = dispatch._proposed
+    original = dispatch._handle_propose
 
     def helpful(state, message):
         if state.role is Role.LEADER:
@@ -283,7 +287,7 @@ def proposals_are_passed_on(patch):
         elif state.leader:
             state.messages.append(Propose(state.leader, state.me, 0, message.proposals))
 
-    patch.setattr(dispatch, "_proposed", helpful)
+    patch.setattr(dispatch, "_handle_propose", helpful)
 
 
 def losing_leadership_says_that_proposals_failed(patch):
@@ -298,14 +302,14 @@ def losing_leadership_says_that_proposals_failed(patch):
 
 
 def change_before_a_commit_in_the_term(patch):
-    original = membership.refusal_of
+    original = membership.validate_change
 
     def lax(state, change):
         refusal = original(state, change)
-        ready = refusal is not membership.ChangeRefusal.NOT_READY
+        ready = refusal is not membership.ChangeRejection.NOT_READY
         return refusal if ready else None
 
-    patch.setattr(membership, "refusal_of", lax)
+    patch.setattr(membership, "validate_change", lax)
 
 
 def changes_overlap(patch):
@@ -325,11 +329,11 @@ def new_leader_forgets_the_pending_change(patch):
 
 
 def removed_leader_stays(patch):
-    patch.setattr(membership, "_resign", lambda state: None)
+    patch.setattr(membership, "_step_down", lambda state: None)
 
 
 def removed_leader_goes_when_one_other_knows(patch):
-    patch.setattr(membership, "reached_by_majority", max)
+    patch.setattr(membership, "quorum_value", max)
 
 
 def removed_leader_goes_when_others_were_told(patch):
@@ -338,11 +342,11 @@ def removed_leader_goes_when_others_were_told(patch):
             HeartbeatResponse(state.leader, state.me, state.term, number, state.commit)
         )
 
-    patch.setattr(replication, "say_settled", eager)
+    patch.setattr(replication, "send_heartbeat_response", eager)
 
 
 def removed_leader_hands_over(patch):
-    original = transfer.begin
+    original = transfer.start
 
     def willing(state, target):
         leaving, state.leaving_at = state.leaving_at, 0
@@ -350,17 +354,17 @@ def removed_leader_hands_over(patch):
         state.leaving_at = leaving
         return taken
 
-    patch.setattr(transfer, "begin", willing)
+    patch.setattr(transfer, "start", willing)
 
 
 def votes_tell_nothing_of_what_is_committed(patch):
-    patch.setattr(election, "learn", lambda state, message: None)
+    patch.setattr(election, "adopt_commit_index", lambda state, message: None)
 
 
 def removed_leader_counts_itself(patch):
     def naive(state):
         voters = {*state.configuration.voters, state.me}
-        index = reached_by_majority([state.progress[v].match for v in voters])
+        index = quorum_value([state.progress[v].match for v in voters])
         if index > state.commit and state.log.term(index) == state.term:
             state.commit_to(index)
             state.send_wanted = True
@@ -381,7 +385,7 @@ def removed_leader_goes_at_once(patch):
 
 
 def removed_leader_goes_on_proposing(patch):
-    patch.setattr(membership, "_look_ahead", lambda state: None)
+    patch.setattr(membership, "_detect_own_removal", lambda state: None)
 
 
 def strangers_terms_count(patch):
@@ -389,14 +393,14 @@ def strangers_terms_count(patch):
 
 
 def snapshot_forgets_the_configuration(patch):
-    original = snapshots.restored
+    original = snapshots.on_snapshot_restored
 
     def forgetful(state, meta):
         before = state.configuration
         original(state, meta)
         state.configuration = before
 
-    patch.setattr(snapshots, "restored", forgetful)
+    patch.setattr(snapshots, "on_snapshot_restored", forgetful)
 
 
 def change_takes_effect_when_appended(patch):
@@ -406,7 +410,7 @@ def change_takes_effect_when_appended(patch):
         original(state, message)
         for entry in message.entries:
             if entry.kind == 1:
-                state.configuration = membership.changed(
+                state.configuration = membership.configuration_after(
                     state.configuration, decode_change(entry.data)
                 )
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.raft.quorum import VoteResult, majority, reached_by_majority, vote_result
+from kvd.raft.quorum import VoteResult, majority, quorum_value, vote_result
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def test_what_a_majority_has_reached(values):
         (v for v in range(10) if sum(x >= v for x in values) >= majority(len(values))),
         default=0,
     )
-    assert reached_by_majority(values) == wanted
+    assert quorum_value(values) == wanted
 
 
 @settings(max_examples=60, deadline=None)

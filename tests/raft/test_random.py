@@ -216,7 +216,9 @@ class Departures(Storm):
             if entry.kind is EntryKind.CHANGE and index > self.size
         }
         for index in sorted(changes):
-            current = membership.changed(current, decode_change(changes[index].data))
+            current = membership.configuration_after(
+                current, decode_change(changes[index].data)
+            )
             if index <= self.established:
                 found = []  # those before it are history
             found.append(current)
@@ -226,7 +228,9 @@ class Departures(Storm):
             for index in member.log.changes:
                 if index > last:
                     entry = member.log.slice(index, index)[0]
-                    after = membership.changed(after, decode_change(entry.data))
+                    after = membership.configuration_after(
+                        after, decode_change(entry.data)
+                    )
                     found.append(after)
         return found
 

@@ -183,10 +183,10 @@ def test_never_truncate_below_commit():  # R09
     assert take(member, AppendResponse)[-1].index == 3
     for index, why in ((2, "committed"), (3, "committed")):
         with pytest.raises(InvariantViolated, match=why):
-            invariants.truncation_allowed(member.state, index)
+            invariants.check_truncation(member.state, index)
     lead(member)
     with pytest.raises(InvariantViolated, match="own Raft log"):
-        invariants.truncation_allowed(member.state, 4)
+        invariants.check_truncation(member.state, 4)
 
 
 def test_follower_commit_limited_to_verified_prefix():  # R10, raft paper figure 2

@@ -3,7 +3,7 @@
 from kvd.raft.messages import (
     AppendEntries,
     ChangeKind,
-    ChangeRefusal,
+    ChangeRejection,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
@@ -100,7 +100,7 @@ def test_leader_transfer_blocks_proposals_meanwhile():  # M16
     member = leading()
     member.transfer(2)
     assert not member.propose(b"x")
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRefusal.TRANSFERRING
+    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.TRANSFERRING
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
     assert member.log.last == 1
     assert take(member, AppendEntries) == []

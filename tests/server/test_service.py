@@ -50,8 +50,8 @@ from kvd.server.bootstrap.identity import identity_of, initial_member_records
 from kvd.server.components import node_settings
 from kvd.server.options.table import BY_NAME
 from kvd.server.service import KvdService
-from kvd.store.membership.cluster_info import ClusterFacts
-from kvd.store.membership.directory_ids import Founders
+from kvd.store.membership.cluster_info import ClusterInfo
+from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -559,7 +559,7 @@ class Answer:
 
 def found(monkeypatch, answer=None):
     """The other founders were there, and are silent ever after."""
-    answer = answer or succeed(Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
+    answer = answer or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     monkeypatch.setattr("kvd.server.bootstrap.start.BootstrapAgreement", Answer(answer))
 
 
@@ -838,17 +838,17 @@ def test_a_folder_without_data_has_another_id_after_each_start(house):
         house.run(0.1)
         house.stop()
         content = house.disk.read("/data/member/folder", 0, FOLDER_BYTES_MAX)
-        assert not decode_folder(content).founders.folder_ids
-        ids.append(decode_folder(content).folder_id)
+        assert not decode_folder(content).founders.directory_ids
+        ids.append(decode_folder(content).directory_id)
     assert ids[0] != ids[1]
 
 
 def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
     own = initial_member_records(THREE)[0].member_id
-    known = Folder(0xF1, Founders({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
+    known = Folder(0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     for folder, is_kept in (
         (known, True),
-        (attrs.evolve(known, folder_id=0xF2), False),  # of another founder's machine
+        (attrs.evolve(known, directory_id=0xF2), False),  # of another founder's machine
     ):
         house.disk = SimulatedDisk(Random(1))
         house.start(THREE)
@@ -953,7 +953,7 @@ def joining(*answers):
 
 
 EXISTING = attrs.evolve(THREE, initial_cluster_state="existing")
-FACTS = ClusterFacts(
+FACTS = ClusterInfo(
     0xC1,
     "3.4.0",
     (

@@ -17,7 +17,7 @@ from kvd.store.mvcc.messages import (
     LeaseKeepAliveResponse,
     Request,
 )
-from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.results import ApplyResult
 from tests.service_context import service_context
 from tests.simulation.world import World
 from tests.simulator.member import Parts
@@ -113,7 +113,7 @@ class LeaseWorld(World):
     def _applied(self, entry, value):
         """See each entry when the first member has applied it."""
         self._first_applied(entry, value)
-        if entry.kind is EntryKind.NORMAL and isinstance(value, Done):
+        if entry.kind is EntryKind.NORMAL and isinstance(value, ApplyResult):
             request = Request.FromString(decode_request(entry.data).body)
             if request.HasField("lease_revoke"):
                 self.promises.end(request.lease_revoke.ID)

@@ -130,7 +130,7 @@ def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
     world.until(
         lambda: any(
             len(run.cluster.members()) == 3
-            and run.cluster.feature_level_due == NEW > run.cluster.feature_level
+            and run.cluster.supported_feature_level == NEW > run.cluster.feature_level
             for run in runs()
         )
     )

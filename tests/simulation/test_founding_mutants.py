@@ -5,7 +5,7 @@ import attrs
 from kvd.replica.storage.folder import Folder
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import JoinRequest
-from kvd.store.membership.directory_ids import Founders
+from kvd.store.membership.directory_ids import InitialMembers
 from tests.simulator.member import Parts
 
 from .test_mutants import expect
@@ -56,10 +56,10 @@ class _CopiedFolder:
 
     def folder(self):
         def known(folder):
-            if folder.founders.folder_ids:
+            if folder.founders.directory_ids:
                 return folder
-            own = dict.fromkeys((1, 2, 3), folder.folder_id)
-            return Folder(folder.folder_id, Founders(own))
+            own = dict.fromkeys((1, 2, 3), folder.directory_id)
+            return Folder(folder.directory_id, InitialMembers(own))
 
         return self._inner.folder().addCallback(known)
 

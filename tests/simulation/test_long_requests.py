@@ -18,7 +18,7 @@ def test_requests_that_take_many_turns_keep_every_promise(seed, monkeypatch):
     """Each turn takes one step, and each step one key."""
     monkeypatch.setattr(driver, "APPLY_SECONDS", 0.0)
     monkeypatch.setattr(machine, "STEP_KEYS", 0)
-    monkeypatch.setattr(machine, "FORGOTTEN_MAX", 1)
+    monkeypatch.setattr(machine, "GC_STEP_CHANGES", 1)
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     monkeypatch.setattr(transaction, "STEP_KEYS", 1)
     monkeypatch.setattr(watchers, "CALLBACKS_MAX", 1)

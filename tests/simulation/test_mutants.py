@@ -53,11 +53,11 @@ from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.storage import segments, snapshots
 from kvd.replica.transport.listener import PeerListener
 from kvd.server.bootstrap.agreement import BootstrapAgreement
-from kvd.store.membership.directory_ids import UNKNOWN, FolderIds
+from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.v2 import mutations
 from kvd.store.v2.commands import Op, decode_command
-from kvd.store.v2.machine import V2, Watched
+from kvd.store.v2.machine import V2, WatchResult
 from kvd.store.v2.watchers import Watcher, WatcherHub
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
@@ -417,7 +417,7 @@ def test_r04_an_append_that_is_acknowledged_before_it_is_durable(monkeypatch):
 
 
 def test_r05_a_leader_that_counts_itself_before_it_is_durable(monkeypatch):
-    true = replication.append_own
+    true = replication.append_as_leader
 
     def append_own(state, kind, datas):
         true(state, kind, datas)
@@ -425,7 +425,7 @@ def test_r05_a_leader_that_counts_itself_before_it_is_durable(monkeypatch):
         if progress.accepted(state.log.last, state.log.last):
             replication.maybe_commit(state)
 
-    monkeypatch.setattr(replication, "append_own", append_own)
+    monkeypatch.setattr(replication, "append_as_leader", append_own)
     expect("no quorum holds it|forgot", faults=("slow_disk", "crash_soon"))
 
 
@@ -437,7 +437,7 @@ def test_r06_a_commit_index_that_goes_back(monkeypatch):
 
     def handle_append(state, message):
         true(state, message)
-        known = replication.commit_known(message, state.log.last)
+        known = replication.verified_commit_index(message, state.log.last)
         if known >= state.handed_out:
             state.commit = known
 
@@ -455,7 +455,7 @@ def test_r07_a_match_index_that_goes_back(monkeypatch):
         self.inflight_bytes = 0
         if index == self.match:
             return False
-        invariants.match_may_advance(self, index, last)
+        invariants.check_match_advance(self, index, last)
         self.match = index
         self.next = max(self.next, index + 1)
         return True
@@ -471,7 +471,7 @@ def test_r08_an_old_append_that_truncates_what_matches(monkeypatch):
             state.log.truncate(first)
         return message.entries
 
-    monkeypatch.setattr(replication, "_without_known", everything)
+    monkeypatch.setattr(replication, "_skip_existing_entries", everything)
     expect(
         "no quorum|forgot|InvariantViolated|completeness",
         faults=("reorder", "repeat", "delay"),
@@ -502,7 +502,7 @@ def test_r11_votes_of_another_term_that_count(monkeypatch):
     def handle_vote_response(state, message):
         if state.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}:
             state.votes[message.sender] = message.granted
-            election._count(state)
+            election._tally_votes(state)
 
     monkeypatch.setattr(election, "handle_vote_response", handle_vote_response)
     expect(
@@ -525,7 +525,7 @@ def test_r12_a_vote_for_a_log_that_is_not_up_to_date(monkeypatch):
 def test_a_vote_that_is_given_twice(monkeypatch):
     monkeypatch.setattr(election, "may_vote_for", lambda state, message: True)
     monkeypatch.setattr(
-        roles, "give_vote", lambda state, candidate: setattr(state, "vote", candidate)
+        roles, "cast_vote", lambda state, candidate: setattr(state, "vote", candidate)
     )
     expect(
         "election safety|two leaders|vote twice|log matching",
@@ -548,9 +548,9 @@ def test_r20_a_read_index_before_the_first_commit_of_the_term(monkeypatch):
 
 def test_r21_a_read_that_an_older_round_confirms(monkeypatch):
     def arrived(state, asker, context):
-        reads._answer(state, asker, context, state.commit)
+        reads._deliver_read_index(state, asker, context, state.commit)
 
-    monkeypatch.setattr(reads, "_arrived", arrived)
+    monkeypatch.setattr(reads, "_enqueue_read", arrived)
     expect(
         "stale read|had been answered|linearizable",
         faults=("partition", "pause"),
@@ -644,8 +644,8 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
         return record is None or not record.client_urls
 
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
-    monkeypatch.setattr(FolderIds, "may_begin", may_begin)
-    monkeypatch.setattr(FolderIds, "of", lambda self, member_id: UNKNOWN)
+    monkeypatch.setattr(DirectoryIds, "may_bootstrap", may_begin)
+    monkeypatch.setattr(DirectoryIds, "of", lambda self, member_id: UNKNOWN)
     monkeypatch.setattr(PeerListener, "_is_recognised", lambda self, hello: True)
     expect(
         "leader completeness|others committed|have been lost|liveness",
@@ -745,7 +745,7 @@ def test_m05_a_removed_member_that_goes_without_asking(monkeypatch):
 
 
 def test_m05_a_removed_leader_that_hands_over_before_others_know(monkeypatch):
-    true = transfer.begin
+    true = transfer.start
 
     def begin(state, target):
         leaving, state.leaving_at = state.leaving_at, 0
@@ -753,7 +753,7 @@ def test_m05_a_removed_leader_that_hands_over_before_others_know(monkeypatch):
         state.leaving_at = leaving
         return begun
 
-    monkeypatch.setattr(transfer, "begin", begin)
+    monkeypatch.setattr(transfer, "start", begin)
     goes_without_asking(monkeypatch)
     expect(
         "liveness: no write",
@@ -770,7 +770,7 @@ def test_m05_a_removed_leader_that_trusts_what_a_power_cut_takes_back(monkeypatc
             HeartbeatResponse(state.leader, state.me, state.term, number, state.commit)
         )
 
-    monkeypatch.setattr(replication, "say_settled", eager)
+    monkeypatch.setattr(replication, "send_heartbeat_response", eager)
     expect(
         "liveness: no write",
         members=2,
@@ -931,7 +931,7 @@ def test_w01_a_watch_that_looks_at_the_history_and_registers_later():
                     since=store.index + 1,
                     callback=callback,
                 )
-                return Watched(store.index, None, store.hub.add(watcher))
+                return WatchResult(store.index, None, store.hub.add(watcher))
             return super().watch(
                 path, recursive=recursive, stream=stream, since=since, callback=callback
             )
@@ -1039,7 +1039,7 @@ def test_r24_a_read_that_does_not_wait_for_apply(monkeypatch):
         true(self, context, index)
         self.release(1 << 62, has_time=lambda: True)
 
-    monkeypatch.setattr(LinearizableReads, "confirm", confirm)
+    monkeypatch.setattr(LinearizableReads, "confirm_reads", confirm)
     expect(
         "stale read|had been answered|linearizable",
         faults=("delay", "slow_disk", "reorder"),

@@ -1,8 +1,8 @@
 """Rules of keys and of watches, checked on whole members."""
 
 from kvd.errors import RequestError, Unavailable
-from kvd.store.v2.accounts import PutRole, PutUser, Refused
-from kvd.store.v2.auth_codec import RemoveUser, Switch
+from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
+from kvd.store.v2.auth_codec import RemoveUser, SetAuthEnabled
 from kvd.store.v2.commands import Op, Principal
 from kvd.store.v2.permissions import Permissions
 
@@ -172,7 +172,7 @@ def test_enable_auth_keeps_members_identical():
     world.settle()
     world.isolate(slow.member_id)
     early = [world.begin(leader, Op.SET, f"/k{n}", "v") for n in range(5)]
-    assert world.authorise(leader, Switch(True)).created  # and the guest role
+    assert world.authorise(leader, SetAuthEnabled(True)).created  # and the guest role
     late = [world.begin(leader, Op.SET, f"/l{n}", "v") for n in range(5)]
     world.until(lambda: all(early) and all(late))
     root = Principal("root", leader.auth.index)
@@ -196,8 +196,8 @@ def test_enable_auth_keeps_members_identical():
     leader = world.lead()
     world.settle()
     assert all(run.auth.enabled for run in world.cluster.serving())
-    refusal = Refused(401, "Insufficient credentials")
-    assert world.authorise(leader, Switch(False)) == refusal
+    refusal = AuthRejection(401, "Insufficient credentials")
+    assert world.authorise(leader, SetAuthEnabled(False)) == refusal
 
 
 def test_a_right_that_was_revoked_is_refused_on_every_member():
@@ -207,7 +207,7 @@ def test_a_right_that_was_revoked_is_refused_on_every_member():
     world.authorise(leader, PutUser("root", "hash"))
     world.authorise(leader, PutRole("r", Permissions(None, ("/mine/*",))))
     world.authorise(leader, PutUser("ann", "hash", roles=("r",)))
-    world.authorise(leader, Switch(True))
+    world.authorise(leader, SetAuthEnabled(True))
     world.settle()
     slow = world.others(leader)[0]
     ann, root = Principal("ann", slow.auth.index), Principal("root", slow.auth.index)

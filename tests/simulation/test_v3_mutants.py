@@ -8,7 +8,7 @@ from kvd.store.mvcc import accounts, machine, ranges, transaction
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import WatchResponse
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.store import Store, Unheard
+from kvd.store.mvcc.store import Store, WatcherBacklog
 from kvd.store.mvcc.watchers import NEVER
 from tests.simulator.member import Parts
 from tests.simulator.simulated_member import Sizes
@@ -41,7 +41,7 @@ def test_a_compaction_that_looks_at_the_first_untold_revision_alone():
             unheard = super()._unheard()
             if self._store.log.first >= unheard.untold:
                 return unheard
-            return Unheard(NEVER, unheard.untaken, unheard.untaken_bytes_max)
+            return WatcherBacklog(NEVER, unheard.untaken, unheard.untaken_bytes_max)
 
     expect(
         "changed size during iteration|told that it is behind",
@@ -55,7 +55,7 @@ def test_a_compaction_that_ends_watchers_whose_clients_are_a_little_late():
     class Impatient(V3):
         def _unheard(self):
             unheard = super()._unheard()
-            return Unheard(unheard.untold, NEVER, unheard.untaken_bytes_max)
+            return WatcherBacklog(unheard.untold, NEVER, unheard.untaken_bytes_max)
 
     # A member alone loses no messages: its watchers hear much in one life of it.
     expect(
@@ -95,13 +95,13 @@ def test_a_short_way_that_puts_whatever_the_comparison_says(monkeypatch):
 
 
 def test_a_compaction_that_forgets_a_deletion(monkeypatch):
-    forget = Store._forget_change
+    forget = Store._discard_change
 
     def keep(self, revision, place, key, change):
         if not is_deletion(change):
             forget(self, revision, place, key, change)
 
-    monkeypatch.setattr(Store, "_forget_change", keep)
+    monkeypatch.setattr(Store, "_discard_change", keep)
     expect(
         "never was true: Answer\\(what='Range|KeyError|the requested revision is not "
         "in the retained history|differ",
@@ -111,7 +111,7 @@ def test_a_compaction_that_forgets_a_deletion(monkeypatch):
 
 
 def test_counts_that_drift(monkeypatch):
-    monkeypatch.setattr(ranges, "_turnover", lambda change, within: 0)
+    monkeypatch.setattr(ranges, "_key_count_delta", lambda change, within: 0)
     expect(r"never was true: Answer\(what='Range", faults=("kill",), v3=True)
 
 
@@ -157,7 +157,7 @@ def test_t31_rights_of_before_a_change(monkeypatch):
     def keep_rights(self):
         self.revision += 1
 
-    monkeypatch.setattr(accounts.Accounts, "_changed", keep_rights)
+    monkeypatch.setattr(accounts.Accounts, "_advance_revision", keep_rights)
     expect(
         "another outcome of entry",
         faults=("kill",),

@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from kvd.frontend.v3.calls import Caller, join_chunks
-from kvd.store.mvcc.rpc_errors import Refused, Status
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.simulation.world import World
 from tests.simulator.v3_history import hashes
 
@@ -24,7 +24,7 @@ class KeysWorld(World):
         request = rpc.method.request(**fields)
 
         def begin(_):
-            answer = rpc.ask(Caller(), request)
+            answer = rpc.invoke(Caller(), request)
             return answer.addCallback(
                 lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
             )
@@ -92,7 +92,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
         old.process.resume()
         world.until(lambda reads=reads: all(reads))
         for (answer,) in reads:
-            if isinstance(answer, Refused):
+            if isinstance(answer, RequestRejected):
                 assert answer.refusal.status is Status.UNAVAILABLE
             else:
                 assert [each.value for each in answer.kvs] == [b"%d" % steps]

@@ -97,7 +97,8 @@ class World:
                 and len(runs) == len(up)
                 and len({run.node.applied_index for run in runs}) == 1
                 and leader.raft.status().last_index == leader.node.applied_index
-                and leader.cluster.feature_level == leader.cluster.feature_level_due
+                and leader.cluster.feature_level
+                == leader.cluster.supported_feature_level
             )
 
         self.until(same)

@@ -16,7 +16,7 @@ from kvd.store.v2.auth_codec import (
     Change,
     RemoveRole,
     RemoveUser,
-    Switch,
+    SetAuthEnabled,
     encode_auth_request,
 )
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
@@ -75,8 +75,8 @@ class AuthClient(RandomClient):
             PutRole(name, revoke=patterns),
             RemoveRole(name),
             PutRole(GUEST, grant=patterns),
-            Switch(True),
-            Switch(random.random() < 0.5),
+            SetAuthEnabled(True),
+            SetAuthEnabled(random.random() < 0.5),
         )
         return random.choice(changes)
 

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.raft.messages import NOBODY, ChangeKind, ChangeRefusal, ConfigChange
+from kvd.raft.messages import NOBODY, ChangeKind, ChangeRejection, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import member_request
@@ -33,9 +33,9 @@ _ABANDONED: Final = _LEASE + 1
 _SHORT_TTL: Final = 3  # outlasts the transfer by a leader with a slow disk
 _LEVEL: Final = 4  # of the cluster, from which on there are users of v3
 _LEADER_CHANGES: Final = {
-    ChangeRefusal.TRANSFERRING,
-    ChangeRefusal.NO_LEADER,
-    ChangeRefusal.NOT_READY,
+    ChangeRejection.TRANSFERRING,
+    ChangeRejection.NO_LEADER,
+    ChangeRejection.NOT_READY,
 }
 
 
@@ -73,7 +73,7 @@ def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
 
     def ask_again(failure: Failure) -> Failure | Deferred[Any]:
         failure.trap(ReconfigurationRejected)
-        if ChangeRefusal(str(failure.value)) not in _LEADER_CHANGES:
+        if ChangeRejection(str(failure.value)) not in _LEADER_CHANGES:
             return failure
         return deferLater(run.process, 0.1, _reconfigure, run, change)
 
@@ -189,7 +189,9 @@ class LastingFaults:
         queued = {
             "a write": self._begin(paused, _PUT),
             "a read": self._begin(paused, lambda run: run.node.read_index()),
-            "a keep-alive": self._begin(paused, lambda _: renewals[paused].ask(_LEASE)),
+            "a keep-alive": self._begin(
+                paused, lambda _: renewals[paused].request(_LEASE)
+            ),
         }
         self._cluster.run(PAUSE_SECONDS)
         resume()

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from kvd.errors import RequestError, Unavailable
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.state_machine import InternalWrite, Restoring, Section
+from kvd.store.state_machine import InternalWrite, RestoreSteps, Section
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
@@ -65,7 +65,7 @@ class Ledger:
     def snapshot(self) -> Section:
         return Section(self.name, 1, iter([self.state()]))
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         yield
         lines, writes = json.loads(b"".join(chunks)) if version else ({}, 0)
 

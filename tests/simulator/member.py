@@ -29,8 +29,8 @@ from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.bootstrap.start import Bootstrap
 from kvd.server.v3_api import V3Api
-from kvd.store.membership.cluster_info import ClusterFacts
-from kvd.store.membership.directory_ids import UNKNOWN, FolderIds
+from kvd.store.membership.cluster_info import ClusterInfo
+from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import StateMachine
 from kvd.testing.clock import Timer
@@ -222,7 +222,7 @@ class JudgedRun(Run):
         begun = await self._beginning.begin(opened, read_seconds=0.0)
         self.told_of = {record.member_id for record in begun[1].remotes}
         self._folder = await self._read_folder()
-        self.folder_id = self._folder.folder_id
+        self.directory_id = self._folder.directory_id
         return begun
 
     def applier(self, machines: list[StateMachine]) -> ObservedApplier:
@@ -238,9 +238,9 @@ class JudgedRun(Run):
         super()._assemble(persistence, identity, log)
         self.rpcs = self._v3_services()
         self._identity = PeerIdentity(
-            identity.member_id, identity.cluster_id, self.folder_id
+            identity.member_id, identity.cluster_id, self.directory_id
         )
-        self._folders = FolderIds(
+        self._folders = DirectoryIds(
             founders=self._folder.founders,
             begun=True,
             own_id=identity.member_id,
@@ -283,9 +283,9 @@ class JudgedRun(Run):
         raft, cluster, identity = self.raft, self.cluster, self._identity
         settings = PeerSettings()
 
-        def facts() -> ClusterFacts:
+        def facts() -> ClusterInfo:
             known = raft.applied_index >= log.hard_state.commit
-            return ClusterFacts(
+            return ClusterInfo(
                 identity.cluster_id,
                 cluster.version,
                 cluster.members() if known else (),
@@ -327,7 +327,7 @@ class JudgedRun(Run):
             member_id=own.member_id,
             expected=member_id,
             purpose=Purpose.MESSAGES,
-            folder_id=own.folder_id,
+            directory_id=own.directory_id,
             expected_folder_id=self._folders.of(member_id),
         )
 
@@ -336,7 +336,7 @@ class JudgedRun(Run):
         True if the peer port would take such a connection; a removed member's is taken,
         so that it learns of its removal.
         """
-        if hello.expected_folder_id not in {UNKNOWN, self._identity.folder_id}:
+        if hello.expected_folder_id not in {UNKNOWN, self._identity.directory_id}:
             return False
         problem = self._listener.check_hello(hello)
         return problem is None or problem.refusal is Refusal.REMOVED

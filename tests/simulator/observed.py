@@ -13,7 +13,7 @@ from kvd.raft.messages import ConfigChange, Entry, HardState, SnapshotMeta
 from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import Persistence, SnapshotReader, SnapshotWriter
-from kvd.store.state_machine import Applying, Restoring
+from kvd.store.state_machine import IncrementalApply, RestoreSteps
 
 if TYPE_CHECKING:
     from tests.simulator.member import JudgedRun
@@ -32,14 +32,14 @@ class ObservedApplier:
 
     def apply(self, entry: Entry) -> ApplyResult:
         outcome = self._inner.apply(entry)
-        if isinstance(outcome.value, Applying):
+        if isinstance(outcome.value, IncrementalApply):
             steps = self._apply_in_steps(entry, outcome.request, outcome.value)
-            return ApplyResult(outcome.request, Applying(steps))
+            return ApplyResult(outcome.request, IncrementalApply(steps))
         self._applied(entry, outcome)
         return outcome
 
     def _apply_in_steps(
-        self, entry: Entry, request: RequestId | None, applying: Applying
+        self, entry: Entry, request: RequestId | None, applying: IncrementalApply
     ) -> Generator[None, None, object]:
         self._run.owner.happened("long_request")
         value = yield from applying.steps
@@ -69,7 +69,7 @@ class ObservedApplier:
         self._run.owner.happened("snapshot_made")
         return self._inner.snapshot()
 
-    def restoring(self, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
         replace = yield from self._inner.restoring(chunks)
 
         def replaced() -> None:

@@ -15,7 +15,7 @@ from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
-from kvd.store.membership.members import MemberRecord, RefusedChange
+from kvd.store.membership.members import MemberRecord, RejectedChange
 from tests.simulator.cluster import JudgedCluster
 from tests.simulator.member import WRONG, JudgedRun, OperatedMachine
 from tests.simulator.simulated_member import peer_url_of, record_of
@@ -381,7 +381,7 @@ class Operator:
 
         def succeeded(outcome: AppliedResult) -> None:
             self._cluster.invariants.acknowledged(outcome.index, outcome.term)
-            if not isinstance(outcome.value, RefusedChange):
+            if not isinstance(outcome.value, RejectedChange):
                 self._cluster.counts[name] += 1
             once(lambda: applied(outcome))
 

@@ -162,7 +162,7 @@ class Run:
     persistence: Persistence
     events: TransportEvents
     transport: SimulatedTransport
-    folder_id = 0  # of its data folder; 0: it publishes none
+    directory_id = 0  # of its data folder; 0: it publishes none
 
     def __init__(
         self, machine: Machine, owner: SimulatedCluster, config: Config
@@ -284,7 +284,7 @@ class Run:
                 snapshot_write_bytes=0,  # so that entries are applied between any two chunks
                 member_id=self.member_id,
                 cluster_id=identity.cluster_id,
-                folder_id=self.folder_id,
+                directory_id=self.directory_id,
                 name=self.config.name,
                 client_urls=self.config.advertise_client_urls,
                 cluster_version="3.4.0",

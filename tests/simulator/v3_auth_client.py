@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from kvd.errors import Unavailable
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import ROOT, Principal
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.simulator.invariants import Violated
 from tests.simulator.member import TOKEN_SECONDS
 from tests.simulator.random_client import RandomClient
@@ -164,5 +164,5 @@ class V3AuthClient(RandomClient):
         return random.choice(changes)
 
     def _nobody_waits(self, failure: Failure) -> None:
-        if not isinstance(failure.value, Refused | Unavailable):
+        if not isinstance(failure.value, RequestRejected | Unavailable):
             self._cluster.failed_elsewhere(failure.value)

@@ -27,8 +27,8 @@ from kvd.store.mvcc.messages import (
     WatchRequest,
     WatchResponse,
 )
-from kvd.store.mvcc.records import deletion
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.records import encode_deletion
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
@@ -134,13 +134,13 @@ class V3Client(RandomClient):
         def failed(failure: Failure) -> None:
             self.waiting -= 1
             error = failure.value
-            expected = isinstance(error, Refused) and (
+            expected = isinstance(error, RequestRejected) and (
                 error.refusal.status in _UNKNOWN or name in {"Range", "Compact"}
             )
             if not expected:
                 self._cluster.failed_elsewhere(error)
 
-        rpc.ask(self._caller, request).addCallbacks(answered, failed)
+        rpc.invoke(self._caller, request).addCallbacks(answered, failed)
 
     # -- requests -----------------------------------------------------------------------
 
@@ -334,7 +334,7 @@ class SimulatedOutlet:
     def send(self, response: Encoded) -> None:
         self._hear(WatchResponse.FromString(join_chunks(response)))
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         if refusal == rpc_errors.INTERNAL_ERROR:
             self._failed(sys.exception() or Violated("v3: a watch failed"))
 
@@ -416,7 +416,7 @@ class V3WatchingClient(WanderingClient):
                 kv = event.kv
                 change = kv.SerializeToString()
                 if event.type == event.DELETE:
-                    change = deletion(kv.key, kv.mod_revision)
+                    change = encode_deletion(kv.key, kv.mod_revision)
                 before = None
                 if event.HasField("prev_kv"):
                     before = event.prev_kv.SerializeToString()

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from kvd.store.mvcc.change_log import PastRevision
+from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.machine import V3, at_once
+from kvd.store.mvcc.machine import V3, run_to_completion
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.watchers import FAILED
-from kvd.store.state_machine import Missed
+from kvd.store.state_machine import MissedChanges
 from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 
@@ -90,10 +90,10 @@ class V3History:
         """
         next_revision = 2
 
-        def noted(past: PastRevision | Missed) -> None:
-            if isinstance(past, Missed) and self.last < BUMPED_MIN <= past.last:
+        def noted(past: RevisionSummary | MissedChanges) -> None:
+            if isinstance(past, MissedChanges) and self.last < BUMPED_MIN <= past.last:
                 self.changes[past.last] = []  # the bump leaves every key as it is
-            elif isinstance(past, Missed):
+            elif isinstance(past, MissedChanges):
                 self._begin_after(v3)
             else:
                 changes = [change for _, change, _ in past.changes]
@@ -116,14 +116,14 @@ class V3History:
                 self._check(revision, group, name)
             return True
 
-        v3.note_changes(noted)
+        v3.observe_changes(noted)
         v3.watch(EVERYTHING, position=2, callback=told)
 
     def _begin_after(self, v3: V3) -> None:
         """Begin behind a compaction, if the cluster begins with what another one compacted."""
         revision = v3.compacted_revision
         if revision > self.last and not self.changes:
-            found = at_once(
+            found = run_to_completion(
                 v3.find(RangeRequest(key=b"\0", range_end=b"\0", revision=revision))
             )
             self._base = {key_of(record): record for record in found.records}
@@ -241,4 +241,4 @@ def _by_revision(changes: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
 
 def hashes(run: JudgedRun, revision: int) -> tuple[int, int]:
     """HashKV of a member at a revision, with the compacted one."""
-    return at_once(run.v3.hash_kv(revision))
+    return run_to_completion(run.v3.hash_kv(revision))

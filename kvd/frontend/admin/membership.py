@@ -15,14 +15,14 @@ from kvd.replica.node.node import Node
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import (
     MemberRecord,
-    RefusalReason,
-    RefusedChange,
+    RejectedChange,
+    RejectionReason,
     member_id_of,
 )
 
 _SECOND_NS: Final = 1_000_000_000
 
-MembershipResult: TypeAlias = MemberRecord | RefusedChange
+MembershipResult: TypeAlias = MemberRecord | RejectedChange
 """The member after the change, or before its removal; or the reason for a refusal."""
 
 
@@ -84,7 +84,7 @@ class Membership:
     ) -> Deferred[MembershipResult]:
         """:param record: goes into the log if it has peer URLs."""
         if not record.member_id:  # no member has the id 0
-            return succeed(RefusedChange(RefusalReason.NOT_FOUND, 0))
+            return succeed(RejectedChange(RejectionReason.NOT_FOUND, 0))
         context = encode_record(record) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)
         return self._member.reconfigure(change, self._observer).addCallback(
@@ -94,6 +94,6 @@ class Membership:
 
 def _membership_result(applied: AppliedResult) -> MembershipResult:
     value = applied.value
-    known = isinstance(value, MemberRecord | RefusedChange)
+    known = isinstance(value, MemberRecord | RejectedChange)
     invariant(known, "a membership change returned neither a member nor a rejection")
     return cast(MembershipResult, value)

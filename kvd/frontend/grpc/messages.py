@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 PREFIX_BYTES: Final = 5
 
@@ -68,9 +68,9 @@ class MessageReader:
         if size > self._bytes_max:
             more = f"larger than max ({size} vs. {self._bytes_max})"
             text = f"grpc: received message {more}"
-            raise Refused(Refusal(Status.RESOURCE_EXHAUSTED, text))
+            raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
         if self._data[self._at]:
-            raise Refused(COMPRESSED)
+            raise RequestRejected(COMPRESSED)
         begin = self._at + PREFIX_BYTES
         if len(self._data) < begin + size:
             return None
@@ -86,13 +86,13 @@ class MessageReader:
         return int.from_bytes(self._data[at + 1 : at + PREFIX_BYTES])
 
 
-COMPRESSED: Final = Refusal(
+COMPRESSED: Final = Rejection(
     Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding"
 )
-TRUNCATED_MESSAGE: Final = Refusal(
+TRUNCATED_MESSAGE: Final = Rejection(
     Status.INTERNAL, "grpc: the request ended in the middle of a message"
 )
-MISSING_REQUEST: Final = Refusal(Status.INTERNAL, "grpc: the call has no request")
-MULTIPLE_REQUESTS: Final = Refusal(
+MISSING_REQUEST: Final = Rejection(Status.INTERNAL, "grpc: the call has no request")
+MULTIPLE_REQUESTS: Final = Rejection(
     Status.INTERNAL, "grpc: the call has more than one request"
 )

@@ -9,7 +9,7 @@ from typing import Final
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_decoder import Field
 from kvd.net.http2.header_encoder import block, field
-from kvd.store.mvcc.rpc_errors import Refusal
+from kvd.store.mvcc.rpc_errors import Rejection
 
 CONTENT_TYPE: Final = b"application/grpc"
 STATUS: Final = b"grpc-status"
@@ -27,19 +27,19 @@ OK_TRAILERS: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
 """The trailers of a call without a refusal."""
 
 
-def error_fields(refusal: Refusal) -> list[Field]:
+def error_fields(refusal: Rejection) -> list[Field]:
     """Make the trailers of a refusal."""
     text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], refusal.text.encode())
     return [(STATUS, b"%d" % refusal.status), (b"grpc-message", text)]
 
 
-def error_trailers(refusal: Refusal) -> HeaderFrame:
+def error_trailers(refusal: Rejection) -> HeaderFrame:
     """Encode the end of a call that has sent something."""
     fields = [field(name, value) for name, value in error_fields(refusal)]
     return HeaderFrame(b"".join(fields), ends_stream=True)
 
 
-def trailers_only_error(refusal: Refusal) -> HeaderFrame:
+def trailers_only_error(refusal: Rejection) -> HeaderFrame:
     """Encode an answer that consists of a refusal."""
     fields = [_TYPE_FIELD, *error_fields(refusal)]
     return HeaderFrame(block(200, fields), ends_stream=True)

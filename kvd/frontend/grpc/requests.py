@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvd.store.mvcc.messages import DecodeError, Method
-from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, Status
 
 FIELDS_MAX: Final = 20_000
 """
@@ -116,7 +116,7 @@ class RequestParser:
         self._too_many = (
             TOO_MANY_OPS
             if method.request.DESCRIPTOR.name == _TRANSACTION
-            else Refusal(
+            else Rejection(
                 Status.RESOURCE_EXHAUSTED,
                 f"grpc: received message with more than {FIELDS_MAX} fields",
             )
@@ -131,7 +131,7 @@ class RequestParser:
         if len(body) > _SMALL_BYTES and exceeds_field_limit(
             self._shape, body, FIELDS_MAX
         ):
-            raise Refused(self._too_many)
+            raise RequestRejected(self._too_many)
         try:
             request = self._read(body)
             if self._is_long_lived and len(body) > _PADDING_BYTES_MAX:
@@ -142,4 +142,4 @@ class RequestParser:
             return request
         except DecodeError as error:
             text = f"grpc: error unmarshalling request: {error}"
-            raise Refused(Refusal(Status.INTERNAL, text)) from error
+            raise RequestRejected(Rejection(Status.INTERNAL, text)) from error

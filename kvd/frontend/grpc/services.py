@@ -22,13 +22,13 @@ from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE
 from kvd.net.http2.request_headers import TIMEOUT, RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc.messages import METHODS
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 _SHOWN_BYTES: Final = 256  # of what a client has sent, in a refusal
-_CROSS_ORIGIN: Final = Refusal(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
+_CROSS_ORIGIN: Final = Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
 
 
 class Services:
@@ -83,22 +83,22 @@ class Services:
         if encoding and encoding != b"identity":
             shown = encoding[:_SHOWN_BYTES].decode("latin-1")
             text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
-            return _RejectingReceiver(Refusal(Status.UNIMPLEMENTED, text))
+            return _RejectingReceiver(Rejection(Status.UNIMPLEMENTED, text))
         timeout = fields.get(TIMEOUT)
         if timeout and parse_grpc_timeout(timeout) is None:
             return _RejectingReceiver(
-                Refusal(Status.INTERNAL, "malformed grpc-timeout")
+                Rejection(Status.INTERNAL, "malformed grpc-timeout")
             )
         try:
             metadata = read_metadata(head.fields)
         except ValueError as error:
             text = f"malformed binary metadata: {error}"
-            return _RejectingReceiver(Refusal(Status.INTERNAL, text))
+            return _RejectingReceiver(Rejection(Status.INTERNAL, text))
         head.context = Caller(client, metadata)
         head.is_frequent = True
         return method
 
-    def _unknown_method_error(self, path: bytes) -> Refusal:
+    def _unknown_method_error(self, path: bytes) -> Rejection:
         """Refuse a call of a method that is not here, in the words of Go's gRPC."""
         text = path[:_SHOWN_BYTES].decode("utf-8", "replace")
         service, slash, method = text.removeprefix("/").rpartition("/")
@@ -108,13 +108,13 @@ class Services:
             why = f"unknown method {method} for service {service}"
         else:
             why = f"unknown service {service}"
-        return Refusal(Status.UNIMPLEMENTED, why)
+        return Rejection(Status.UNIMPLEMENTED, why)
 
 
 class _RejectingReceiver(StreamReceiver):
     """Receives calls that are refused for their head."""
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: Rejection) -> None:
         self._head = trailers_only_error(refusal)
 
     def opened(self, stream: Stream) -> None:

@@ -35,7 +35,7 @@ from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
@@ -186,7 +186,7 @@ class StreamingCall(StreamReceiver):
                 break
             left -= 1
             if self._has_request and not self._method.is_client_streaming:
-                raise Refused(MULTIPLE_REQUESTS)
+                raise RequestRejected(MULTIPLE_REQUESTS)
             self._has_request = True
             request = self._method.parse(body)
             self._method.counts.received += 1
@@ -207,9 +207,9 @@ class StreamingCall(StreamReceiver):
         elif self._is_waiting:
             return
         elif reader.unread:
-            raise Refused(TRUNCATED_MESSAGE)
+            raise RequestRejected(TRUNCATED_MESSAGE)
         elif not (self._has_request or self._method.is_client_streaming):
-            raise Refused(MISSING_REQUEST)
+            raise RequestRejected(MISSING_REQUEST)
         elif not self._is_half_closed:
             self._is_half_closed = True
             self._requests.half_closed()
@@ -227,7 +227,7 @@ class StreamingCall(StreamReceiver):
         path = self._method.counts.method.path
         self._abort(translate_failure(failure, f"handling {path}"))
 
-    def _abort(self, refusal: Refusal) -> None:
+    def _abort(self, refusal: Rejection) -> None:
         self._stop()
         self.end(refusal)
 
@@ -262,7 +262,7 @@ class StreamingCall(StreamReceiver):
             layer.send_chunks(stream, response.chunks, size)
         self._method.counts.sent_bytes += size
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         """See ``ResponseOutlet``."""
         if self._has_ended:
             return

@@ -37,7 +37,7 @@ from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
@@ -90,7 +90,7 @@ class UnaryMethod(StreamReceiver):
             self.counts.received += 1
             self.counts.received_bytes += len(body)
             response = self._handler(cast(Caller, stream.head.context), request)
-        except Refused as refused:
+        except RequestRejected as refused:
             self.reject(stream, refused.refusal)
             return
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
@@ -125,7 +125,7 @@ class UnaryMethod(StreamReceiver):
         layer.send_chunks(stream, response.chunks, response.size, more=True)
         layer.end(stream, OK_TRAILERS.encode_for(stream.id))
 
-    def reject(self, stream: Stream, refusal: Refusal) -> None:
+    def reject(self, stream: Stream, refusal: Rejection) -> None:
         """End a call that has sent nothing."""
         self.counts.count_failed(refusal.status)
         stream.layer.send_headers(stream, trailers_only_error(refusal))
@@ -151,7 +151,7 @@ class _MultiFrameRequest(StreamReceiver):
         try:
             if self._body is None:
                 self._body = reader.next()
-        except Refused as refused:
+        except RequestRejected as refused:
             self._method.reject(stream, refused.refusal)
             return
         if self._body is not None and reader.unread:
@@ -206,7 +206,7 @@ class _PendingCall(StreamReceiver):
 
     def _send_error(self, failure: Failure) -> None:
         if self._response is None:
-            if not isinstance(failure.value, CancelledError | Refused):
+            if not isinstance(failure.value, CancelledError | RequestRejected):
                 _log.failure("internal error after a gRPC call was canceled", failure)
             return
         self._end()
@@ -235,7 +235,7 @@ class _PendingCall(StreamReceiver):
         """See ``Expiring``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
-    def _abort(self, refusal: Refusal) -> None:
+    def _abort(self, refusal: Rejection) -> None:
         response = self._response
         self._end()
         self._method.reject(self._stream, refusal)

@@ -166,7 +166,7 @@ class MemberCollector(Collector):
             if count := _v2_write_count(stats, counter_name):
                 yield Sample("etcd_debugging_store_writes_total", count, (action,))
         yield from unlabeled_samples(
-            etcd_debugging_store_expires_total=stats.counted_here("expirations"),
+            etcd_debugging_store_expires_total=stats.local_count("expirations"),
             etcd_debugging_store_watch_requests_total=stats.watch_requests,
             etcd_debugging_store_watchers=stats.watchers,
             kvd_store_index=v2.index,
@@ -303,7 +303,7 @@ def _v2_write_count(stats: StoreStats, counter_name: str) -> int:
     A create that fails at a file on its path counts there as two creates; in the statistics
     it is a create and a set.
     """
-    count = stats.counted_here(f"{counter_name}_success") + stats.counted_here(
+    count = stats.local_count(f"{counter_name}_success") + stats.local_count(
         f"{counter_name}_fail"
     )
     if counter_name == "sets":

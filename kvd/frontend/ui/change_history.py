@@ -41,9 +41,9 @@ from kvd.frontend.ui.changes import (
 )
 from kvd.frontend.ui.index_times import STEP_MS, IndexTimes
 from kvd.frontend.ui.values import count_names_that_fit
-from kvd.store.mvcc.change_log import PastRevision
-from kvd.store.state_machine import Missed
-from kvd.store.v2.history import PastEvent
+from kvd.store.mvcc.change_log import RevisionSummary
+from kvd.store.state_machine import MissedChanges
+from kvd.store.v2.history import HistoryEvent
 
 _log: Final = Logger(__name__)
 DRAIN_INTERVAL_SECONDS: Final = 0.1
@@ -56,7 +56,7 @@ _EVICTION_BYTES_MAX: Final = 1 << 20  # maximum memory that is freed in one turn
 _STEP_CHANGES: Final = 512  # that a question looks at in one step
 _SHORT_QUEUE_LENGTH: Final = 64
 
-FeedItem: TypeAlias = PastEvent | PastRevision | Missed
+FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges
 Listener: TypeAlias = Callable[[Root, Sequence[Change], int], None]
 """Takes new changes of a store, in their order, and the number of those that it misses."""
 
@@ -120,7 +120,7 @@ class StoreHistory:
         self._due_ms = 1
         self._is_after_gap = False
 
-    def record_gap(self, missed: Missed) -> None:
+    def record_gap(self, missed: MissedChanges) -> None:
         """Note that changes went by unseen."""
         self.missed += missed.last + 1 - missed.first
         self.index = self.lost = missed.last
@@ -399,10 +399,10 @@ class ChangeHistory:
         v2, v3 = self._stores["v2"], self._stores["v3"]
         number = taken = 0
         for number, item in enumerate(self.feed, start=1):  # noqa: B007 -- read below
-            if isinstance(item, Missed):
+            if isinstance(item, MissedChanges):
                 (v2 if item.machine == "v2" else v3).record_gap(item)
                 continue
-            if isinstance(item, PastEvent):
+            if isinstance(item, HistoryEvent):
                 store_history, changes = v2, [change_from_v2_event(item)]
             else:
                 store_history, changes = v3, changes_from_v3_revision(item)

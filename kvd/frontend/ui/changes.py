@@ -6,15 +6,20 @@ from collections.abc import Callable, Sequence
 from typing import Final, Literal, TypeAlias
 
 from kvd.frontend.ui.values import as_text
-from kvd.store.mvcc.change_log import PastRevision
-from kvd.store.mvcc.records import is_deletion, stamps, value_of, value_view
-from kvd.store.v2.history import PastEvent
+from kvd.store.mvcc.change_log import RevisionSummary
+from kvd.store.mvcc.records import (
+    is_deletion,
+    revisions_and_version,
+    value_of,
+    value_view,
+)
+from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.tree import (
     FILE_BYTES_MIN,
     File,
+    decode_file,
     file_expiration,
     file_index,
-    file_parts,
 )
 
 Root: TypeAlias = Literal["v2", "v3"]
@@ -49,7 +54,7 @@ _CHANGE_BYTES: Final = 300  # beside its path and its values
 _REMOVALS: Final = frozenset({"delete", "compareAndDelete", "expire"})
 
 
-def change_from_v2_event(event: PastEvent) -> Change:
+def change_from_v2_event(event: HistoryEvent) -> Change:
     """Make the change of an event of the v2 store; there may be thousands a second."""
     node, previous, size = event.node, event.prev, event.weight + _CHANGE_BYTES
     now: StoredValue = node
@@ -76,7 +81,7 @@ def change_from_v2_event(event: PastEvent) -> Change:
     return change if is_plain else _drop_large_values(change, _file_size)
 
 
-def changes_from_v3_revision(revision: PastRevision) -> list[Change]:
+def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
     """Make the changes of a revision of the v3 store."""
     index, time_ms = revision.revision, revision.time_ns // 1_000_000
     changes: list[Change] = []
@@ -170,8 +175,8 @@ def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, objec
             document[f"{name}_size"] = kept
             continue
         if root == "v3" and kept is now:
-            document["version"] = stamps(kept)[2]
-        value = value_of(kept) if root == "v3" else file_parts(kept)[0]
+            document["version"] = revisions_and_version(kept)[2]
+        value = value_of(kept) if root == "v3" else decode_file(kept)[0]
         document[f"{name}_size"] = len(value)
         text = as_text(value)
         if text is None:

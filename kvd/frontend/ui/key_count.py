@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.readable_keys import prefix_interval
 from kvd.net.http.slices import SliceQueue, run_soon
-from kvd.store.v2.tree import Directory, opened
+from kvd.store.v2.tree import Directory, expand_node
 
 CACHE_SECONDS: Final = 60.0
 SLICE_NAMES: Final = 8_192
@@ -79,7 +79,9 @@ class KeyCounter:
 def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
     """Iterate over numbers of keys in a directory, and over the directories in it."""
     for part in directory.parts():
-        nodes = [opened(node) for node in part.values() if not isinstance(node, bytes)]
+        nodes = [
+            expand_node(node) for node in part.values() if not isinstance(node, bytes)
+        ]
         directories = [node for node in nodes if isinstance(node, Directory)]
         yield len(part) - len(directories)
         yield from directories

@@ -8,12 +8,12 @@ import attrs
 
 from kvd.store.mvcc.intervals import EVERYTHING, Interval
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.permissions import Ranges
+from kvd.store.mvcc.permissions import KeyRanges
 
 BYTE_AFTER_SLASH: Final = b"0"
 """The byte after a slash."""
 
-EVERY_KEY: Final = Ranges([EVERYTHING])
+EVERY_KEY: Final = KeyRanges([EVERYTHING])
 """All keys, as root may read them."""
 
 
@@ -35,7 +35,7 @@ class ReadableKeys:
     """
 
     _store: V3
-    _ranges: Ranges
+    _ranges: KeyRanges
 
     @property
     def revision(self) -> int:

@@ -24,7 +24,7 @@ from kvd.frontend.v2.key_responses import FROZEN_BYTES
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.slices import SliceQueue
 from kvd.store.v2.machine import V2
-from kvd.store.v2.tree import Directory, opened
+from kvd.store.v2.tree import Directory, expand_node
 
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
@@ -174,7 +174,7 @@ def _directories_in(
         for name, kept in part.items():
             if isinstance(kept, bytes) or name[:1] == "_":
                 continue
-            node = opened(kept)
+            node = expand_node(kept)
             if isinstance(node, Directory) and is_visible(name, visible):
                 yield name, node
         yield "", None

@@ -18,7 +18,7 @@ from kvd.frontend.ui.viewer import ReadableTree, is_visible
 from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import Value
-from kvd.store.v2.tree import Directory, Node, file_parts
+from kvd.store.v2.tree import Directory, Node, decode_file
 
 _STEP_NAMES: Final = 2048
 """Names that one step looks at, in a quarter of a millisecond."""
@@ -84,7 +84,7 @@ class V2Tree:
                 **self._ttl_field(node.expiration_ns),
                 "count": count,
             }
-        value, created, modified, expiration_ns = file_parts(node)
+        value, created, modified, expiration_ns = decode_file(node)
         return {
             "dir": False,
             "created": created,
@@ -102,7 +102,7 @@ class V2Tree:
         node = self._find(path)
         if isinstance(node, Directory):
             raise QueryError(400, "bad-request", f"{path} is a directory.")
-        return file_parts(node)[0]
+        return decode_file(node)[0]
 
     def _find(self, path: str) -> Node:
         try:
@@ -145,7 +145,7 @@ class V2Tree:
         # The viewer may read only paths below this one, and a file has none.
         if not readable_tree.can_read(path):
             return {"name": name}
-        value, _, _, expiration_ns = file_parts(node)
+        value, _, _, expiration_ns = decode_file(node)
         return {
             "name": name,
             **self._ttl_field(expiration_ns),

@@ -26,7 +26,7 @@ from kvd.frontend.ui.values import (
     value_preview_json,
 )
 from kvd.store.mvcc.intervals import Interval
-from kvd.store.mvcc.records import lease_of, stamps, value_view
+from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
 
 _SLASH: Final = b"/"
 _BATCH_KEYS: Final = 1024
@@ -90,7 +90,7 @@ class V3Tree:
         keys = self.store.count(prefix_interval(key)) if is_directory else 0
         record = self._record(key)
         if record is not None and keys < 2:
-            created, modified, version = stamps(record)
+            created, modified, version = revisions_and_version(record)
             lease = lease_of(record)
             shown = {
                 "dir": False,

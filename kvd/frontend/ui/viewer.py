@@ -11,11 +11,11 @@ import attrs
 from kvd.frontend.ui.readable_keys import EVERY_KEY, ReadableKeys
 from kvd.net.http.exchange import Request
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.permissions import Rights
+from kvd.store.mvcc.permissions import UserPermissions
 from kvd.store.v2.accounts import GUEST
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.commands import Principal
-from kvd.store.v2.permissions import EVERYTHING, NOTHING, Permissions, Texts
+from kvd.store.v2.permissions import EVERYTHING, NOTHING, OptionalStrings, Permissions
 
 AuthMethod: TypeAlias = Literal["password", "certificate", "nobody"]
 
@@ -122,11 +122,11 @@ class Viewer:
         return self._auth.is_root(self._principal)
 
     @property
-    def _v3_permissions(self) -> Rights | None:
+    def _v3_permissions(self) -> UserPermissions | None:
         """The rights of the user of v3; None: there is none."""
         accounts = self._v3.accounts
         user = accounts.users.get(self.user_of_v3) if accounts.enabled else None
-        return None if user is None else accounts.rights_of(user)
+        return None if user is None else accounts.effective_permissions(user)
 
     @property
     def is_v3_root(self) -> bool:
@@ -172,7 +172,7 @@ class Viewer:
         """The permissions of all roles of the viewer together; sorted."""
         if self.is_root:
             return EVERYTHING
-        roles: Texts = (GUEST,)
+        roles: OptionalStrings = (GUEST,)
         if self._principal.user:
             user = self._auth.user(self._principal.user)
             if user is None or user.since > self._principal.index:
@@ -185,7 +185,7 @@ class Viewer:
         )
 
 
-def _merge_patterns(patterns: Iterable[Texts]) -> tuple[str, ...]:
+def _merge_patterns(patterns: Iterable[OptionalStrings]) -> tuple[str, ...]:
     return tuple(sorted({text for texts in patterns for text in texts or ()}))
 
 

@@ -9,7 +9,7 @@ from kvd.base.gocompat import json_struct
 from kvd.base.gocompat.json_struct import Fields, Struct
 from kvd.net.http.json_text import quoted
 from kvd.store.v2.accounts import PutRole, Role, User
-from kvd.store.v2.permissions import NOTHING, Permissions, Texts
+from kvd.store.v2.permissions import NOTHING, OptionalStrings, Permissions
 
 _PERMISSIONS: Struct = {"kv": {"read": list, "write": list}}
 _USER: Struct = {
@@ -32,7 +32,7 @@ class UserForm(NamedTuple):
 
     name: str
     password: str
-    roles: Texts
+    roles: OptionalStrings
     grant: tuple[str, ...]
     revoke: tuple[str, ...]
 
@@ -73,7 +73,7 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
     )
 
 
-def _string_tuple(fields: Fields, name: str) -> Texts:
+def _string_tuple(fields: Fields, name: str) -> OptionalStrings:
     texts = fields.get(name)
     return None if texts is None else tuple(texts)
 
@@ -133,7 +133,7 @@ def list_json_parts(name: str, documents: Iterable[Iterator[str]]) -> Iterator[s
     yield "]}" if separator == "," else "null}"
 
 
-def _string_list_parts(texts: Texts) -> Iterator[str]:
+def _string_list_parts(texts: OptionalStrings) -> Iterator[str]:
     if texts is None:
         yield "null"
         return

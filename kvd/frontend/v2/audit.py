@@ -22,7 +22,7 @@ from kvd.frontend.v2.authentication import read_credentials
 from kvd.frontend.v2.keys import PREFIX
 from kvd.net.http.exchange import AnyResponse, Handler, PendingResponse, Request
 from kvd.store.membership.members import MemberRecord
-from kvd.store.v2.auth import Done
+from kvd.store.v2.auth import AuthResult
 from kvd.store.v2.events import Event
 from kvd.store.v2.machine import V2
 
@@ -81,7 +81,7 @@ class Audit:
 
     def _on_other_applied(self, request: Request, result: object) -> None:
         """Record an import, or a change of accounts or members, likewise."""
-        if isinstance(result, (Event, Done, MemberRecord)):
+        if isinstance(result, (Event, AuthResult, MemberRecord)):
             request.on_applied = None
             what = json_string(f"{request.method} {request.path}")
             fields = f'"api":"v2","what":{what}'
@@ -95,7 +95,7 @@ class Audit:
         self.record_response(request, response, is_for_keys=is_for_keys)
         return result
 
-    def note_expired(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
+    def on_expired(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
         """
         Write the keys that end by their time.
 
@@ -108,7 +108,7 @@ class Audit:
                 fields = f'"api":"v2","what":"expired"{gone},"index":{event.etcd_index}'
                 self._log.write(fields, "", "", "ok")
 
-        v2.note_expired(expired)
+        v2.on_expired(expired)
 
     def record_response(
         self,

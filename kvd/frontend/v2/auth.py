@@ -30,14 +30,22 @@ from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
 from kvd.net.http.slices import SliceQueue
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.store.v2.accounts import GUEST, ROOT, PutRole, PutUser, Refused, Role, User
-from kvd.store.v2.auth import Done
+from kvd.store.v2.accounts import (
+    GUEST,
+    ROOT,
+    AuthRejection,
+    PutRole,
+    PutUser,
+    Role,
+    User,
+)
+from kvd.store.v2.auth import AuthResult
 from kvd.store.v2.auth_codec import (
     AuthRequest,
     Change,
     RemoveRole,
     RemoveUser,
-    Switch,
+    SetAuthEnabled,
     encode_auth_request,
 )
 from kvd.store.v2.commands import Principal
@@ -246,7 +254,7 @@ class AuthApi:
             self._count_get(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
-        return self._propose_change(request, by, Switch(on))
+        return self._propose_change(request, by, SetAuthEnabled(on))
 
     # -- the log --
 
@@ -275,7 +283,7 @@ class AuthApi:
         self, applied: AppliedResult, by: Principal, change: Change
     ) -> AnyResponse | Deferred[AnyResponse]:
         value = applied.value
-        if isinstance(change, Switch) and isinstance(value, Done):
+        if isinstance(change, SetAuthEnabled) and isinstance(value, AuthResult):
             who = by.user or "a client"
             if not change.on:
                 self._log.info("{user} disabled v2 authentication", user=who)
@@ -287,21 +295,21 @@ class AuthApi:
                 )
                 self._log.info(text, user=who, roots=", ".join(self._root_names()))
         match value:
-            case Done(account=User() as user, created=created):
+            case AuthResult(account=User() as user, created=created):
                 # A user that is put with roles may be created, too, but etcd answers 200 then.
                 with_roles = isinstance(change, PutUser) and change.roles
                 status = 201 if created and not with_roles else 200
                 parts = account_json.changed_user_json_parts(user)
-            case Done(account=Role() as role, created=created):
+            case AuthResult(account=Role() as role, created=created):
                 status = 201 if created else 200
                 parts = account_json.role_json_parts(role)
-            case Done():
+            case AuthResult():
                 return Response(
                     200, common_responses.JSON + self._member.cluster_header, b""
                 )
-            case Refused(status=401):
+            case AuthRejection(status=401):
                 return DENIED
-            case Refused(status=status, message=text):
+            case AuthRejection(status=status, message=text):
                 return self._message(status, text)
             case _:
                 invariant(

@@ -26,7 +26,7 @@ from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import Request, Response, RouteResult
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
-from kvd.store.membership.members import MemberRecord, RefusalReason, RefusedChange
+from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.v2.commands import Principal
 
 _JSON_TYPE = "application/json"
@@ -34,8 +34,8 @@ _BODY: json_struct.Struct = {"peerURLs": list}
 _ID = re.compile(r"(?!\Z)0*+([0-9a-fA-F]{0,16})", re.ASCII)
 ALLOWED = ("GET", "POST", "DELETE", "PUT")
 _CONFLICTS = {
-    RefusalReason.ID_EXISTS: "membership: ID exists",
-    RefusalReason.PEER_URL_EXISTS: "membership: peerURL exists",
+    RejectionReason.ID_EXISTS: "membership: ID exists",
+    RejectionReason.PEER_URL_EXISTS: "membership: peerURL exists",
 }
 
 
@@ -142,22 +142,22 @@ class MembersApi:
                 changed = await membership.remove(member_id)
         except (ReconfigurationRejected, Unavailable) as error:
             return self._internal_error(what, _describe_failure(error))
-        if isinstance(changed, RefusedChange):
-            if method == "DELETE" and changed.reason is RefusalReason.REMOVED:
+        if isinstance(changed, RejectedChange):
+            if method == "DELETE" and changed.reason is RejectionReason.REMOVED:
                 return self._message(410, f"Member permanently removed: {member_id:x}")
             return self._rejection_response(changed, what)
         if method == "POST":
             return self._json(201, f"{_member_json(changed)}\n")
         return Response(204, self._member.cluster_header, b"", framed=False)
 
-    def _rejection_response(self, rejection: RefusedChange, what: str) -> Response:
+    def _rejection_response(self, rejection: RejectedChange, what: str) -> Response:
         """
         Response to a change that every member refused alike, so that nothing was
         changed.
         """
         if rejection.reason in _CONFLICTS:
             return self._message(409, _CONFLICTS[rejection.reason])
-        if rejection.reason is RefusalReason.NOT_FOUND:
+        if rejection.reason is RejectionReason.NOT_FOUND:
             return self._message(404, f"No such member: {rejection.member_id:x}")
         return self._internal_error(what, rejection.reason.value)
 

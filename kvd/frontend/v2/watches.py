@@ -16,7 +16,7 @@ from kvd.frontend.v2.key_responses import error_response, event_bytes
 from kvd.net.http.exchange import BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SLICE_BYTES, SliceQueue
 from kvd.store.v2.events import Event
-from kvd.store.v2.watchers import Watched
+from kvd.store.v2.watchers import WatchResult
 
 _log: Final = Logger(__name__)
 BACKLOG_BYTES_MAX: Final = 16 << 20
@@ -138,7 +138,7 @@ class Watch:
           `-----> backlog --------------------+--> written in slices, when it is long
     """
 
-    watched: Watched
+    watched: WatchResult
 
     def __init__(self, watches: Watches, *, stream: bool) -> None:
         self._watches = watches

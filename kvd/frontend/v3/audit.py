@@ -42,8 +42,8 @@ from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.results import Deleted, Done, Put, TxnResult
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.results import ApplyResult, DeleteResult, PutResult, TxnResult
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
 _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
@@ -235,30 +235,32 @@ class AuditedCall(Caller):
 
         If the client left or timed out, a line with the result ``unknown`` precedes it.
         """
-        if not (self.may_write and isinstance(result, (Done, MemberRecord))):
+        if not (self.may_write and isinstance(result, (ApplyResult, MemberRecord))):
             return
         self.audit_record = None
         address = self.client.address
-        if isinstance(result, Done) and isinstance(result.value, Put):
+        if isinstance(result, ApplyResult) and isinstance(result.value, PutResult):
             revision = result.revision
             fields = (
                 f'"api":"v3","what":"KV/Put"{self.request_fields},"revision":{revision}'
             )
             self._log.write(fields, self.user, address, "ok", revision)
             return
-        revision = self._created_revision(result) if isinstance(result, Done) else 0
+        revision = (
+            self._created_revision(result) if isinstance(result, ApplyResult) else 0
+        )
         # The line of a transaction names the keys that it changed, not all that it has.
         fields = self._method_fields() + (
             "" if self._path == _TXN else self.request_fields
         )
         self._audit.write_change(fields, revision, self.user, address)
 
-    def _created_revision(self, done: Done) -> int:
+    def _created_revision(self, done: ApplyResult) -> int:
         """Return the revision that the call created; 0 if it changed no key."""
         value = done.value
         if isinstance(value, TxnResult):
             return done.revision if value.has_changes else 0
-        if isinstance(value, Deleted):
+        if isinstance(value, DeleteResult):
             return done.revision if value.count else 0
         if self._path == _REVOKE:
             return cast(int, value)
@@ -281,12 +283,12 @@ class AuditedCall(Caller):
         self.audit_record = None
         self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
-    def record_denied(self, request: pb.Message, refusal: Refusal) -> None:
+    def record_denied(self, request: pb.Message, refusal: Rejection) -> None:
         """Write a request of a stream that its user may not make."""
         self.request_fields = _format_request_fields(request)
         self._record_error(refusal)
 
-    def _record_error(self, refusal: Refusal) -> None:
+    def _record_error(self, refusal: Rejection) -> None:
         if refusal.status in _DENIED_STATUSES or refusal in _AUTHENTICATION_ERRORS:
             result: AuditResult = "refused"
         elif not self.may_write:

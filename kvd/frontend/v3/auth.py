@@ -23,7 +23,7 @@ from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import ROOT, Accounts, Principal, permissions_of
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.v2.auth import Auth as AuthOfV2
 
 _log: Final = Logger(__name__)
@@ -63,7 +63,7 @@ class Auth:
             principal = await self._check_password(caller, request)
             try:
                 token = await self._tokens.issue(principal)
-            except Refused as refused:
+            except RequestRejected as refused:
                 if (
                     refused.refusal != rpc_errors.AUTH_OLD_REVISION
                     or attempt == _TOKEN_ATTEMPTS_MAX
@@ -81,7 +81,7 @@ class Auth:
         await self._context.member.read_index()
         accounts = self._context.store.accounts
         if not accounts.enabled:
-            raise Refused(rpc_errors.AUTH_NOT_ENABLED)
+            raise RequestRejected(rpc_errors.AUTH_NOT_ENABLED)
         name, revision = request.name, accounts.revision
         user = accounts.users.get(name)
         if user is None:
@@ -89,7 +89,7 @@ class Auth:
         elif user.password_hash:
             password_hash = user.password_hash.encode()
         else:
-            raise Refused(rpc_errors.NO_PASSWORD_USER)
+            raise RequestRejected(rpc_errors.NO_PASSWORD_USER)
         lane = queue_key_for(caller.client.address, name)
         password = request.password.encode()
         if not self._known.has(password, password_hash):
@@ -98,7 +98,7 @@ class Auth:
             )
             self._checks.record_result(lane, right=is_correct)
             if not is_correct:
-                raise Refused(rpc_errors.AUTH_FAILED)
+                raise RequestRejected(rpc_errors.AUTH_FAILED)
             self._known.add(password, password_hash)
         return Principal(name, revision)
 
@@ -189,7 +189,7 @@ class Auth:
     async def user_get(self, caller: Caller, request: pb.AuthUserGetRequest) -> Encoded:
         user = (await self._read_accounts(caller, request)).users.get(request.name)
         if user is None:
-            raise Refused(rpc_errors.USER_NOT_FOUND)
+            raise RequestRejected(rpc_errors.USER_NOT_FOUND)
         response = pb.AuthUserGetResponse(roles=list(user.roles))
         return self._context.respond(response)
 
@@ -203,7 +203,7 @@ class Auth:
     async def role_get(self, caller: Caller, request: pb.AuthRoleGetRequest) -> Encoded:
         grants = (await self._read_accounts(caller, request)).roles.get(request.role)
         if grants is None:
-            raise Refused(rpc_errors.ROLE_NOT_FOUND)
+            raise RequestRejected(rpc_errors.ROLE_NOT_FOUND)
         if request.role == ROOT:
             permissions = [
                 pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")

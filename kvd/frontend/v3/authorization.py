@@ -29,7 +29,7 @@ from kvd.replica.node.node import Node
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import Message, Method, WatchRequest
-from kvd.store.mvcc.rpc_errors import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 Authorize: TypeAlias = Callable[[Caller, Message], None]
 """Checks what a client may do, by the state of this moment; see :meth:`Authorization.check`."""
@@ -105,14 +105,14 @@ class Authorization:
         """:raises Refused: the caller may not do this, by the state of this moment."""
         refusal = self.denial_for(caller, request)
         if refusal is not None:
-            raise Refused(refusal)
+            raise RequestRejected(refusal)
 
-    def denial_for(self, caller: Caller, request: Message) -> Refusal | None:
+    def denial_for(self, caller: Caller, request: Message) -> Rejection | None:
         """Find what forbids a request, if anything does."""
         if not self._store.accounts.enabled:
             return None
         principal = self._find_principal(caller)
-        if isinstance(principal, Refusal):
+        if isinstance(principal, Rejection):
             return principal
         if lists_alarms(request):
             return None
@@ -121,10 +121,10 @@ class Authorization:
     def is_anonymous(self, caller: Caller) -> bool:
         """True if authentication is enabled and the caller has no valid credentials."""
         return self._store.accounts.enabled and isinstance(
-            self._find_principal(caller), Refusal
+            self._find_principal(caller), Rejection
         )
 
-    def recheck_denial(self, caller: Caller, request: Message) -> Refusal | None:
+    def recheck_denial(self, caller: Caller, request: Message) -> Rejection | None:
         """
         Find what ends something that was begun with a request, because rights have changed.
 
@@ -134,7 +134,7 @@ class Authorization:
         if not accounts.enabled:
             return None
         principal = self._find_principal(caller)
-        if isinstance(principal, Refusal):
+        if isinstance(principal, Rejection):
             return principal
         caller.principal = principal
         if accounts.is_replaced(principal):
@@ -142,7 +142,7 @@ class Authorization:
         now = Principal(principal.user, accounts.revision)
         return self._store.denial_for(now, request)
 
-    def _find_principal(self, caller: Caller) -> Principal | Refusal:
+    def _find_principal(self, caller: Caller) -> Principal | Rejection:
         """Find the user of a call: by its token, or else by its certificate."""
         if caller.principal is not None:
             return caller.principal

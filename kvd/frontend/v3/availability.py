@@ -24,8 +24,8 @@ from kvd.store.mvcc.messages import Message, Method, RangeRequest
 from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
-    Refusal,
-    Refused,
+    Rejection,
+    RequestRejected,
 )
 
 NO_LEADER_ELECTION_TIMEOUTS: Final = 3
@@ -85,9 +85,9 @@ class Availability:
             and "learner" not in method.traits
             and not (isinstance(request, RangeRequest) and request.serializable)
         ):
-            raise Refused(NOT_SUPPORTED_FOR_LEARNER)
+            raise RequestRejected(NOT_SUPPORTED_FOR_LEARNER)
         if not self._has_leader and _requires_leader(caller):
-            raise Refused(NO_LEADER)
+            raise RequestRejected(NO_LEADER)
 
     def _intercept_unary(
         self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
@@ -159,7 +159,7 @@ class _RequireLeaderStream:
     def send(self, response: Encoded) -> None:
         self._outlet.send(response)
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         if self._running.pop(self, self) is None:
             self._outlet.end(refusal)
 

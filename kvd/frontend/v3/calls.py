@@ -14,7 +14,7 @@ from kvd.net.http.exchange import NO_CLIENT, Client
 from kvd.replica.node.interfaces import ApplyObserver
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.messages import METHODS, AlarmRequest, Message, Method
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
@@ -63,7 +63,7 @@ def parse_grpc_timeout(value: bytes) -> float | None:
     return None if unit is None else number * unit
 
 
-class BadBodyError(Refused):
+class BadBodyError(RequestRejected):
     """
     Raised for a JSON body that is no message; the text says why, for the client.
 
@@ -71,7 +71,7 @@ class BadBodyError(Refused):
     """
 
     def __init__(self, text: str) -> None:
-        super().__init__(Refusal(Status.INVALID_ARGUMENT, text))
+        super().__init__(Rejection(Status.INVALID_ARGUMENT, text))
 
 
 class Caller:
@@ -168,7 +168,7 @@ class ResponseOutlet(Protocol):
     def send(self, response: Encoded) -> None:
         """Send one more response; behind those before it, whatever ``blocked`` says."""
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         """End the call behind what was sent: with status 0, or with a refusal's."""
 
 
@@ -235,11 +235,11 @@ def chainable(result: UnaryResult) -> Encoded | Deferred[Encoded]:
 UnaryHandler: TypeAlias = Callable[[Caller, Any], UnaryResult]
 """
 Answers a call with one request and one response. Raises or fails with
-:class:`kvd.store.mvcc.rpc_errors.Refused`; cancelling the reply means that nobody listens any more.
+:class:`kvd.store.mvcc.rpc_errors.RequestRejected`; cancelling the reply means that nobody listens any more.
 """
 
 StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
-"""Opens a streaming call; raises :class:`kvd.store.mvcc.rpc_errors.Refused`."""
+"""Opens a streaming call; raises :class:`kvd.store.mvcc.rpc_errors.RequestRejected`."""
 
 
 class Rpc:

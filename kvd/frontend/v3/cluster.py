@@ -14,20 +14,20 @@ from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.store.membership.feature_level import STAYING_LEARNERS
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord, RefusalReason
+from kvd.store.membership.members import MemberRecord, RejectionReason
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 _log: Final = Logger(__name__)
 _REJECTION_ERRORS: Final = {
-    RefusalReason.ID_EXISTS: rpc_errors.MEMBER_EXIST,
-    RefusalReason.PEER_URL_EXISTS: rpc_errors.PEER_URL_EXIST,
-    RefusalReason.NOT_FOUND: rpc_errors.MEMBER_NOT_FOUND,
-    RefusalReason.REMOVED: rpc_errors.MEMBER_NOT_FOUND,
-    RefusalReason.LAST_VOTER: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
-    RefusalReason.UNDECODABLE: rpc_errors.MEMBER_BAD_URLS,
-    RefusalReason.TOO_MANY_LEARNERS: rpc_errors.TOO_MANY_LEARNERS,
+    RejectionReason.ID_EXISTS: rpc_errors.MEMBER_EXIST,
+    RejectionReason.PEER_URL_EXISTS: rpc_errors.PEER_URL_EXIST,
+    RejectionReason.NOT_FOUND: rpc_errors.MEMBER_NOT_FOUND,
+    RejectionReason.REMOVED: rpc_errors.MEMBER_NOT_FOUND,
+    RejectionReason.LAST_VOTER: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
+    RejectionReason.UNDECODABLE: rpc_errors.MEMBER_BAD_URLS,
+    RejectionReason.TOO_MANY_LEARNERS: rpc_errors.TOO_MANY_LEARNERS,
 }
 
 
@@ -47,7 +47,7 @@ class Cluster:
         peer_urls = _peer_urls(request.peerURLs)
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
-            raise Refused(rpc_errors.NOT_CAPABLE)
+            raise RequestRejected(rpc_errors.NOT_CAPABLE)
         added = _raise_if_rejected(
             await self._membership_for(caller).add(
                 peer_urls, stays_learner=stays_learner
@@ -88,9 +88,9 @@ class Cluster:
         await self._context.member.read_index()
         record = self._cluster.member(request.ID)
         if record is None:
-            raise Refused(rpc_errors.MEMBER_NOT_FOUND)
+            raise RequestRejected(rpc_errors.MEMBER_NOT_FOUND)
         if not record.learner:
-            raise Refused(rpc_errors.MEMBER_NOT_LEARNER)
+            raise RequestRejected(rpc_errors.MEMBER_NOT_LEARNER)
         _raise_if_rejected(await self._membership_for(caller).promote(request.ID))
         return self._respond(pb.MemberPromoteResponse)
 
@@ -108,14 +108,14 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     try:
         return urls.peer_urls(given)
     except urls.BadUrlError:
-        raise Refused(rpc_errors.MEMBER_BAD_URLS) from None
+        raise RequestRejected(rpc_errors.MEMBER_BAD_URLS) from None
 
 
 def _raise_if_rejected(changed: MembershipResult) -> MemberRecord:
     """:raises Refused: nothing was changed."""
     if isinstance(changed, MemberRecord):
         return changed
-    raise Refused(_REJECTION_ERRORS[changed.reason])
+    raise RequestRejected(_REJECTION_ERRORS[changed.reason])
 
 
 def _member_message(record: MemberRecord) -> pb.Member:

@@ -12,8 +12,8 @@ from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, service_rpcs
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.messages import Message, Request
-from kvd.store.mvcc.results import Done
-from kvd.store.mvcc.rpc_errors import Refusal, Refused
+from kvd.store.mvcc.results import ApplyResult
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 # The request is a message of the method's class; each function says which.
 CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]
@@ -34,7 +34,7 @@ coroutine_rpcs: Final = partial(service_rpcs, adapt=coroutine_handler)
 """Makes the methods of a service that answers with coroutines."""
 
 
-async def propose(member: Node, caller: Caller, request: Request) -> Done:
+async def propose(member: Node, caller: Caller, request: Request) -> ApplyResult:
     """
     Have a request carried out in the name of its caller.
 
@@ -44,6 +44,6 @@ async def propose(member: Node, caller: Caller, request: Request) -> Done:
     request.DiscardUnknownFields()
     body = request.SerializeToString() + caller.requester_field()
     applied = await member.propose("v3", body, caller.apply_observer())
-    if isinstance(applied.value, Done):
+    if isinstance(applied.value, ApplyResult):
         return applied.value
-    raise Refused(cast(Refusal, applied.value))
+    raise RequestRejected(cast(Rejection, applied.value))

@@ -27,7 +27,7 @@ from kvd.frontend.v3.wait_queue import (
 )
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 _SHARED_RECORDS: Final = 4
 
@@ -75,13 +75,13 @@ class Elections:
             ),
         )
         if not response.succeeded:
-            raise Refused(rpc_errors.ELECTION_NOT_LEADER)
+            raise RequestRejected(rpc_errors.ELECTION_NOT_LEADER)
         return response.header
 
     async def leader(self, caller: Caller, request: pb.LeaderRequest) -> Encoded:
         found = await self._client.find(caller, first_key_request(request.name))
         if not found.kvs:
-            raise Refused(rpc_errors.ELECTION_NO_LEADER)
+            raise RequestRejected(rpc_errors.ELECTION_NO_LEADER)
         response = pb.LeaderResponse(header=found.header, kv=found.kvs[0])
         return response.SerializeToString()
 
@@ -95,7 +95,7 @@ class Elections:
 def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
     """:raises Refused: the request has none."""
     if not request.HasField("leader"):
-        raise Refused(rpc_errors.ELECTION_NO_KEY)
+        raise RequestRejected(rpc_errors.ELECTION_NO_KEY)
     return request.leader
 
 

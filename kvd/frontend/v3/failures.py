@@ -15,9 +15,9 @@ from kvd.errors import (
     Unavailable,
     UnavailableReason,
 )
-from kvd.raft.messages import ChangeRefusal
+from kvd.raft.messages import ChangeRejection
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _log: Final = Logger(__name__)
 _UNAVAILABLE: Final = {
@@ -35,27 +35,27 @@ _UNAVAILABLE: Final = {
 # etcd's refusals for refused changes of members. The other reasons pass in a moment, and etcd has
 # no message for them.
 _RECONFIGURATION: Final = {
-    ChangeRefusal.NO_LEADER.value: rpc_errors.NO_LEADER,
-    ChangeRefusal.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
-    ChangeRefusal.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
-    ChangeRefusal.UNHEALTHY.value: rpc_errors.UNHEALTHY,
-    ChangeRefusal.NO_SPACE.value: rpc_errors.DISK_FULL,
+    ChangeRejection.NO_LEADER.value: rpc_errors.NO_LEADER,
+    ChangeRejection.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
+    ChangeRejection.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
+    ChangeRejection.UNHEALTHY.value: rpc_errors.UNHEALTHY,
+    ChangeRejection.NO_SPACE.value: rpc_errors.DISK_FULL,
 }
 
 
-def translate_error(error: BaseException | None) -> Refusal | None:
+def translate_error(error: BaseException | None) -> Rejection | None:
     """
     Word an error of a request for clients of v3; None: it is a fault of ours.
 
     A fault belongs in the log, and its client gets the status ``INTERNAL``.
     """
-    if isinstance(error, Refused):
+    if isinstance(error, RequestRejected):
         return error.refusal
     if isinstance(error, Unavailable):
         return _UNAVAILABLE[error.reason]
     if isinstance(error, ReconfigurationRejected):
         known = _RECONFIGURATION.get(str(error))
-        return known or Refusal(Status.UNAVAILABLE, f"etcdserver: {error}")
+        return known or Rejection(Status.UNAVAILABLE, f"etcdserver: {error}")
     if isinstance(error, RequestError):
         if error.code == ErrorCode.INVALID_FORM:
             return rpc_errors.REQUEST_TOO_LARGE
@@ -66,7 +66,7 @@ def translate_error(error: BaseException | None) -> Refusal | None:
     return None
 
 
-def translate_failure(failure: Failure, activity: str) -> Refusal:
+def translate_failure(failure: Failure, activity: str) -> Rejection:
     """
     Word whatever a call has failed with; a fault of ours is logged.
 
@@ -80,11 +80,11 @@ def translate_failure(failure: Failure, activity: str) -> Refusal:
 
 def raise_as_rpc_error(failure: Failure) -> Failure:
     """
-    Make a failure the :class:`Refused` that transports expect; for ``addErrback``.
+    Make a failure the :class:`RequestRejected` that transports expect; for ``addErrback``.
 
     A fault of ours stays what it is.
     """
     refusal = translate_error(failure.value)
     if refusal is None:
         return failure
-    raise Refused(refusal) from failure.value
+    raise RequestRejected(refusal) from failure.value

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 
 from kvd.base.timers import Timers
 from kvd.frontend.v3.context import ServiceContext
-from kvd.store.mvcc.store import FORGOTTEN_MAX
+from kvd.store.mvcc.store import GC_STEP_CHANGES
 
 _log: Final = Logger(__name__)
 POLL_SECONDS: Final = 1.0
@@ -49,12 +49,12 @@ class GarbageCollector:
     def _poll(self) -> None:
         self._polls += 1
         if not self._polls % self._stalled_watcher_polls:
-            self._context.store.release_untaken()
+            self._context.store.release_undelivered()
         if not self._is_collecting:
             self._collect_batch()
 
     def _collect_batch(self) -> None:
         self._is_collecting = self._context.store.has_garbage and self._timers.running
         if self._is_collecting:
-            self._context.store.forget(FORGOTTEN_MAX)
+            self._context.store.forget(GC_STEP_CHANGES)
             self._context.slices.later(self._collect_batch)

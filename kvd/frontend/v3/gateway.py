@@ -42,7 +42,12 @@ from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.port import HttpPort
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import METHODS, Message, Method
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status, after_write
+from kvd.store.mvcc.rpc_errors import (
+    Rejection,
+    RequestRejected,
+    Status,
+    error_after_write,
+)
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
 """Beginnings of all paths; clients of older releases have the other two."""
@@ -53,7 +58,7 @@ Maximum size of a response that has to be read as a whole before any of it is wr
 one turn: a transaction with long ranges in it. So many small records take 20 ms.
 """
 
-_TOO_LONG: Final = Refusal(
+_TOO_LONG: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     "the response is too large for the JSON gateway; request fewer keys at a time, or "
     "use gRPC",
@@ -144,7 +149,7 @@ class Gateway:
             _check_body(request)
             call = self._call_unary if rpc.open is None else self._open_stream
             return call(rpc, caller, request, seconds)
-        except Refused as error:
+        except RequestRejected as error:
             return error_response(error.refusal)
 
     def _rpc(self, method: Method) -> Rpc:
@@ -152,7 +157,7 @@ class Gateway:
         if rpc is None:
             service, _, name = method.path[1:].partition("/")
             text = f"unknown method {name} for service {service}"
-            raise Refused(Refusal(Status.UNIMPLEMENTED, text))
+            raise RequestRejected(Rejection(Status.UNIMPLEMENTED, text))
         return rpc
 
     # -- one request, one response ------------------------------------------------------
@@ -189,7 +194,9 @@ class Gateway:
         else:
             size = response.size
             if response.is_nested and size > NESTED_BYTES_MAX:
-                raise Refused(after_write(response.written_revision, _TOO_LONG))
+                raise RequestRejected(
+                    error_after_write(response.written_revision, _TOO_LONG)
+                )
         chunks = response_json_chunks(kind, response)
         return whole_or_incremental_response(
             self._port.slices, 200, _HEADERS, chunks, held_bytes=size
@@ -213,7 +220,7 @@ class Gateway:
         if seconds is not None:
             stream.deadline = self._port.clock.callLater(seconds, stream.expire)
         stream.open(cast(StreamHandler, rpc.open), caller, first, body)
-        return stream.handle
+        return stream.http_response
 
 
 def _strip_prefix(path: str) -> str:
@@ -244,7 +251,7 @@ def _decode_binary_header(name: str, value: bytes) -> bytes:
         return a2b_base64(value + b"=" * (-len(value) % 4), strict_mode=True)
     except BadBase64Error:
         text = f"invalid binary header {name}: illegal base64 data"
-        raise Refused(Refusal(Status.INVALID_ARGUMENT, text)) from None
+        raise RequestRejected(Rejection(Status.INVALID_ARGUMENT, text)) from None
 
 
 def _timeout_seconds(request: Request) -> float | None:
@@ -253,7 +260,7 @@ def _timeout_seconds(request: Request) -> float | None:
     seconds = parse_grpc_timeout(given)
     if given and seconds is None:
         text = f"invalid grpc-timeout: {given.decode('utf-8', 'replace')}"
-        raise Refused(Refusal(Status.INVALID_ARGUMENT, text))
+        raise RequestRejected(Rejection(Status.INVALID_ARGUMENT, text))
     return seconds
 
 
@@ -262,9 +269,9 @@ def _check_body(request: Request) -> None:
     problem = request.form_problem
     if problem == TOO_LARGE:
         text = "the request body is too large"
-        raise Refused(Refusal(Status.RESOURCE_EXHAUSTED, text))
+        raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
     if problem:
-        raise Refused(Refusal(Status.INVALID_ARGUMENT, problem))
+        raise RequestRejected(Rejection(Status.INVALID_ARGUMENT, problem))
 
 
 def _read_first_request(body: JsonBody, method: Method) -> Message | None:
@@ -276,7 +283,7 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
     try:
         return body.next(method.request)
     except BadBodyError as error:
-        raise Refused(Refusal(Status.UNKNOWN, str(error))) from None
+        raise RequestRejected(Rejection(Status.UNKNOWN, str(error))) from None
 
 
 def _parse_in_steps(

@@ -13,14 +13,14 @@ from kvd.net.http.common_responses import JSON
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.response_framing import REASONS
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 
 _log: Final = Logger(__name__)
 
-DEADLINE_EXCEEDED: Final = Refusal(
+DEADLINE_EXCEEDED: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "context deadline exceeded"
 )
-_INTERNAL: Final = Refusal(
+_INTERNAL: Final = Rejection(
     Status.INTERNAL, "internal error; see the server log for details"
 )
 _HTTP_STATUSES: Final = {
@@ -44,14 +44,14 @@ _HTTP_STATUSES: Final = {
 }
 
 
-def error_response(refusal: Refusal) -> Response:
+def error_response(refusal: Rejection) -> Response:
     """Make the response of a call that was refused; clients read all three fields."""
     text = quoted(refusal.text)
     document = f'{{"error":{text},"message":{text},"code":{refusal.status:d}}}'
     return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, encode(document))
 
 
-def stream_error(refusal: Refusal) -> bytes:
+def stream_error(refusal: Rejection) -> bytes:
     """Make the last line of a stream that was refused; it has no line end."""
     status = _HTTP_STATUSES[Status(refusal.status)]
     return encode(
@@ -60,12 +60,12 @@ def stream_error(refusal: Refusal) -> bytes:
     )
 
 
-def stream_error_response(refusal: Refusal) -> Response:
+def stream_error_response(refusal: Rejection) -> Response:
     """Make the response of a stream that was refused before it had sent anything."""
     return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, stream_error(refusal))
 
 
-def translate_gateway_failure(failure: Failure, path: str) -> Refusal:
+def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
     """Word whatever a call failed with; a fault of ours is logged."""
     error = failure.value
     if isinstance(error, DeferredTimeoutError):

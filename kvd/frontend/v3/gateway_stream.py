@@ -32,7 +32,7 @@ from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import Message, Method
-from kvd.store.mvcc.rpc_errors import CANCELED, Refusal
+from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
 
 SHORT_BYTES: Final = 4 << 10
 """Maximum size of an encoded response that is written at once."""
@@ -158,7 +158,7 @@ class GatewayStream:
         self._write()
         self._was_blocked |= self.blocked
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         """See ``ResponseOutlet.end``."""
         if self._last is not None or self._is_closed:
             return

@@ -8,9 +8,9 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.store.mvcc.messages import HealthCheckRequest, HealthCheckResponse
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
-_UNKNOWN: Final = Refusal(Status.NOT_FOUND, "unknown service")
+_UNKNOWN: Final = Rejection(Status.NOT_FOUND, "unknown service")
 
 
 class Health:
@@ -24,7 +24,7 @@ class Health:
     def check(self, _: Caller, request: HealthCheckRequest) -> Encoded:
         """Tell that the member serves."""
         if request.service:
-            raise Refused(_UNKNOWN)
+            raise RequestRejected(_UNKNOWN)
         status = HealthCheckResponse.SERVING
         return HealthCheckResponse(status=status).SerializeToString()
 

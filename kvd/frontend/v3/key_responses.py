@@ -15,9 +15,9 @@ from kvd.frontend.v3.calls import (
     join_chunks,
 )
 from kvd.store.mvcc.messages import RangeRequest
-from kvd.store.mvcc.ranges import Found
+from kvd.store.mvcc.ranges import RangeResult
 from kvd.store.mvcc.records import varint, without_value
-from kvd.store.mvcc.results import Deleted, Put
+from kvd.store.mvcc.results import DeleteResult, PutResult
 
 SHORT_RECORDS: Final = 1024
 SHORT_BYTES: Final = 256 << 10
@@ -43,13 +43,15 @@ def _encode_repeated(tag: bytes, records: Sequence[bytes]) -> bytes:
     return b"".join(parts)
 
 
-def _encode_more_and_count(found: Found) -> bytes:
+def _encode_more_and_count(found: RangeResult) -> bytes:
     """Encode ``more`` and ``count``, which stand behind the records."""
     more = b"\x18\x01" if found.more else b""
     return more + (b"\x20" + varint(found.count) if found.count else b"")
 
 
-def short_range_response(header: bytes, request: RangeRequest, found: Found) -> bytes:
+def short_range_response(
+    header: bytes, request: RangeRequest, found: RangeResult
+) -> bytes:
     """Encode a RangeResponse whose records are few."""
     records = found.records
     if request.keys_only:
@@ -60,7 +62,7 @@ def short_range_response(header: bytes, request: RangeRequest, found: Found) -> 
 
 
 def range_response(
-    header: bytes, request: RangeRequest, found: Found
+    header: bytes, request: RangeRequest, found: RangeResult
 ) -> Generator[None, None, Encoded]:
     """Encode any RangeResponse."""
     content = without_value if request.keys_only else None
@@ -68,14 +70,16 @@ def range_response(
     return (yield from list_response(header, b"\x12", found.records, tail, content))
 
 
-def delete_response(header: bytes, deleted: Deleted) -> Generator[None, None, Encoded]:
+def delete_response(
+    header: bytes, deleted: DeleteResult
+) -> Generator[None, None, Encoded]:
     """Encode a DeleteRangeResponse."""
     if deleted.count:
         header += b"\x10" + varint(deleted.count)
     return (yield from list_response(header, b"\x1a", deleted.records))
 
 
-def put_response(header: bytes, put: Put) -> bytes:
+def put_response(header: bytes, put: PutResult) -> bytes:
     """Encode a PutResponse."""
     if put.previous is None:
         return header

@@ -10,7 +10,7 @@ from typing import Final
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import interval
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 ALL_OPERATIONS_MAX: Final = 4096
 """
@@ -29,7 +29,7 @@ _SORT_ORDERS: Final = 3
 _SORT_TARGETS: Final = 5
 _COMPARE_RESULTS: Final = 4
 _COMPARE_TARGETS: Final = 5
-_UNKNOWN_COMPARE: Final = Refusal(
+_UNKNOWN_COMPARE: Final = Rejection(
     Status.INVALID_ARGUMENT, "etcdserver: invalid compare result or target"
 )
 
@@ -37,28 +37,28 @@ _UNKNOWN_COMPARE: Final = Refusal(
 def check_range(request: pb.RangeRequest) -> None:
     """:raises Refused: no range can be asked for like this."""
     if not request.key:
-        raise Refused(rpc_errors.EMPTY_KEY)
+        raise RequestRejected(rpc_errors.EMPTY_KEY)
     if not (
         0 <= request.sort_order < _SORT_ORDERS
         and 0 <= request.sort_target < _SORT_TARGETS
     ):
-        raise Refused(rpc_errors.INVALID_SORT_OPTION)
+        raise RequestRejected(rpc_errors.INVALID_SORT_OPTION)
 
 
 def check_put(request: pb.PutRequest) -> None:
     """:raises Refused: nothing can be put like this."""
     if not request.key:
-        raise Refused(rpc_errors.EMPTY_KEY)
+        raise RequestRejected(rpc_errors.EMPTY_KEY)
     if request.ignore_value and request.value:
-        raise Refused(rpc_errors.VALUE_PROVIDED)
+        raise RequestRejected(rpc_errors.VALUE_PROVIDED)
     if request.ignore_lease and request.lease:
-        raise Refused(rpc_errors.LEASE_PROVIDED)
+        raise RequestRejected(rpc_errors.LEASE_PROVIDED)
 
 
 def check_delete(request: pb.DeleteRangeRequest) -> None:
     """:raises Refused: nothing can be deleted like this."""
     if not request.key:
-        raise Refused(rpc_errors.EMPTY_KEY)
+        raise RequestRejected(rpc_errors.EMPTY_KEY)
 
 
 def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
@@ -90,7 +90,7 @@ def _check_txn(
     longest = max(len(compares), len(success), len(failure))
     left -= len(compares) + len(success) + len(failure)
     if longest > operations_max or left < 0 or not depth:
-        raise Refused(rpc_errors.TOO_MANY_OPS)
+        raise RequestRejected(rpc_errors.TOO_MANY_OPS)
     for compare in compares[:]:
         _check_compare(compare)
     for operation in success[:] + failure[:]:
@@ -105,18 +105,18 @@ def _check_txn(
             inner = operation.request_txn
             left = _check_txn(inner, operations_max - longest, left, depth - 1)
         else:
-            raise Refused(rpc_errors.KEY_NOT_FOUND)
+            raise RequestRejected(rpc_errors.KEY_NOT_FOUND)
     return left
 
 
 def _check_compare(compare: pb.Compare) -> None:
     if not compare.key:
-        raise Refused(rpc_errors.EMPTY_KEY)
+        raise RequestRejected(rpc_errors.EMPTY_KEY)
     if not (
         0 <= compare.result < _COMPARE_RESULTS
         and 0 <= compare.target < _COMPARE_TARGETS
     ):
-        raise Refused(_UNKNOWN_COMPARE)
+        raise RequestRejected(_UNKNOWN_COMPARE)
 
 
 class _ChangedKeys:
@@ -205,7 +205,7 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             changed.add(others)  # only one of both branches runs
             inner.append(changed)
     if len(set(keys)) < len(keys):
-        raise Refused(rpc_errors.DUPLICATE_KEY)
+        raise RequestRejected(rpc_errors.DUPLICATE_KEY)
     keys.sort()
     changed = _ChangedKeys(keys)
     if deleted.boundaries:
@@ -213,7 +213,7 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
     for nested_changes in inner:
         changed, others = _larger_first(changed, nested_changes)
         if changed.conflicts_with(others):
-            raise Refused(rpc_errors.DUPLICATE_KEY)
+            raise RequestRejected(rpc_errors.DUPLICATE_KEY)
         changed.add(others)
     return changed
 

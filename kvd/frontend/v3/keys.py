@@ -51,27 +51,29 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import operations_of, puts_in
-from kvd.store.mvcc.put_fast_path import plain_puts
-from kvd.store.mvcc.ranges import Found
+from kvd.store.mvcc.put_fast_path import parse_put_txn
+from kvd.store.mvcc.ranges import RangeResult
 from kvd.store.mvcc.records import varint
 from kvd.store.mvcc.results import (
-    Deleted,
-    Done,
+    ApplyResult,
+    DeleteResult,
     OperationResult,
-    Put,
-    Selected,
+    PendingRange,
+    PutResult,
     TxnResult,
 )
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
-from kvd.store.mvcc.store import FORGOTTEN_MAX
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.mvcc.store import GC_STEP_CHANGES
 
 if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
 
 T = TypeVar("T")
 _ResponseResult: TypeAlias = Encoded | Deferred[Encoded]
-_RangeSteps: TypeAlias = Generator[None, None, Found]
-_RangeWithHeader: TypeAlias = tuple[bytes, Found]  # with the header of that moment
+_RangeSteps: TypeAlias = Generator[None, None, RangeResult]
+_RangeWithHeader: TypeAlias = tuple[
+    bytes, RangeResult
+]  # with the header of that moment
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd's
@@ -86,12 +88,12 @@ _ANONYMOUS_TXN_BYTES_MAX: Final = 2 << 10
 TXN_BYTES_MAX: Final = 512 << 20
 """Maximum size of the response to a transaction, which may ask for all keys a thousand times."""
 
-_TOO_LONG: Final = Refusal(
+_TOO_LONG: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     f"the transaction's response is larger than {TXN_BYTES_MAX} bytes",
 )
 # Clients match on etcd's text for a compacted revision, and would retry the write.
-_TOO_SLOW: Final = Refusal(
+_TOO_SLOW: Final = Rejection(
     Status.UNKNOWN, "the revision that it reads was compacted in the meantime"
 )
 
@@ -177,7 +179,7 @@ class Keys:
             return self._authorization.call_if_permitted(caller, request, self.txn)
         # Plain puts have no unknown field; check_txn could refuse only their number, or a key
         # that comes twice.
-        plain = plain_puts(encoded)
+        plain = parse_put_txn(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
             put_all = partial(self._propose_plain_puts, encoded, plain_puts_cost(puts))
@@ -248,7 +250,7 @@ class Keys:
         tag: bytes,
         caller: Caller,
         request: pb.Message,
-        done: Callable[[Done], _ResponseResult],
+        done: Callable[[ApplyResult], _ResponseResult],
         cost: int = 0,
         permit: Permit | None = None,
         audit_record: AuditedCall | None = None,
@@ -269,7 +271,7 @@ class Keys:
         body = field(tag, request) + caller.requester_field()
         self._quota.check(proposal.cost)
         if len(body) > self._request_bytes_max:
-            raise Refused(rpc_errors.REQUEST_TOO_LARGE)
+            raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
         try:
             self._member.propose_with_listener(
                 proposal, "v3", body, caller.apply_observer()
@@ -278,12 +280,12 @@ class Keys:
             raise _as_rpc_error(error) from None
         self._quota.reserve(proposal.cost)
 
-    def _put_response(self, result: Done) -> Encoded:
-        put = cast(Put, result.value)
+    def _put_response(self, result: ApplyResult) -> Encoded:
+        put = cast(PutResult, result.value)
         return put_response(self._headers.field(result.revision), put)
 
-    def _delete_response(self, caller: Caller, result: Done) -> _ResponseResult:
-        deleted = cast(Deleted, result.value)
+    def _delete_response(self, caller: Caller, result: ApplyResult) -> _ResponseResult:
+        deleted = cast(DeleteResult, result.value)
         header = self._headers.field(result.revision)
         steps = delete_response(header, deleted)
         return self._responses.make(caller, 0, lambda: steps)
@@ -325,7 +327,7 @@ class Keys:
         )
         return acquiring.addCallback(begin)
 
-    def _txn_response(self, caller: Caller, result: Done) -> _ResponseResult:
+    def _txn_response(self, caller: Caller, result: ApplyResult) -> _ResponseResult:
         txn = cast(TxnResult, result.value)
         if txn.succeeded and all(_is_plain_put(item) for item in txn.results):
             header = self._headers.field(result.revision)
@@ -340,7 +342,7 @@ class Keys:
             return encoded_response
         oldest = min([selection.view.revision for selection in selected])
         written = result.revision if txn.has_changes else 0
-        error = rpc_errors.after_write(
+        error = rpc_errors.error_after_write(
             written, _TOO_SLOW if written else rpc_errors.COMPACTED
         )
         return self._pinned.track(encoded_response, oldest, error)
@@ -382,8 +384,8 @@ class Keys:
         result = self._store.read_txn(request)
         if result is None:
             return self._propose_txn(caller, request)
-        if isinstance(result, Refusal):
-            raise Refused(result)
+        if isinstance(result, Rejection):
+            raise RequestRejected(result)
         return self._txn_response(caller, result)
 
     def _encode_txn(
@@ -399,8 +401,10 @@ class Keys:
             encoded_response = yield from self._encode_branch(
                 header, operation_headers, txn, range_steps, TXN_BYTES_MAX
             )
-        except Refused as error:
-            raise Refused(rpc_errors.after_write(written, error.refusal)) from None
+        except RequestRejected as error:
+            raise RequestRejected(
+                rpc_errors.error_after_write(written, error.refusal)
+            ) from None
         if isinstance(encoded_response, ChunkedMessage):
             return encoded_response._replace(written_revision=written)
         return encoded_response
@@ -442,7 +446,7 @@ class Keys:
             fields.append(nested_field(b"\x1a", response))
             size += encoded_size(fields[-1])
             if size > bytes_max:
-                raise Refused(_TOO_LONG)
+                raise RequestRejected(_TOO_LONG)
             if (
                 isinstance(operation, TxnResult)
                 or position % _STEP_OPERATIONS == _STEP_OPERATIONS - 1
@@ -454,15 +458,15 @@ class Keys:
     def _encode_operation(
         self,
         header: bytes,
-        result: Put | Deleted | Selected,
+        result: PutResult | DeleteResult | PendingRange,
         range_steps: Iterator[_RangeSteps],
     ) -> Generator[None, None, Encoded]:
         """Encode a ResponseOp."""
-        if isinstance(result, Put):
+        if isinstance(result, PutResult):
             before = [] if result.previous is None else [result.previous]
             response = yield from list_response(header, b"\x12", before)
             return nested_field(b"\x12", response)
-        if isinstance(result, Deleted):
+        if isinstance(result, DeleteResult):
             return nested_field(b"\x1a", (yield from delete_response(header, result)))
         found = yield from next(range_steps)
         response = yield from range_response(header, result.request, found)
@@ -481,15 +485,15 @@ class Keys:
         )
         return self._propose(_COMPACTION, caller, request, done)
 
-    def _compaction_response(self, result: Done) -> Encoded:
+    def _compaction_response(self, result: ApplyResult) -> Encoded:
         return self._headers.field(result.revision)
 
-    def _physical_compaction_response(self, result: Done) -> _ResponseResult:
+    def _physical_compaction_response(self, result: ApplyResult) -> _ResponseResult:
         return run_in_slices(self._responses.slices, self._free_compacted(result))
 
-    def _free_compacted(self, result: Done) -> Generator[None, None, Encoded]:
+    def _free_compacted(self, result: ApplyResult) -> Generator[None, None, Encoded]:
         while self._store.has_garbage:
-            self._store.forget(FORGOTTEN_MAX)
+            self._store.forget(GC_STEP_CHANGES)
             yield
         return self._compaction_response(result)
 
@@ -508,7 +512,7 @@ class _Proposal(PendingResponse):
         self,
         quota: Quota,
         cost: int,
-        done: Callable[[Done], _ResponseResult],
+        done: Callable[[ApplyResult], _ResponseResult],
         permit: Permit | None,
         audit_record: AuditedCall | None,
     ) -> None:
@@ -526,11 +530,11 @@ class _Proposal(PendingResponse):
         if listener is None:
             return
         result = applied.value
-        if isinstance(result, Refusal):
-            self._fail(listener, Refused(result))
+        if isinstance(result, Rejection):
+            self._fail(listener, RequestRejected(result))
             return
         try:
-            response = self._done(cast(Done, result))
+            response = self._done(cast(ApplyResult, result))
         except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
             self._fail(listener, error)
             return
@@ -577,23 +581,23 @@ def _encode_known_fields(request: pb.Message) -> bytes:
 
 def _as_rpc_error(error: KvdError) -> KvdError:
     refusal = translate_error(error)
-    return error if refusal is None else Refused(refusal)
+    return error if refusal is None else RequestRejected(refusal)
 
 
 def _raise_timeout(_: object, _seconds: float) -> NoReturn:
     """Refuse a request that was never proposed."""
-    raise Refused(rpc_errors.TIMEOUT)
+    raise RequestRejected(rpc_errors.TIMEOUT)
 
 
 def _is_plain_put(result: OperationResult) -> bool:
-    return isinstance(result, Put) and result.previous is None
+    return isinstance(result, PutResult) and result.previous is None
 
 
-def _range_results(txn: TxnResult) -> list[Selected]:
+def _range_results(txn: TxnResult) -> list[PendingRange]:
     """List the results of all ranges of a transaction, in their order."""
-    found: list[Selected] = []
+    found: list[PendingRange] = []
     for result in txn.results:
-        if isinstance(result, Selected):
+        if isinstance(result, PendingRange):
             found.append(result)
         elif isinstance(result, TxnResult):
             found += _range_results(result)

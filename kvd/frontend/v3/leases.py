@@ -30,7 +30,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.records import varint
-from kvd.store.mvcc.rpc_errors import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 _log: Final = Logger(__name__)
 
@@ -104,7 +104,7 @@ class Leases:
     ) -> Encoded:
         self._quota.check_lease()
         if request.TTL > TTL_MAX:
-            raise Refused(rpc_errors.LEASE_TTL_TOO_LARGE)
+            raise RequestRejected(rpc_errors.LEASE_TTL_TOO_LARGE)
         lease_id = request.ID
         while not lease_id or (not request.ID and lease_id in self.machine.leases):
             lease_id = 1 + self._randbelow(_IDS)
@@ -175,7 +175,7 @@ class Leases:
     def lease_keep_alive(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
         return KeepAliveStream(self, outlet, self._clock)
 
-    def keep_alive_failed(self, refusal: Refusal) -> None:
+    def keep_alive_failed(self, refusal: Rejection) -> None:
         """Count a failed keep-alive stream, and log repeated failures."""
         self._failed_keep_alives += 1
         now = self._clock.seconds()
@@ -284,7 +284,7 @@ class KeepAliveStream:
         if not self._has_ended:
             self._end(translate_failure(failure, "keeping a lease alive"))
 
-    def _end(self, refusal: Refusal | None = None) -> None:
+    def _end(self, refusal: Rejection | None = None) -> None:
         self.stop()
         if refusal is not None:
             self._service.keep_alive_failed(refusal)

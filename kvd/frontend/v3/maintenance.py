@@ -22,17 +22,17 @@ from kvd.net.http.slices import run_in_slices
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 SNAPSHOTS_MAX: Final = 4
 """Copies under way; each keeps the history of its moment from being forgotten."""
 
-_SNAPSHOT_ABORTED: Final = Refusal(
+_SNAPSHOT_ABORTED: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
     "space below quota-backend-bytes; request it again",
 )
-_UNKNOWN_ALARM: Final = Refusal(
+_UNKNOWN_ALARM: Final = Rejection(
     Status.INVALID_ARGUMENT, "etcdserver: unknown alarm type"
 )
 
@@ -62,9 +62,9 @@ class Maintenance:
                 alarms = [alarm for alarm in alarms if alarm[1] == request.alarm]
             return self._alarms(self._context.store.revision, alarms)
         if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
-            raise Refused(rpc_errors.UNKNOWN_METHOD)
+            raise RequestRejected(rpc_errors.UNKNOWN_METHOD)
         if request.action == request.ACTIVATE and request.alarm not in {0, *ALARMS}:
-            raise Refused(_UNKNOWN_ALARM)
+            raise RequestRejected(_UNKNOWN_ALARM)
         done = await propose(self._context.member, caller, pb.Request(alarm=request))
         return self._alarms(done.revision, cast("list[tuple[int, int]]", done.value))
 
@@ -121,19 +121,19 @@ class Maintenance:
         status = member.status()
         target = request.targetID
         if not status.is_leader:
-            raise Refused(rpc_errors.NOT_LEADER)
+            raise RequestRejected(rpc_errors.NOT_LEADER)
         if target not in status.raft.configuration.voters:
-            raise Refused(rpc_errors.BAD_LEADER_TRANSFEREE)
+            raise RequestRejected(rpc_errors.BAD_LEADER_TRANSFEREE)
         if target != member.member_id and not await member.transfer_leadership(target):
-            raise Refused(rpc_errors.TRANSFER_TIMEOUT)
+            raise RequestRejected(rpc_errors.TRANSFER_TIMEOUT)
         return b""
 
     async def downgrade(self, _: Caller, request: pb.DowngradeRequest) -> Encoded:
         if request.action == request.CANCEL:
-            raise Refused(rpc_errors.NO_INFLIGHT_DOWNGRADE)
+            raise RequestRejected(rpc_errors.NO_INFLIGHT_DOWNGRADE)
         if request.action in {request.VALIDATE, request.ENABLE}:
-            raise Refused(rpc_errors.INVALID_DOWNGRADE_TARGET_VERSION)
-        raise Refused(rpc_errors.UNKNOWN_METHOD)
+            raise RequestRejected(rpc_errors.INVALID_DOWNGRADE_TARGET_VERSION)
+        raise RequestRejected(rpc_errors.UNKNOWN_METHOD)
 
     def snapshot(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
         address = caller.client.address
@@ -141,7 +141,7 @@ class Maintenance:
         def begin() -> BoltFile:
             """:raises Refused: too many copies are under way."""
             if not self._snapshots.take(address, 1):
-                raise Refused(rpc_errors.TOO_MANY_REQUESTS)
+                raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
             return self._database()
 
         return SnapshotStream(

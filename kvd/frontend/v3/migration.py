@@ -10,7 +10,7 @@ from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.quota import Quota, plain_puts_cost
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 
 @attrs.frozen
@@ -31,7 +31,7 @@ class Migration:
         kvs = request.kvs[: KEYS_MAX + 1]
         refusal = check_import(kvs)
         if refusal is not None:
-            raise Refused(refusal)
+            raise RequestRejected(refusal)
         cost = plain_puts_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
         self._quota.check(cost)
         self._quota.reserve(cost)

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.quota import DEFAULT_BYTES
-from kvd.store.mvcc.rpc_errors import Refusal, Refused
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ class PinnedReads:
         self,
         result: Deferred[T],
         revision: int,
-        error: Refusal,
+        error: Rejection,
         grace_seconds: float = GRACE_SECONDS,
     ) -> Deferred[T]:
         """
@@ -82,7 +82,7 @@ class PinnedReads:
                 outcome.value, CancelledError
             )
             if read.is_aborted and is_cancelled:
-                raise Refused(error)
+                raise RequestRejected(error)
             return outcome
 
         result.addBoth(finished)

@@ -12,10 +12,10 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.leases import LEASE_BYTES
-from kvd.store.mvcc.machine import NO_SPACE, UNTAKEN_BYTES_MAX, V3
+from kvd.store.mvcc.machine import NO_SPACE, UNDELIVERED_BYTES_MAX, V3
 from kvd.store.mvcc.messages import AlarmRequest, PutRequest, Request, TxnRequest
 from kvd.store.mvcc.put_fast_path import PlainPut
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 _log: Final = Logger(__name__)
 DEFAULT_BYTES: Final = 2 << 30
@@ -26,7 +26,7 @@ _LEASES_SHARE: Final = 4  # leases may take one part in so many
 def undelivered_bytes_max(quota_bytes: int) -> int:
     """Bytes of compacted history that may wait for clients of watchers: an eighth of a small quota."""
     eighth = (quota_bytes or DEFAULT_BYTES) // 8
-    return UNTAKEN_BYTES_MAX if eighth < 0 else min(eighth, UNTAKEN_BYTES_MAX)
+    return UNDELIVERED_BYTES_MAX if eighth < 0 else min(eighth, UNDELIVERED_BYTES_MAX)
 
 
 class Quota:
@@ -53,7 +53,7 @@ class Quota:
         if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
                 self._raise_alarm()  # else room comes back if what is under way fails
-            raise Refused(rpc_errors.NO_SPACE)
+            raise RequestRejected(rpc_errors.NO_SPACE)
 
     def reserve(self, cost: int) -> None:
         """Count the bytes of a request that has gone into the log, until :meth:`release`."""
@@ -74,7 +74,7 @@ class Quota:
         """
         leases = self._store.lease_size + LEASE_BYTES
         if 0 <= self.bytes_max < leases * _LEASES_SHARE:
-            raise Refused(rpc_errors.NO_SPACE)
+            raise RequestRejected(rpc_errors.NO_SPACE)
         self.check(LEASE_BYTES)
 
     def _raise_alarm(self) -> None:

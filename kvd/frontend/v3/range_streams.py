@@ -15,8 +15,8 @@ from kvd.frontend.v3.permits import Permit
 from kvd.frontend.v3.step_stream import StepStream
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
-from kvd.store.mvcc.ranges import Found, is_filtered, is_sorted
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.ranges import RangeResult, is_filtered, is_sorted
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 FIRST_RECORDS: Final = 10
 """
@@ -29,9 +29,9 @@ def check_stream(request: RangeRequest) -> None:
     """:raises Refused: the range cannot be sent in chunks."""
     check_range(request)
     if is_sorted(request):
-        raise Refused(rpc_errors.STREAM_SORT)
+        raise RequestRejected(rpc_errors.STREAM_SORT)
     if is_filtered(request):
-        raise Refused(rpc_errors.STREAM_FILTER)
+        raise RequestRejected(rpc_errors.STREAM_FILTER)
 
 
 @attrs.define(eq=False, slots=False)
@@ -43,7 +43,7 @@ class RangeStream(StepStream):
     :param chunk_bytes: approximate size of a chunk, which has one record at least.
     """
 
-    _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, Found], Permit]]]
+    _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], Permit]]]
     _chunk_bytes: int
 
     def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
@@ -52,7 +52,7 @@ class RangeStream(StepStream):
         return self._find(request).addCallback(partial(self._send_chunks, request))
 
     def _send_chunks(
-        self, request: RangeRequest, result: tuple[tuple[bytes, Found], Permit]
+        self, request: RangeRequest, result: tuple[tuple[bytes, RangeResult], Permit]
     ) -> Iterator[None]:
         """Send a chunk in each step; the permit ends with them, as nothing else has it."""
         (header, found), _permit = result
@@ -62,14 +62,14 @@ class RangeStream(StepStream):
             at += len(batch)
             if at == len(found.records):
                 break
-            response = short_range_response(b"", request, Found(batch, 0, False))
+            response = short_range_response(b"", request, RangeResult(batch, 0, False))
             self._outlet.send(field(b"\x0a", response))
             if len(batch) == count and 2 * len(response) <= self._chunk_bytes:
                 count *= 2
             elif len(response) > self._chunk_bytes:
                 count = max(count // 2, 1)
             yield
-        last = Found(batch, found.count, found.more)
+        last = RangeResult(batch, found.count, found.more)
         response = short_range_response(header, request, last)
         self._outlet.send(field(b"\x0a", response))
 

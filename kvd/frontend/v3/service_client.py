@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, Rpcs, join_chunks
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import STOPPED, Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import STOPPED, Rejection, RequestRejected, Status
 
 T = TypeVar("T", bound=pb.Message)
 
@@ -63,7 +63,7 @@ class ServiceClient:
         events = WatchEvents(self._clock)
         try:
             events.begin(rpc.open(caller, events), request)
-        except Refused as refused:
+        except RequestRejected as refused:
             raise _with_unknown_status(refused.refusal) from refused
         return events
 
@@ -73,7 +73,7 @@ class ServiceClient:
         rpc = self._rpcs[f"/etcdserverpb.{method}"]
         try:
             response = await rpc.invoke(caller, request)
-        except Refused as refused:
+        except RequestRejected as refused:
             raise _with_unknown_status(refused.refusal) from refused
         return kind.FromString(join_chunks(response))
 
@@ -89,7 +89,7 @@ class WatchEvents:
         self._clock: Final = clock
         self._requests: RequestStream | None = None
         self._events: deque[pb.Event | None] = deque()
-        self._refusal: Refusal | None = None
+        self._refusal: Rejection | None = None
         self._waiting: Deferred[None] | None = None
 
     def begin(self, requests: RequestStream, request: pb.WatchCreateRequest) -> None:
@@ -133,10 +133,10 @@ class WatchEvents:
         if message.compact_revision:
             self._events.append(None)
         elif message.canceled:
-            self._refusal = Refusal(Status.UNKNOWN, message.cancel_reason)
+            self._refusal = Rejection(Status.UNKNOWN, message.cancel_reason)
         self._wake()
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         """See ``ResponseOutlet.end``."""
         self._requests = None
         self._refusal = refusal or STOPPED
@@ -154,5 +154,5 @@ def _fire(waiting: Deferred[None]) -> None:
         waiting.callback(None)
 
 
-def _with_unknown_status(refusal: Refusal) -> Refused:
-    return Refused(Refusal(Status.UNKNOWN, refusal.text))
+def _with_unknown_status(refusal: Rejection) -> RequestRejected:
+    return RequestRejected(Rejection(Status.UNKNOWN, refusal.text))

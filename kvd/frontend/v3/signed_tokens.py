@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
 # Claims that the library must not verify: the expiry is checked by our own clock, and the other
@@ -18,7 +18,7 @@ _UNCHECKED: Final = {
     f"verify_{claim}": False
     for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")
 }
-_VERIFY_ONLY: Final = Refusal(
+_VERIFY_ONLY: Final = Rejection(
     Status.UNKNOWN,
     "auth: this member has no private key to sign tokens; set priv-key in auth-token",
 )
@@ -67,7 +67,7 @@ class SignedTokens:
     async def issue(self, principal: Principal) -> str:
         """See ``Tokens``."""
         if self._private is None:
-            raise Refused(_VERIFY_ONLY)
+            raise RequestRejected(_VERIFY_ONLY)
         return self._sign(principal)
 
     def _sign(self, principal: Principal) -> str:

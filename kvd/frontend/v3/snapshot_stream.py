@@ -14,9 +14,9 @@ from kvd.frontend.v3.step_stream import StepStream
 from kvd.net.http.slices import run_in_slices
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc.messages import SnapshotRequest, SnapshotResponse
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 
-_TOO_SLOW: Final = Refusal(
+_TOO_SLOW: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "etcdserver: the snapshot took more than an hour"
 )
 BLOB_BYTES: Final = 32 << 10

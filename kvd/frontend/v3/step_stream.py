@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from kvd.frontend.v3.calls import ResponseOutlet
 from kvd.frontend.v3.failures import translate_failure
 from kvd.net.http.slices import SliceQueue
-from kvd.store.mvcc.rpc_errors import Refusal
+from kvd.store.mvcc.rpc_errors import Rejection
 
 
 @attrs.define(eq=False, slots=False)
@@ -72,7 +72,7 @@ class StepStream:
         if self._preparing is not None:
             self._preparing.cancel()
 
-    def end(self, refusal: Refusal | None = None) -> None:
+    def end(self, refusal: Rejection | None = None) -> None:
         """End the call, whatever was sent."""
         self.stop()
         self._outlet.end(refusal)

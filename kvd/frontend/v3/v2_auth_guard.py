@@ -31,12 +31,12 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc.messages import AuthenticateRequest, AuthenticateResponse, Method
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.commands import Principal
 
 _READS: Final = frozenset(("reads",))
-V2_ROOT_REQUIRED: Final = Refusal(
+V2_ROOT_REQUIRED: Final = Rejection(
     Status.PERMISSION_DENIED,
     "etcdserver: permission denied: v2 authentication is enabled, so only a v2 root "
     "user may do this",
@@ -92,7 +92,7 @@ class V2AuthGuard:
 
         def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                raise Refused(V2_ROOT_REQUIRED)
+                raise RequestRejected(V2_ROOT_REQUIRED)
             if caller.audit_record is not None:
                 caller.audit_record.user = root.user
             return chainable(handler(caller, request))

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, Refused
+from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, RequestRejected
 
 LEASE_SECONDS: Final = 60
 """Time to live of the lease that is granted to a client without one."""
@@ -94,7 +94,7 @@ class WaitQueue:
                 await events.next()
         found = await self._client.find(self._caller, pb.RangeRequest(key=entry.key))
         if not found.kvs or found.kvs[0].create_revision != entry.revision:
-            raise Refused(LOCK_SESSION_EXPIRED)
+            raise RequestRejected(LOCK_SESSION_EXPIRED)
         return found.header
 
     async def _predecessor_watch(
@@ -150,7 +150,7 @@ def queue_range_end(name: bytes) -> bytes:
 
 def _on_leave_failed(failure: Failure) -> None:
     """Forget it if nobody could delete the key: its lease will."""
-    if not isinstance(failure.value, Refused):
+    if not isinstance(failure.value, RequestRejected):
         _log.failure(
             "internal error while deleting the key of a canceled lock or campaign "
             "request",

@@ -36,8 +36,8 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
 from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from kvd.store.mvcc.records import is_deletion, varint
-from kvd.store.mvcc.revision_pins import Hold
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.revision_pins import RevisionPin
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.watchers import FAILED, Watcher
 
 _log: Final = Logger(__name__)
@@ -533,7 +533,7 @@ class _OpenWatcher:
             and self._encoding is None
             and self not in self._call.waiting
             and watcher.position <= store.revision + 1
-            and store.has_told(watcher)
+            and store.is_synced(watcher)
         )
 
     def send_progress(self) -> None:
@@ -589,7 +589,7 @@ class _OpenWatcher:
         self._call.fell_behind()
         encoding = self._encode(changes, revision)
         if self._previous:  # a compaction may come before its first step
-            encoding = _with_pin(service.store.hold_before(changes[0]), encoding)
+            encoding = _with_pin(service.store.pin_before(changes[0]), encoding)
         self._encoding = run_in_slices(service.slices, encoding)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
@@ -630,7 +630,7 @@ class _OpenWatcher:
 
 
 def _with_pin(
-    _hold: Hold, steps: Generator[None, None, list[Encoded]]
+    _hold: RevisionPin, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
     """Take steps, and keep what they read in the store until the last one."""
     return (yield from steps)
@@ -648,7 +648,7 @@ def _filter_changes(
     return wanted if len(wanted) < len(changes) else changes
 
 
-def _format_go_error(refusal: Refusal) -> str:
+def _format_go_error(refusal: Rejection) -> str:
     """Word a refusal as Go's gRPC does; clients look for parts of it."""
     words = Status(refusal.status).name.split("_")
     code = "".join([word.capitalize() for word in words])

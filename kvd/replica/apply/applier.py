@@ -14,12 +14,12 @@ from kvd.replica.apply.sections import SectionReader, encode_sections
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.state_machine import (
-    Applying,
-    Bookkeeper,
-    Restoring,
+    IncrementalApply,
+    InternalWriter,
+    RestoreSteps,
     StateMachine,
-    is_bookkeeper,
-    is_growing,
+    is_feature_level_aware,
+    is_internal_writer,
 )
 
 _UNKNOWN_MACHINE = 300
@@ -68,12 +68,12 @@ class Applier:
         self._bookkeepers = {
             name: machine
             for name, machine in self._all_machines.items()
-            if is_bookkeeper(machine)
+            if is_internal_writer(machine)
         }
         self._growing = {
             name: machine
             for name, machine in self._all_machines.items()
-            if is_growing(machine)
+            if is_feature_level_aware(machine)
         }
         self._feature_level = 0
         self._machines: dict[str, StateMachine] = {}  # those of the feature level
@@ -94,7 +94,7 @@ class Applier:
         return outcome
 
     def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
-        """Apply a membership change; the answer is a MemberRecord or a RefusedChange."""
+        """Apply a membership change; the answer is a MemberRecord or a RejectedChange."""
         self._check_next_index(entry.index)
         invariant(
             entry.kind == EntryKind.CHANGE,
@@ -151,7 +151,7 @@ class Applier:
                 return ApplyResult(request_id, None)
             if name == revision_bump.NAME and self._feature_level >= REVISION_BUMP:
                 steps = revision_bump.apply_bump(body, list(self._machines.values()))
-                return ApplyResult(request_id, Applying(steps))
+                return ApplyResult(request_id, IncrementalApply(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return ApplyResult(request_id, unknown)
         growing = self._growing.get(name)
@@ -175,7 +175,7 @@ class Applier:
                 "an entry was skipped or applied twice"
             )
 
-    def _report_internal_writes(self, bookkeeper: Bookkeeper) -> None:
+    def _report_internal_writes(self, bookkeeper: InternalWriter) -> None:
         writes = bookkeeper.take_writes()
         if writes:
             for machine in self._machines.values():
@@ -207,7 +207,7 @@ class Applier:
         sections = [machine.snapshot() for machine in self._machines.values()]
         return encode_sections(applied_index=self.applied_index, sections=sections)
 
-    def restoring(self, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot that is to replace the state of all machines, and the applied
         index.

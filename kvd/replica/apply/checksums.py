@@ -18,7 +18,12 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from kvd.store.state_machine import Checking, Section, StateMachine, is_checked
+from kvd.store.state_machine import (
+    ChecksumSteps,
+    Section,
+    StateMachine,
+    is_checksummable,
+)
 
 NAME: Final = "checksums"
 CHECKSUM_BYTES: Final = 16
@@ -57,7 +62,7 @@ class ChecksumReports:
     def reset(self) -> None:
         """Forget question and answers, because a snapshot has replaced the state."""
         self.request_index = 0
-        self.checking: Checking | None = None
+        self.checking: ChecksumSteps | None = None
         self.by_member: dict[int, bytes] = {}
         self.doubted = False
 
@@ -89,12 +94,12 @@ class ChecksumReports:
                 self.by_member[member_id] = checksum
 
 
-def _checksum_machines(machines: Iterable[StateMachine]) -> Checking:
+def _checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
     """Compute the checksum of all machines as they are at this moment."""
     parts = {
         machine.name: (
             machine.checking()
-            if is_checked(machine)
+            if is_checksummable(machine)
             else _checksum_section(machine.snapshot())
         )
         for machine in machines
@@ -102,7 +107,7 @@ def _checksum_machines(machines: Iterable[StateMachine]) -> Checking:
     return _combine_checksums(parts)
 
 
-def _combine_checksums(parts: dict[str, Checking]) -> Checking:
+def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
     total = hashlib.sha256()
     for name in sorted(parts):
         checksum = yield from parts.pop(name)
@@ -110,7 +115,7 @@ def _combine_checksums(parts: dict[str, Checking]) -> Checking:
     return total.digest()[:CHECKSUM_BYTES]
 
 
-def _checksum_section(section: Section) -> Checking:
+def _checksum_section(section: Section) -> ChecksumSteps:
     """Compute the checksum of a machine whose snapshot is the same bytes on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from kvd.raft.messages import Role
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.node.context import NodeContext
-from kvd.store.state_machine import Checking
+from kvd.store.state_machine import ChecksumSteps
 
 _log: Final = Logger(__name__)
 STEP_PAUSE_SECONDS: Final = 0.005
@@ -115,11 +115,11 @@ class CorruptionCheck:
         if checking is not None:
             self._schedule_step(checking)
 
-    def _schedule_step(self, checking: Checking) -> None:
+    def _schedule_step(self, checking: ChecksumSteps) -> None:
         step = partial(self._compute_checksum_step, checking)
         self._step_call = self._clock.callLater(STEP_PAUSE_SECONDS, step)
 
-    def _compute_checksum_step(self, checking: Checking) -> None:
+    def _compute_checksum_step(self, checking: ChecksumSteps) -> None:
         self._step_call = None
         try:
             next(checking)

@@ -61,7 +61,7 @@ from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.snapshots import Snapshotter
 from kvd.store.membership.members import MemberRecord
-from kvd.store.state_machine import Applying, Restoring
+from kvd.store.state_machine import IncrementalApply, RestoreSteps
 
 _log: Final = Logger(__name__)
 READY_ROUNDS_MAX: Final = 8
@@ -394,7 +394,7 @@ class Driver:
         if outcome is None:
             outcome = self._applier.apply(entry)
         applying = outcome.value
-        if type(applying) is not Applying:
+        if type(applying) is not IncrementalApply:
             return outcome
         try:
             while True:
@@ -550,7 +550,7 @@ class Driver:
         self.applied_term = meta.term
         self._snapshots.newest_bytes = reader.size
 
-    async def _restore_incrementally(self, restoring: Restoring) -> bool:
+    async def _restore_incrementally(self, restoring: RestoreSteps) -> bool:
         """
         Restore the machines, one step in a turn of the reactor, so that other work goes on;
         false if the driver stops before the end.

@@ -7,7 +7,13 @@ from collections.abc import Callable, Sequence
 
 from kvd.errors import InvariantViolated, PeerError, RequestError
 from kvd.raft.codec import decode_change
-from kvd.raft.messages import ChangeRefusal, ChangeRefused, EntryKind, Message, Propose
+from kvd.raft.messages import (
+    ChangeRejected,
+    ChangeRejection,
+    EntryKind,
+    Message,
+    Propose,
+)
 from kvd.replica.apply import checksums
 from kvd.replica.apply.request import (
     RequestId,
@@ -65,14 +71,14 @@ class ForwardedRequests:
         for kind, data in self._unseen_proposals(message):
             reason = None
             if not self._disk_space.try_reserve_entry(kind, data):
-                reason = ChangeRefusal.NO_SPACE
+                reason = ChangeRejection.NO_SPACE
             elif is_transferring:
-                reason = ChangeRefusal.TRANSFERRING
+                reason = ChangeRejection.TRANSFERRING
             if reason is not None and kind is EntryKind.CHANGE:
                 rejected.append(
-                    ChangeRefused(message.sender, message.to, 0, reason, data)
+                    ChangeRejected(message.sender, message.to, 0, reason, data)
                 )
-            elif reason is not ChangeRefusal.NO_SPACE:
+            elif reason is not ChangeRejection.NO_SPACE:
                 kept.append((kind, data))
         if rejected:
             self._send(rejected)

@@ -17,7 +17,7 @@ from kvd.raft.messages import ConfigChange, Entry, HardState, Message, SnapshotM
 from kvd.raft.status import RaftStatus
 from kvd.replica.apply.applier import ApplyResult
 from kvd.replica.apply.checksums import ChecksumReports
-from kvd.store.state_machine import Restoring
+from kvd.store.state_machine import RestoreSteps
 
 
 class EntryApplier(Protocol):
@@ -33,7 +33,7 @@ class EntryApplier(Protocol):
     def publish(self) -> bool: ...
     def due(self, time_ns: int) -> list[tuple[str, bytes]]: ...
     def snapshot(self) -> Iterator[bytes]: ...
-    def restoring(self, chunks: Iterable[bytes]) -> Restoring: ...
+    def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps: ...
 
 
 class SnapshotWriter(Protocol):

@@ -30,8 +30,8 @@ from kvd.errors import (
 from kvd.raft.codec import decode_change
 from kvd.raft.messages import (
     ChangeKind,
-    ChangeRefusal,
-    ChangeRefused,
+    ChangeRejected,
+    ChangeRejection,
     ConfigChange,
     InstallSnapshot,
     Message,
@@ -476,7 +476,7 @@ class Node:
             and known.learner
             and not self._cluster.can_vote(known)
         ):
-            return fail(ReconfigurationRejected(ChangeRefusal.NOT_CAUGHT_UP.value))
+            return fail(ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value))
         request_id = self.proposals.next_id()
         try:
             self.disk_space.reserve(MEMBERSHIP, change.context)
@@ -617,7 +617,7 @@ class Node:
             if fresh is None:
                 return
             message = fresh
-        elif type(message) is ChangeRefused:
+        elif type(message) is ChangeRejected:
             self._on_change_rejected(message)
             return
         self.driver.run_guarded(partial(self._raft.step, message))
@@ -627,7 +627,7 @@ class Node:
             )  # it came too late
         self.driver.wake()
 
-    def _on_change_rejected(self, message: ChangeRefused) -> None:
+    def _on_change_rejected(self, message: ChangeRejected) -> None:
         """
         Fail a membership change that we forwarded and the leader refused.
 
@@ -677,7 +677,7 @@ class Node:
         if self._raft.applied_index < self._raft.commit:
             return
         own = self._cluster.member(self.member_id)
-        is_named = own is not None and own.folder_id == self._settings.folder_id
+        is_named = own is not None and own.directory_id == self._settings.directory_id
         if is_named or self.is_leader:
             self._bootstrap_reported_since = None
             return

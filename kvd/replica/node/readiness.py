@@ -42,7 +42,7 @@ class Readiness:
             self._is_published
             and not self.reached
             and cluster.version
-            and cluster.feature_level == cluster.feature_level_due
+            and cluster.feature_level == cluster.supported_feature_level
         ):
             self.reached = True
             waiters, self._waiters = self._waiters, []

@@ -20,7 +20,7 @@ class NodeSettings:
     """
     The settings of a node.
 
-    :ivar folder_id: id of the data folder, which the member publishes; 0: none.
+    :ivar directory_id: id of the data folder, which the member publishes; 0: none.
     :ivar tick_seconds: length of one Raft tick, the heartbeat interval.
     :ivar request_timeout_seconds: time limit of requests; etcd's is 5 s and two election
         timeouts.
@@ -43,7 +43,7 @@ class NodeSettings:
     name: str
     client_urls: tuple[str, ...]
     cluster_version: str
-    folder_id: int = 0
+    directory_id: int = 0
     tick_seconds: float = 0.1
     election_ticks: int = 10
     request_timeout_seconds: float = 7.0

@@ -102,7 +102,7 @@ class Housekeeping:
         if self._raising or not self._is_leader():
             return
         cluster = self._cluster
-        level = cluster.feature_level_due
+        level = cluster.supported_feature_level
         # Until this member has published itself anew, its record may say the level of a
         # newer release that it ran before.
         if cluster.feature_level < level <= cluster.feature_level_max:
@@ -138,7 +138,7 @@ class Housekeeping:
                 self._settings.member_id,
                 self._settings.name,
                 self._settings.client_urls,
-                self._settings.folder_id,
+                self._settings.directory_id,
                 self._cluster.feature_level_max,
             )
             self._propose("cluster", body).addCallbacks(

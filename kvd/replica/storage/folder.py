@@ -21,7 +21,7 @@ from zlib import crc32
 import attrs
 
 from kvd.replica.storage.records import FORMAT_VERSION
-from kvd.store.membership.directory_ids import Founders
+from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import FIRST
 
 FOLDER_BYTES_MAX = 1 << 20
@@ -32,21 +32,21 @@ class Folder:
     """
     The random id that identifies a data folder, with those of the founders.
 
-    :ivar folder_id: a random number, never 0.
+    :ivar directory_id: a random number, never 0.
     :ivar founders: all founding members, known once all of them were running at one time;
         empty for a member that joins.
     """
 
-    folder_id: int
-    founders: Founders = attrs.field(factory=lambda: Founders({}))
+    directory_id: int
+    founders: InitialMembers = attrs.field(factory=lambda: InitialMembers({}))
 
 
 def encode_folder(folder: Folder) -> bytes:
     """Encode the content of the file."""
     founders = folder.founders
-    lines = f"kvd {FORMAT_VERSION}\nfolder {folder.folder_id:x}\n" + "".join(
+    lines = f"kvd {FORMAT_VERSION}\nfolder {folder.directory_id:x}\n" + "".join(
         f"founder {member_id:x} {folder_id:x}\n"
-        for member_id, folder_id in sorted(founders.folder_ids.items())
+        for member_id, folder_id in sorted(founders.directory_ids.items())
     )
     if founders.feature_level > FIRST:
         lines += f"level {founders.feature_level}\n"
@@ -72,7 +72,7 @@ def decode_folder(data: bytes) -> Folder:
                     level = int(number)
     except ValueError:
         raise ValueError(problem) from None
-    folder = Folder(folder_id, Founders(folder_ids, level))
+    folder = Folder(folder_id, InitialMembers(folder_ids, level))
     if not folder_id or data != encode_folder(folder):
         raise ValueError(problem)
     return folder

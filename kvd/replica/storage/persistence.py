@@ -35,7 +35,7 @@ from kvd.replica.storage.snapshots import (
 )
 from kvd.replica.storage.wal import Wal
 from kvd.replica.storage.worker import Worker, WorkerLoad
-from kvd.store.membership.directory_ids import Founders
+from kvd.store.membership.directory_ids import InitialMembers
 
 T = TypeVar("T")
 
@@ -141,7 +141,7 @@ class Storage:
         """
         return self.run(self._new_folder)
 
-    def keep_founders(self, founders: Founders) -> Deferred[None]:
+    def keep_founders(self, founders: InitialMembers) -> Deferred[None]:
         """Store who the founding members are, before the others count on this one."""
         return self.run(self._keep_founders, founders)
 
@@ -275,8 +275,8 @@ class Storage:
         self._data.write_folder(folder)
         return folder
 
-    def _keep_founders(self, founders: Founders) -> None:
-        self._data.write_folder(Folder(self._folder().folder_id, founders))
+    def _keep_founders(self, founders: InitialMembers) -> None:
+        self._data.write_folder(Folder(self._folder().directory_id, founders))
 
     def _save(
         self,

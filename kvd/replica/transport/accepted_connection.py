@@ -64,7 +64,7 @@ class HelloFields:
     The fields of a Hello whose protocol version fits.
 
     :ivar expected: id of the member that the sender means to reach.
-    :ivar folder_id: id of the sender's data folder; 0 if an older release did not send it.
+    :ivar directory_id: id of the sender's data folder; 0 if an older release did not send it.
     :ivar expected_folder_id: id of the expected member's data folder; 0 if the sender does
         not know it.
     """
@@ -73,7 +73,7 @@ class HelloFields:
     member_id: int
     expected: int
     purpose: Purpose
-    folder_id: int = 0
+    directory_id: int = 0
     expected_folder_id: int = 0
 
 
@@ -98,7 +98,7 @@ class AcceptedConnection(MessageConnection):
 
     :ivar member_id: id of the other member; 0 until its Hello was accepted, and no byte of
         Raft is decoded before.
-    :ivar folder_id: id of the data folder that the Hello named.
+    :ivar directory_id: id of the data folder that the Hello named.
     :ivar process_id: random number of the other process; 0 if its Hello had none.
     :ivar refusal: the refusal of the Hello; None if it was not refused.
     :ivar member_list: the encoded list of members, as it was when the other side first asked
@@ -118,7 +118,7 @@ class AcceptedConnection(MessageConnection):
         self._incoming_snapshot: SnapshotStream | None = None
         self._hello_call: IDelayedCall | None = None
         self.member_id = 0
-        self.folder_id = self.process_id = 0
+        self.directory_id = self.process_id = 0
         self.refusal: Refusal | None = None
         self.member_list = b""
 
@@ -218,7 +218,7 @@ class AcceptedConnection(MessageConnection):
             member_id=values["member"],
             expected=values["expected"],
             purpose=purpose,
-            folder_id=values["folder"] or 0,
+            directory_id=values["folder"] or 0,
             expected_folder_id=values["expected_folder"] or 0,
         )
         problem = self._listener.check_hello(hello)
@@ -226,7 +226,7 @@ class AcceptedConnection(MessageConnection):
             return self._refuse(problem)
         self._end_hello()
         self.member_id = hello.member_id
-        self.folder_id = hello.folder_id
+        self.directory_id = hello.directory_id
         self.process_id = values["process"] or 0
         self.purpose = purpose
         self.version = min(values["newest"], PROTOCOL_VERSION)
@@ -261,7 +261,7 @@ class AcceptedConnection(MessageConnection):
         founding: dict[str, object] = {}
         if problem is None and self.purpose is Purpose.FOUNDING:
             state = self._listener.founder_state()
-            ids = encode_founders(state.founders.folder_ids)
+            ids = encode_founders(state.founders.directory_ids)
             # An older release takes each answer with ``founders`` for "it has begun".
             founding = {"founders": ids} if state.begun else {"known": ids}
             founding["level"] = state.founders.feature_level
@@ -271,7 +271,7 @@ class AcceptedConnection(MessageConnection):
             "member": self._identity.member_id,
             "refusal": problem.refusal.value if problem is not None else b"",
             "reason": problem.reason if problem is not None else "",
-            "folder": self._identity.folder_id if problem is None else None,
+            "folder": self._identity.directory_id if problem is None else None,
             **founding,
         }
 

@@ -37,7 +37,7 @@ from kvd.replica.transport.settings import (
     PeerIdentity,
     PeerSettings,
 )
-from kvd.store.membership.directory_ids import Founders, FounderState
+from kvd.store.membership.directory_ids import BootstrapState, InitialMembers
 from kvd.store.membership.feature_level import FIRST
 
 UNSENT_BYTES = 64 << 10
@@ -65,7 +65,7 @@ class DialledConnection(MessageConnection):
     :param expected_folder: the id of its data folder, 0 if that is not known.
     :ivar welcome: fires with this connection when both Hellos were accepted; fails
         with :class:`HelloRefused` or :class:`PeerError`.
-    :ivar folder_id: id of the data folder that the other side has answered.
+    :ivar directory_id: id of the data folder that the other side has answered.
     :ivar founder_state: the other side's state as a founder, if the purpose is ``founding``.
     :ivar on_message: takes the other side's messages; without it, they break the protocol.
     :ivar on_question: answers its questions; without it, they break the protocol, too.
@@ -84,8 +84,8 @@ class DialledConnection(MessageConnection):
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._expected = expected
         self._expected_folder = expected_folder
-        self.folder_id = 0
-        self.founder_state = FounderState(Founders({}), begun=False)
+        self.directory_id = 0
+        self.founder_state = BootstrapState(InitialMembers({}), begun=False)
         self.purpose = purpose
         self._ping_outstanding = False
         self.welcome: Deferred[DialledConnection] = Deferred(
@@ -110,7 +110,7 @@ class DialledConnection(MessageConnection):
             expected=self._expected,
             purpose=self.purpose.value,
             ping_milliseconds=int(self._settings.ping_seconds * 1000),
-            folder=self._identity.folder_id,
+            folder=self._identity.directory_id,
             expected_folder=self._expected_folder or None,
             process=self._identity.process_id or None,
         ).addCallbacks(self._hello_answered, lambda _: None)
@@ -121,7 +121,7 @@ class DialledConnection(MessageConnection):
             self.welcome.errback(problem)
             self.drop(str(problem))
             return
-        self.folder_id = values["folder"] or 0
+        self.directory_id = values["folder"] or 0
         self.version = values["version"]
         self.start_ticks(self._settings.ping_seconds, self._settings.silent_pings_max)
         self.welcome.callback(self)
@@ -151,10 +151,10 @@ class DialledConnection(MessageConnection):
         except PeerError as problem:
             return problem
         # An older release that has not begun says nothing but its own folder.
-        founders = Founders(
+        founders = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
-        self.founder_state = FounderState(founders, begun=bool(values["founders"]))
+        self.founder_state = BootstrapState(founders, begun=bool(values["founders"]))
         return None
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:

@@ -21,12 +21,12 @@ from kvd.replica.transport.dialled_connection import Dialler, HelloRefused
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
-from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import (
     UNKNOWN,
-    FolderIds,
-    Founders,
-    FounderState,
+    BootstrapState,
+    DirectoryIds,
+    InitialMembers,
 )
 from kvd.store.membership.machine import ClusterMachine
 
@@ -55,20 +55,20 @@ class FoundingTransport:
         clock: IReactorTime,
         identity: PeerIdentity,
         urls: Mapping[int, tuple[str, ...]],
-        founders: Founders,
+        founders: InitialMembers,
         persistence: Persistence,
     ) -> None:
         self._connect = connect
         self._clock = clock
         self._urls = urls
-        self._folders = FolderIds(
+        self._folders = DirectoryIds(
             founders=founders,
             begun=False,
             own_id=identity.member_id,
             cluster=ClusterMachine(),
         )
         settings = PeerSettings()
-        facts = ClusterFacts(identity.cluster_id, "", ())
+        facts = ClusterInfo(identity.cluster_id, "", ())
         self._listener = PeerListener(
             clock=clock,
             settings=settings,
@@ -89,10 +89,10 @@ class FoundingTransport:
         )
         self.factory = self._listener.factory
 
-    def tell(self, founders: Founders) -> None:
+    def tell(self, founders: InitialMembers) -> None:
         """Tell the others these founders from now on, this member's folder among them."""
         identity = self._listener.identity
-        folder_id = founders.folder_ids[identity.member_id]
+        folder_id = founders.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, folder_id=folder_id)
         self._folders.founders = founders
 
@@ -104,14 +104,14 @@ class FoundingTransport:
         """Accept no more connections; fires when all have ended."""
         return completion_of(DeferredList(self._listener.stop()))
 
-    def ask(self, member_id: int) -> Deferred[FounderState]:
+    def ask(self, member_id: int) -> Deferred[BootstrapState]:
         """
         Fetch the state of another founder; see
         :class:`kvd.server.bootstrap.agreement.BootstrapAgreement`.
         """
         return Deferred.fromCoroutine(self._ask(member_id))
 
-    async def _ask(self, member_id: int) -> FounderState:
+    async def _ask(self, member_id: int) -> BootstrapState:
         problems: list[str] = []
         dialler = Dialler(
             connect=self._connect,

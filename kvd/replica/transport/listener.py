@@ -22,8 +22,8 @@ from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver, SnapshotStream
-from kvd.store.membership.cluster_info import ClusterFacts, encode_facts
-from kvd.store.membership.directory_ids import UNKNOWN, FolderIds, FounderState
+from kvd.store.membership.cluster_info import ClusterInfo, encode_cluster_info
+from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, DirectoryIds
 
 REFUSAL_SECONDS = 60.0
 """Time between two log lines with the same reason for a refused Hello."""
@@ -83,9 +83,9 @@ class PeerListener:
     _peers: Mapping[int, Peer]
     _is_removed: Callable[[int], bool]
     _may_go: Callable[[], bool]
-    _folders: FolderIds
+    _folders: DirectoryIds
     _may_lead: Callable[[int], bool]
-    _facts: Callable[[], ClusterFacts]
+    _facts: Callable[[], ClusterInfo]
     _deliver: Callable[[Message], None]
     _answer: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
@@ -170,7 +170,7 @@ class PeerListener:
         if (
             not self._peers
             and self._bootstrapped is not None
-            and hello.expected_folder_id not in {UNKNOWN, ours.folder_id}
+            and hello.expected_folder_id not in {UNKNOWN, ours.directory_id}
         ):
             # We know no member that we could dial, and that would refuse us for this.
             self._bootstrapped(_lost_data(ours.member_id))
@@ -206,8 +206,8 @@ class PeerListener:
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
         """True if the sender has another data folder than the one that took part."""
         if hello.purpose is Purpose.FOUNDING:
-            return not self._folders.may_begin(hello.member_id, hello.folder_id)
-        return self._is_other_folder(hello.member_id, hello.folder_id)
+            return not self._folders.may_bootstrap(hello.member_id, hello.directory_id)
+        return self._is_other_folder(hello.member_id, hello.directory_id)
 
     def _is_other_folder(self, member_id: int, folder_id: int) -> bool:
         return self._folders.of(member_id) not in {UNKNOWN, folder_id}
@@ -223,7 +223,7 @@ class PeerListener:
         ours = self.identity
         return (
             self._folders.of(hello.member_id) != UNKNOWN
-            or hello.expected_folder_id == ours.folder_id
+            or hello.expected_folder_id == ours.directory_id
             or self._folders.published(ours.member_id) == UNKNOWN
         )
 
@@ -258,16 +258,16 @@ class PeerListener:
             if self._is_removed(member_id):
                 self.forget(member_id)
         for connection in tuple(self._accepted):
-            if self._is_other_folder(connection.member_id, connection.folder_id):
+            if self._is_other_folder(connection.member_id, connection.directory_id):
                 connection.drop(OTHER_FOLDER)
 
-    def founder_state(self) -> FounderState:
+    def founder_state(self) -> BootstrapState:
         """The founders as we know them, for one that asks whether it may begin."""
-        return FounderState(self._folders.founders, self._folders.begun)
+        return BootstrapState(self._folders.founders, self._folders.begun)
 
     def facts(self) -> bytes:
         """The encoded list of members, for a process that is no member."""
-        return encode_facts(self._facts())
+        return encode_cluster_info(self._facts())
 
     def hello_accepted(self, connection: AcceptedConnection) -> None:
         """

@@ -21,7 +21,7 @@ from kvd.replica.transport.settings import (
     PROTOCOL_VERSION,
     PeerSettings,
 )
-from kvd.store.membership.cluster_info import ClusterFacts, decode_facts
+from kvd.store.membership.cluster_info import ClusterInfo, decode_cluster_info
 
 ASK_SECONDS: Final = 3.0
 """Time limit for one URL: to connect, and for the whole answer."""
@@ -29,7 +29,7 @@ ASK_SECONDS: Final = 3.0
 
 async def ask_members(
     connect: Connect, clock: IReactorTime, urls: Iterable[str]
-) -> ClusterFacts:
+) -> ClusterInfo:
     """
     Fetch the list of members from the first of these peer URLs that has one; each is
     tried in turn.
@@ -68,7 +68,7 @@ class _MembersConnection(BoxConnection):
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
         super().__init__(clock=clock, settings=settings)
         self._document = bytearray()
-        self.facts: Deferred[ClusterFacts] = Deferred(
+        self.facts: Deferred[ClusterInfo] = Deferred(
             lambda _: self.drop("the request was canceled")
         )
 
@@ -102,7 +102,7 @@ class _MembersConnection(BoxConnection):
             self._ask()
             return
         try:
-            facts = decode_facts(bytes(self._document))
+            facts = decode_cluster_info(bytes(self._document))
         except RequestError:
             raise PeerError("cannot decode the peer's member list") from None
         if not facts.members:
@@ -111,7 +111,7 @@ class _MembersConnection(BoxConnection):
             )
         self._end(facts)
 
-    def _end(self, outcome: ClusterFacts | PeerError) -> None:
+    def _end(self, outcome: ClusterInfo | PeerError) -> None:
         if isinstance(outcome, PeerError):
             self.facts.errback(outcome)
         else:

@@ -128,7 +128,7 @@ class Peer:
         Check the connection against the id of the member's data folder, now that it is
         known.
         """
-        if self.connection is not None and self.connection.folder_id != folder_id:
+        if self.connection is not None and self.connection.directory_id != folder_id:
             self.connection.drop(OTHER_FOLDER)
 
     def dial_now(self) -> None:

@@ -21,14 +21,14 @@ class PeerIdentity:
     """
     The identity that a member sends in its Hello; ids are never 0.
 
-    :ivar folder_id: id of its data folder, see
-        :class:`kvd.store.membership.directory_ids.FolderIds`.
+    :ivar directory_id: id of its data folder, see
+        :class:`kvd.store.membership.directory_ids.DirectoryIds`.
     :ivar process_id: a random number, new at each start; 0: it is not sent.
     """
 
     member_id: int
     cluster_id: int
-    folder_id: int
+    directory_id: int
     process_id: int = 0
 
 

@@ -29,8 +29,8 @@ from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
 from kvd.replica.transport.snapshot_sender import SnapshotSender
-from kvd.store.membership.cluster_info import ClusterFacts
-from kvd.store.membership.directory_ids import FolderIds
+from kvd.store.membership.cluster_info import ClusterInfo
+from kvd.store.membership.directory_ids import DirectoryIds
 
 _log: Final = Logger(__name__)
 
@@ -60,9 +60,9 @@ class AmpTransport:
         persistence: Persistence,
         is_removed: Callable[[int], bool],
         may_go: Callable[[], bool],
-        folders: FolderIds,
+        folders: DirectoryIds,
         may_lead: Callable[[int], bool],
-        facts: Callable[[], ClusterFacts],
+        facts: Callable[[], ClusterInfo],
         settings: PeerSettings | None = None,
     ) -> None:
         self._clock = clock

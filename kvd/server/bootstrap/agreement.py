@@ -25,7 +25,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 
 RETRY_SECONDS: Final = 0.25
 """Time between two rounds of questions while a founder is missing."""
@@ -66,20 +66,20 @@ class BootstrapAgreement:
 
     _log = Logger()
 
-    _bootstrap_list: Founders
+    _bootstrap_list: InitialMembers
     _directory_id: int
     _others: Mapping[int, str]
-    _query: Callable[[int], Deferred[FounderState]]
-    _persist: Callable[[Founders], Awaitable[None]]
+    _query: Callable[[int], Deferred[BootstrapState]]
+    _persist: Callable[[InitialMembers], Awaitable[None]]
     _on_waiting: Callable[[str], None]
     _clock: IReactorTime
     _member_id: int = attrs.field(init=False)
     _logged_at: float | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        (self._member_id,) = self._bootstrap_list.folder_ids
+        (self._member_id,) = self._bootstrap_list.directory_ids
 
-    async def agree(self) -> Founders:
+    async def agree(self) -> InitialMembers:
         """
         Wait until this member may begin; returns the founders, the same on all of them.
 
@@ -108,7 +108,9 @@ class BootstrapAgreement:
             pause = RETRY_SECONDS if unreachable else min(2 * pause, RETRY_SECONDS)
             await deferLater(self._clock, pause)
 
-    def _merge_lists(self, states: Mapping[int, FounderState]) -> Founders | None:
+    def _merge_lists(
+        self, states: Mapping[int, BootstrapState]
+    ) -> InitialMembers | None:
         """
         Put together what all say; None as long as a founder is missing everywhere.
 
@@ -119,24 +121,26 @@ class BootstrapAgreement:
         feature_level = self._bootstrap_list.feature_level
         for state in states.values():
             feature_level = min(feature_level, state.founders.feature_level)
-            for member_id, directory_id in state.founders.folder_ids.items():
+            for member_id, directory_id in state.founders.directory_ids.items():
                 known = directory_ids.get(member_id, UNKNOWN)
                 directory_ids[member_id] = max(directory_id, known)
         for member_id, state in states.items():
-            directory_ids[member_id] = state.founders.folder_ids.get(member_id, UNKNOWN)
+            directory_ids[member_id] = state.founders.directory_ids.get(
+                member_id, UNKNOWN
+            )
         directory_ids[self._member_id] = self._directory_id
         if directory_ids.keys() != {self._member_id, *self._others}:
             return None
-        return Founders(directory_ids, feature_level)
+        return InitialMembers(directory_ids, feature_level)
 
     async def _query_all_peers(
         self, unreachable: dict[int, str]
-    ) -> dict[int, FounderState]:
+    ) -> dict[int, BootstrapState]:
         """
         Ask all founders once; those without an answer are put into ``silent``, with the
         reason.
         """
-        states: dict[int, FounderState] = {}
+        states: dict[int, BootstrapState] = {}
 
         def on_failure(failure: Failure, member_id: int) -> None:
             failure.trap(PeerError)

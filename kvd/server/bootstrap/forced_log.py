@@ -28,7 +28,7 @@ from kvd.store.membership.codec import encode_level, encode_publish, encode_reco
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 
 
 def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
@@ -41,7 +41,7 @@ def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
     try:
         for section in SectionReader([content]).sections():
             if section.name == cluster.name:
-                at_once(
+                run_to_completion(
                     cluster.restoring(version=section.version, chunks=section.chunks)
                 )()
                 return True
@@ -136,7 +136,7 @@ def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Re
     if cluster.feature_level < REVISION_BUMP:
         (own,) = cluster.members()
         publish = encode_publish(
-            own.member_id, own.name, own.client_urls, own.folder_id, REVISION_BUMP
+            own.member_id, own.name, own.client_urls, own.directory_id, REVISION_BUMP
         )
         requests += [
             Request(cluster.name, NO_REQUEST, time_ns, publish),

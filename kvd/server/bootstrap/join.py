@@ -20,7 +20,7 @@ from kvd.replica.transport.member_query import ask_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import bootstrap_problems
-from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import version_number
 from kvd.store.membership.members import MemberRecord
@@ -83,7 +83,7 @@ class JoinRequest:
             for url in urls
         ]
         responses = await self._query_peers(urls)
-        lists = [item for item in responses if isinstance(item, ClusterFacts)]
+        lists = [item for item in responses if isinstance(item, ClusterInfo)]
         unreachable = [str(item) for item in responses if isinstance(item, PeerError)]
         rejections: list[str] = []
         newest_index = max((facts.index for facts in lists), default=0)
@@ -99,14 +99,14 @@ class JoinRequest:
             "; ".join(unreachable) or "initial-cluster lists no other member"
         )
 
-    async def _query_peers(self, urls: Sequence[str]) -> list[ClusterFacts | PeerError]:
+    async def _query_peers(self, urls: Sequence[str]) -> list[ClusterInfo | PeerError]:
         try:
             queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
             return await gatherResults(queries, consumeErrors=True)
         except FirstError as first:  # cancelled, or an error of ours
             first.subFailure.raiseException()
 
-    async def _query_peer(self, url: str) -> ClusterFacts | PeerError:
+    async def _query_peer(self, url: str) -> ClusterInfo | PeerError:
         """The answer of the member at this URL, or the reason why there is none."""
         try:
             return await ask_members(self._connect, self._clock, [url])
@@ -122,7 +122,7 @@ class JoinRequest:
             "URLs of running members"
         )
 
-    async def _find_own_member(self, facts: ClusterFacts) -> JoinResult:
+    async def _find_own_member(self, facts: ClusterInfo) -> JoinResult:
         """
         Find this member in one list.
 
@@ -150,7 +150,7 @@ class JoinRequest:
             )
         return JoinResult(Identity(own.member_id, facts.cluster_id), facts.members)
 
-    def _resume_join(self, stored: Identity, facts: ClusterFacts) -> JoinResult:
+    def _resume_join(self, stored: Identity, facts: ClusterInfo) -> JoinResult:
         """
         Take over the other members only. Whether this is still one of them its leader
         says: the list may be older than our first start.
@@ -164,7 +164,7 @@ class JoinRequest:
             )
         return JoinResult(stored, facts.members)
 
-    async def _match_members(self, facts: ClusterFacts) -> MemberRecord:
+    async def _match_members(self, facts: ClusterInfo) -> MemberRecord:
         """Match each member with one of initial-cluster, and the other way round."""
         wanted = dict(self._config.initial_cluster)
         if len(facts.members) != len(wanted):
@@ -214,7 +214,7 @@ class JoinRequest:
         return self._resolved_urls[url]
 
     def _validation_error(
-        self, facts: ClusterFacts, problem: str, advice: str
+        self, facts: ClusterInfo, problem: str, advice: str
     ) -> ConfigError:
         known = ",".join(
             f"{record.name or f'{record.member_id:x}'}={url}"
@@ -226,7 +226,7 @@ class JoinRequest:
 
 
 def _count_advice(
-    facts: ClusterFacts, wanted: Mapping[str, Sequence[str]], own_name: str
+    facts: ClusterInfo, wanted: Mapping[str, Sequence[str]], own_name: str
 ) -> str:
     """
     Suggest how to make both lists equally long; two members of one name look like one

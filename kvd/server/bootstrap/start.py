@@ -42,7 +42,7 @@ from kvd.server.bootstrap.join import JoinRequest
 from kvd.server.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import bootstrap_problems
-from kvd.store.membership.directory_ids import UNKNOWN, Founders
+from kvd.store.membership.directory_ids import UNKNOWN, InitialMembers
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord, member_id_of
 
@@ -125,7 +125,7 @@ class Bootstrap:
         if recovered.identity is not None:
             directory = await opened.persistence.folder()
             if (
-                not directory.founders.folder_ids
+                not directory.founders.directory_ids
             ):  # it joined, and its leader has not come to it yet
                 return await self._join(opened)
         if not self._config.initial_cluster:
@@ -323,7 +323,7 @@ class Bootstrap:
         identity: Identity,
         members: Sequence[MemberRecord],
         persistence: Storage,
-    ) -> Founders:
+    ) -> InitialMembers:
         """
         Agree with all founders on their data folders and feature level; a member that lost
         its data must not begin again.
@@ -332,21 +332,23 @@ class Bootstrap:
         directory = await persistence.folder()
         # The folder's id is kept only if other founders may count on it: any other id may be that
         # of the machine from whose image this machine was made.
-        is_known = directory.founders.folder_ids.get(own) == directory.folder_id
+        is_known = directory.founders.directory_ids.get(own) == directory.directory_id
         if not is_known:
             directory = await persistence.new_folder()
         if len(members) == 1:
             if is_known:  # it was stopped before its first entries were on the disk
                 return directory.founders
-            own_list = Founders({own: directory.folder_id}, self._feature_level_max)
+            own_list = InitialMembers(
+                {own: directory.directory_id}, self._feature_level_max
+            )
             await persistence.keep_founders(own_list)
             return own_list
         self._log.info(
             "checking with the other initial members that this member has not been "
             "bootstrapped before"
         )
-        advertised_id = directory.folder_id if is_known else UNKNOWN
-        own_list = Founders({own: advertised_id}, self._feature_level_max)
+        advertised_id = directory.directory_id if is_known else UNKNOWN
+        own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
         port = self._bootstrap_transport = FoundingTransport(
             connect=self._connect,
             clock=self._reactor,
@@ -358,13 +360,13 @@ class Bootstrap:
         port.start()
         self._peer_ports.accept(port.factory)
 
-        async def persist(initial_member_records: Founders) -> None:
+        async def persist(initial_member_records: InitialMembers) -> None:
             await persistence.keep_founders(initial_member_records)
             port.tell(initial_member_records)
 
         agreement = BootstrapAgreement(
             founders=own_list,
-            folder_id=directory.folder_id,
+            folder_id=directory.directory_id,
             others={
                 record.member_id: f"{name} at {','.join(record.peer_urls)}"
                 for (name, _), record in zip(

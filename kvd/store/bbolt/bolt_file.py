@@ -13,10 +13,10 @@ from typing import Final, TypeAlias
 from kvd.store.bbolt import bolt_format as bolt
 
 PAGE_BYTES: Final = 4096
-_FREE_LIST_PAGE, _NAMES_PAGE, _FIRST_PAGE = 2, 3, 4
+_FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
 _STEP_ITEMS: Final = 256  # written in about 1 ms
 
-Items: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
+ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
 """
 Begins to go through the items of a bucket: names and values, in the order of the names, as
 many as one step has time for. Each time they are the same.
@@ -33,9 +33,9 @@ class BoltFile:
     :ivar size: bytes, once it was measured.
     """
 
-    def __init__(self, buckets: Mapping[bytes, Items]) -> None:
+    def __init__(self, buckets: Mapping[bytes, ItemBatches]) -> None:
         self._buckets: Final = sorted(buckets.items())
-        self._tops: dict[bytes, int] = {}
+        self._root_pages: dict[bytes, int] = {}
         self.size = 0
 
     def measure(self) -> Generator[None, None, None]:
@@ -45,21 +45,24 @@ class BoltFile:
             bucket = _Bucket(end)
             for _ in bucket.pages(items):
                 yield
-            self._tops[name] = bucket.top
+            self._root_pages[name] = bucket.top
             end = bucket.end
         self.size = end * PAGE_BYTES
 
     def pages(self) -> Iterator[bytes]:
         """Yield the file in pieces of some pages; one may have none."""
         names = [
-            (name, bolt.BUCKET.pack(self._tops[name], 0), bolt.IS_BUCKET)
+            (name, bolt.BUCKET.pack(self._root_pages[name], 0), bolt.IS_BUCKET)
             for name, _ in self._buckets
         ]
         yield b"".join(
             (
-                *(_meta_page(number, self.size // PAGE_BYTES) for number in (0, 1)),
-                _page(_FREE_LIST_PAGE, bolt.FREE_LIST, 0, b""),
-                _leaf(_NAMES_PAGE, names),
+                *(
+                    _encode_meta_page(number, self.size // PAGE_BYTES)
+                    for number in (0, 1)
+                ),
+                _encode_page(_FREE_LIST_PAGE, bolt.FREE_LIST, 0, b""),
+                _encode_leaf(_ROOT_BUCKET_PAGE, names),
             )
         )
         end = _FIRST_PAGE
@@ -80,90 +83,92 @@ class _Bucket:
     def __init__(self, first: int) -> None:
         self.end = first
         self.top = first
-        self._below: list[tuple[bytes, int]] = []  # pages with their first names
+        self._child_pages: list[tuple[bytes, int]] = []  # pages with their first names
 
-    def pages(self, items: Items) -> Iterator[bytes]:
+    def pages(self, items: ItemBatches) -> Iterator[bytes]:
         elements: list[tuple[bytes, bytes, int]] = []
-        room = PAGE_BYTES - bolt.PAGE_HEAD.size
-        for some in items():
+        free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
+        for batch in items():
             done: list[bytes] = []
-            for at, (name, value) in enumerate(some, 1):
+            for at, (name, value) in enumerate(batch, 1):
                 size = bolt.LEAF_ELEMENT.size + len(name) + len(value)
-                if elements and size > room:
-                    done.append(self._add(elements[0][0], _leaf(self.end, elements)))
+                if elements and size > free_bytes:
+                    done.append(
+                        self._add_page(elements[0][0], _encode_leaf(self.end, elements))
+                    )
                     elements = []
-                    room = PAGE_BYTES - bolt.PAGE_HEAD.size
+                    free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
                 elements.append((name, value, 0))
-                room -= size
+                free_bytes -= size
                 if not at % _STEP_ITEMS:
                     yield b"".join(done)
                     done = []
             yield b"".join(done)
         first = elements[0][0] if elements else b""
-        yield self._add(first, _leaf(self.end, elements))
-        while len(self._below) > 1:
-            below, self._below = self._below, []
-            yield from self._branches(below)
+        yield self._add_page(first, _encode_leaf(self.end, elements))
+        while len(self._child_pages) > 1:
+            below, self._child_pages = self._child_pages, []
+            yield from self._branch_pages(below)
 
-    def _branches(self, below: list[tuple[bytes, int]]) -> Iterator[bytes]:
+    def _branch_pages(self, below: list[tuple[bytes, int]]) -> Iterator[bytes]:
         """Make the pages from which those of a level are found."""
         elements: list[tuple[bytes, int]] = []
-        room = PAGE_BYTES - bolt.PAGE_HEAD.size
+        free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
         for name, page in below:
             size = bolt.BRANCH_ELEMENT.size + len(name)
-            if len(elements) > 1 and size > room:
-                yield self._add(elements[0][0], _branch(self.end, elements))
+            if len(elements) > 1 and size > free_bytes:
+                yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
                 elements = []
-                room = PAGE_BYTES - bolt.PAGE_HEAD.size
+                free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
             elements.append((name, page))
-            room -= size
-        yield self._add(elements[0][0], _branch(self.end, elements))
+            free_bytes -= size
+        yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
 
-    def _add(self, first_name: bytes, page: bytes) -> bytes:
+    def _add_page(self, first_name: bytes, page: bytes) -> bytes:
         self.top = self.end
-        self._below.append((first_name, self.end))
+        self._child_pages.append((first_name, self.end))
         self.end += len(page) // PAGE_BYTES
         return page
 
 
-def _page(number: int, flags: int, count: int, content: bytes) -> bytes:
-    pages = -(-(bolt.PAGE_HEAD.size + len(content)) // PAGE_BYTES)
-    head = bolt.PAGE_HEAD.pack(number, flags, count, pages - 1)
-    return (head + content).ljust(pages * PAGE_BYTES, b"\0")
+def _encode_page(number: int, flags: int, count: int, content: bytes) -> bytes:
+    pages = -(-(bolt.PAGE_HEADER.size + len(content)) // PAGE_BYTES)
+    header = bolt.PAGE_HEADER.pack(number, flags, count, pages - 1)
+    return (header + content).ljust(pages * PAGE_BYTES, b"\0")
 
 
-def _leaf(number: int, elements: list[tuple[bytes, bytes, int]]) -> bytes:
-    heads: list[bytes] = []
+def _encode_leaf(number: int, elements: list[tuple[bytes, bytes, int]]) -> bytes:
+    headers: list[bytes] = []
     data: list[bytes] = []
     to_name = len(elements) * bolt.LEAF_ELEMENT.size
     for name, value, flags in elements:
-        heads.append(bolt.LEAF_ELEMENT.pack(flags, to_name, len(name), len(value)))
+        headers.append(bolt.LEAF_ELEMENT.pack(flags, to_name, len(name), len(value)))
         data += (name, value)
         to_name += len(name) + len(value) - bolt.LEAF_ELEMENT.size
-    return _page(number, bolt.LEAF, len(elements), b"".join(heads + data))
+    return _encode_page(number, bolt.LEAF, len(elements), b"".join(headers + data))
 
 
-def _branch(number: int, elements: list[tuple[bytes, int]]) -> bytes:
-    heads, names = [], []
+def _encode_branch(number: int, elements: list[tuple[bytes, int]]) -> bytes:
+    headers, names = [], []
     to_name = len(elements) * bolt.BRANCH_ELEMENT.size
     for name, page in elements:
-        heads.append(bolt.BRANCH_ELEMENT.pack(to_name, len(name), page))
+        headers.append(bolt.BRANCH_ELEMENT.pack(to_name, len(name), page))
         names.append(name)
         to_name += len(name) - bolt.BRANCH_ELEMENT.size
-    return _page(number, bolt.BRANCH, len(elements), b"".join(heads + names))
+    return _encode_page(number, bolt.BRANCH, len(elements), b"".join(headers + names))
 
 
-def _meta_page(number: int, pages: int) -> bytes:
+def _encode_meta_page(number: int, pages: int) -> bytes:
     """Make one of the two pages that a database begins with; the higher number counts."""
     meta = bolt.META_PAGE.pack(
         bolt.MAGIC,
         bolt.VERSION,
         PAGE_BYTES,
         0,
-        _NAMES_PAGE,
+        _ROOT_BUCKET_PAGE,
         0,  # the unused sequence number of the bucket with the names
         _FREE_LIST_PAGE,
         pages,
         number,  # of the last transaction
     )
-    return _page(number, bolt.META, 0, meta + bolt.checksum_of(meta))
+    return _encode_page(number, bolt.META, 0, meta + bolt.checksum_of(meta))

@@ -24,7 +24,7 @@ BRANCH, LEAF, META, FREE_LIST = 0x01, 0x02, 0x04, 0x10
 IS_BUCKET: Final = 1
 """The flag of an element of a leaf that has a bucket's place for its value."""
 
-PAGE_HEAD: Final = struct.Struct("<QHHI")
+PAGE_HEADER: Final = struct.Struct("<QHHI")
 META_PAGE: Final = struct.Struct("<IIIIQQQQQ")
 LEAF_ELEMENT: Final = struct.Struct("<IIII")
 BRANCH_ELEMENT: Final = struct.Struct("<IIQ")

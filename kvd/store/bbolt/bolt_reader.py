@@ -25,19 +25,19 @@ class BoltReader:
     def __init__(self, data: bytes | mmap) -> None:
         self._data: Final = data
         # The two first pages, whatever the size of a page is.
-        metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._meta(at))]
+        metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._read_meta_page(at))]
         if not metas:
             raise StorageError("the file is not an etcd database")
         _, self._page_bytes, root = max(metas)
         self._buckets: Final = {
             name: value
-            for name, value, is_bucket in self._apart(self._page(root))
+            for name, value, is_bucket in self._check_no_overlap(self._walk_pages(root))
             if is_bucket
         }
 
-    def _meta(self, at: int) -> tuple[int, int, int] | None:
+    def _read_meta_page(self, at: int) -> tuple[int, int, int] | None:
         """The number of a transaction, the bytes of a page, and the page of the names."""
-        begin = at + bolt.PAGE_HEAD.size
+        begin = at + bolt.PAGE_HEADER.size
         end = begin + bolt.META_PAGE.size
         meta, checksum = self._data[begin:end], self._data[end : end + _CHECKSUM_BYTES]
         if not checksum or bolt.checksum_of(meta) != checksum:
@@ -45,8 +45,11 @@ class BoltReader:
         magic, version, size, _, root, _, _, _, transaction = bolt.META_PAGE.unpack(
             meta
         )
-        is_one = (magic, version) == (bolt.MAGIC, bolt.VERSION) and size in _PAGE_SIZES
-        return (transaction, size, root) if is_one and at in {0, size} else None
+        is_valid = (magic, version) == (
+            bolt.MAGIC,
+            bolt.VERSION,
+        ) and size in _PAGE_SIZES
+        return (transaction, size, root) if is_valid and at in {0, size} else None
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield names and values of a bucket in their order; nothing if there is none."""
@@ -57,16 +60,16 @@ class BoltReader:
             raise StorageError("corrupt etcd database: a bucket header is truncated")
         page, _ = bolt.BUCKET.unpack_from(value)
         # A small bucket has page number 0, and its only page follows inside the value.
-        found = self._page(page) if page else _elements(value, bolt.BUCKET.size)
+        found = self._walk_pages(page) if page else _leaf_items(value, bolt.BUCKET.size)
         before = b""
-        for name, item, is_bucket in self._apart(found):
+        for name, item, is_bucket in self._check_no_overlap(found):
             if name < before:
                 raise StorageError("corrupt etcd database: keys are out of order")
             before = name
             if not is_bucket:
                 yield name, item
 
-    def _apart(self, items: Iterator[_Item]) -> Iterator[_Item]:
+    def _check_no_overlap(self, items: Iterator[_Item]) -> Iterator[_Item]:
         """Pass items on, as long as they have no more bytes than the database."""
         left = len(self._data)
         for name, value, is_bucket in items:
@@ -75,7 +78,7 @@ class BoltReader:
                 raise StorageError("corrupt etcd database: items overlap")
             yield name, value, is_bucket
 
-    def _page(self, page: int) -> Iterator[_Item]:
+    def _walk_pages(self, page: int) -> Iterator[_Item]:
         """Yield the items of a page and of those below it; true: it is a bucket."""
         data = self._data
         unread = len(data) // self._page_bytes
@@ -88,17 +91,17 @@ class BoltReader:
             unread -= 1
             page = pages.pop()
             begin = page * self._page_bytes
-            if begin + bolt.PAGE_HEAD.size > len(data):
+            if begin + bolt.PAGE_HEADER.size > len(data):
                 raise StorageError("corrupt etcd database: the file is truncated")
-            number, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
+            number, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
             if number != page:
                 raise StorageError(
                     "corrupt etcd database: a page has the wrong page ID"
                 )
             if flags != bolt.BRANCH:
-                yield from _elements(data, begin)
+                yield from _leaf_items(data, begin)
                 continue
-            begin += bolt.PAGE_HEAD.size
+            begin += bolt.PAGE_HEADER.size
             end = begin + count * bolt.BRANCH_ELEMENT.size
             if end > len(data):
                 raise StorageError("corrupt etcd database: a branch page is truncated")
@@ -106,12 +109,12 @@ class BoltReader:
             pages += reversed([below_page for *_, below_page in below])
 
 
-def _elements(data: bytes | mmap, begin: int) -> Iterator[_Item]:
+def _leaf_items(data: bytes | mmap, begin: int) -> Iterator[_Item]:
     """Yield the items of a leaf."""
-    end = begin + bolt.PAGE_HEAD.size
+    end = begin + bolt.PAGE_HEADER.size
     if end > len(data):
         raise StorageError("corrupt etcd database: the file is truncated")
-    _, flags, count, _ = bolt.PAGE_HEAD.unpack_from(data, begin)
+    _, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
     if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
         raise StorageError("corrupt etcd database: a leaf page is invalid")
     for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):

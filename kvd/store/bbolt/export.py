@@ -9,7 +9,7 @@ from heapq import merge
 from itertools import islice
 from typing import Final, TypeVar
 
-from kvd.store.bbolt.bolt_file import BoltFile, Items
+from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
@@ -24,7 +24,7 @@ _STEP_ITEMS: Final = 256
 _T = TypeVar("_T")
 
 
-def database_of(
+def export_database(
     machine: V3, cluster: ClusterMachine, *, index: int, term: int
 ) -> BoltFile:
     """
@@ -45,45 +45,47 @@ def database_of(
     if machine.compacted_revision:
         compacted = machine.compacted_revision.to_bytes(8, "big") + b"_" + bytes(8)
         meta |= dict.fromkeys(COMPACTIONS, compacted)
-    members = {b"%x" % each.member_id: _member(each) for each in cluster.members()}
-    removed = [b"%x" % each for each in cluster.removed]
+    members = {
+        b"%x" % item.member_id: _encode_member(item) for item in cluster.members()
+    }
+    removed = [b"%x" % item for item in cluster.removed]
     leases = machine.leases.copy()  # quick, however many there are
     # Sorted at once: there are few members, and users and roles have a limit.
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
     return BoltFile(
         {
-            b"alarm": _few({each.SerializeToString(): b"" for each in alarms}),
-            b"auth": _few(switch),
-            b"authRoles": partial(_in_steps, _role, roles),
-            b"authUsers": partial(_in_steps, _user, users),
-            b"cluster": _few({b"clusterVersion": cluster.version.encode()}),
+            b"alarm": _single_batch({item.SerializeToString(): b"" for item in alarms}),
+            b"auth": _single_batch(switch),
+            b"authRoles": partial(_encode_in_batches, _encode_role, roles),
+            b"authUsers": partial(_encode_in_batches, _encode_user, users),
+            b"cluster": _single_batch({b"clusterVersion": cluster.version.encode()}),
             b"key": machine.stored(),
-            b"lease": partial(_leases, leases),
-            b"members": _few(members),
-            b"members_removed": _few(dict.fromkeys(removed, b"removed")),
-            b"meta": _few(meta),
+            b"lease": partial(_encode_leases, leases),
+            b"members": _single_batch(members),
+            b"members_removed": _single_batch(dict.fromkeys(removed, b"removed")),
+            b"meta": _single_batch(meta),
         }
     )
 
 
-def _few(items: Mapping[bytes, bytes]) -> Items:
+def _single_batch(items: Mapping[bytes, bytes]) -> ItemBatches:
     return lambda: iter([sorted(items.items())])
 
 
-def _in_steps(
-    encode: Callable[[_T], tuple[bytes, bytes]], things: Sequence[_T]
+def _encode_in_batches(
+    encode: Callable[[_T], tuple[bytes, bytes]], items: Sequence[_T]
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    for at in range(0, len(things), _STEP_ITEMS):
-        yield [encode(each) for each in things[at : at + _STEP_ITEMS]]
+    for at in range(0, len(items), _STEP_ITEMS):
+        yield [encode(item) for item in items[at : at + _STEP_ITEMS]]
 
 
-def _leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
+def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
     """Go through all leases; how much time they have left changes, and is left out."""
     runs = []
     left = iter(leases.items())
-    while some := list(islice(left, _STEP_ITEMS)):
+    while batch := list(islice(left, _STEP_ITEMS)):
         runs.append(
-            sorted([(id_.to_bytes(8, "big", signed=True), id_) for id_, _ in some])
+            sorted([(id_.to_bytes(8, "big", signed=True), id_) for id_, _ in batch])
         )
         yield []
     in_order = merge(*runs)
@@ -94,17 +96,17 @@ def _leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
         ]
 
 
-def _member(record: MemberRecord) -> bytes:
-    shown = {
+def _encode_member(record: MemberRecord) -> bytes:
+    fields = {
         "id": record.member_id,
         "peerURLs": record.peer_urls,
         "name": record.name,
         "clientURLs": record.client_urls,
     }
-    return json.dumps(shown).encode()
+    return json.dumps(fields).encode()
 
 
-def _user(item: tuple[str, User]) -> tuple[bytes, bytes]:
+def _encode_user(item: tuple[str, User]) -> tuple[bytes, bytes]:
     name, user = item
     stored = pb.User(
         name=name.encode(),
@@ -115,7 +117,7 @@ def _user(item: tuple[str, User]) -> tuple[bytes, bytes]:
     return name.encode(), stored.SerializeToString()
 
 
-def _role(item: tuple[str, Grants]) -> tuple[bytes, bytes]:
+def _encode_role(item: tuple[str, Grants]) -> tuple[bytes, bytes]:
     name, grants = item
     stored = pb.Role(name=name.encode(), keyPermission=permissions_of(grants))
     return name.encode(), stored.SerializeToString()

@@ -13,9 +13,9 @@ from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.export import COMPACTIONS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Accounts, User
-from kvd.store.mvcc.backend_items import ITEM_NAME
+from kvd.store.mvcc.backend_items import REVISION_KEY
 from kvd.store.mvcc.messages import DecodeError
-from kvd.store.mvcc.records import deletion, is_deletion, key_of, lease_of
+from kvd.store.mvcc.records import encode_deletion, is_deletion, key_of, lease_of
 from kvd.store.mvcc.snapshot import encode_history
 
 _DELETED: Final = b"t"
@@ -23,7 +23,7 @@ REVISION_MAX: Final = 1 << 62
 """Highest revision of a store that can be restored; it leaves as many again for new writes."""
 
 
-def history_of(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
+def database_to_snapshot(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
     """
     Encode the store of a database as a v3 machine reads it.
 
@@ -31,26 +31,26 @@ def history_of(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
     :raises StorageError: the database is damaged, or its revisions come to their end.
     """
     try:
-        yield from _history_of(database, bump)
+        yield from _convert_database(database, bump)
     except (DecodeError, struct.error, LookupError, ValueError) as error:
         raise StorageError(
             f"corrupt etcd database: cannot decode an item: {error}"
         ) from error
 
 
-def _history_of(database: BoltReader, bump: int) -> Iterator[bytes]:
-    leases = _leases(database)
-    compacted, revision, detached = _look_through(database, leases)
+def _convert_database(database: BoltReader, bump: int) -> Iterator[bytes]:
+    leases = _read_leases(database)
+    compacted, revision, detached = _scan_revisions(database, leases)
     if bump:
         compacted = revision
     live: dict[bytes, tuple[int, bytes]] = {}
-    for changed, place, key, change in _changes(database, detached):
+    for changed, sub_revision, key, change in _read_changes(database, detached):
         if changed > compacted:
             break
         if is_deletion(change):
             live.pop(key, None)
         else:
-            live[key] = place, change
+            live[key] = sub_revision, change
     revision += bump
     if revision > REVISION_MAX:
         raise StorageError(
@@ -61,13 +61,13 @@ def _history_of(database: BoltReader, bump: int) -> Iterator[bytes]:
         revision=revision,
         compacted=revision if bump else compacted,
         records=[live[key] for key in sorted(live)],
-        changes=_later_changes(database, detached, compacted),
+        changes=_changes_after_compaction(database, detached, compacted),
         leases=leases,
-        accounts=_accounts(database),
+        accounts=_read_accounts(database),
     )
 
 
-def _look_through(
+def _scan_revisions(
     database: BoltReader, leases: Mapping[int, int]
 ) -> tuple[int, int, dict[bytes, int]]:
     """
@@ -79,13 +79,14 @@ def _look_through(
     """
     meta = dict(database.items(b"meta"))
     compacted = max(
-        [ITEM_NAME.unpack(meta[name])[0] for name in COMPACTIONS if name in meta] or [0]
+        [REVISION_KEY.unpack(meta[name])[0] for name in COMPACTIONS if name in meta]
+        or [0]
     )
     revision = 1
     detached: dict[bytes, int] = {}
     keys: set[bytes] = set()  # of this revision
     for name, record in database.items(b"key"):
-        changed = ITEM_NAME.unpack_from(name)[0]
+        changed = REVISION_KEY.unpack_from(name)[0]
         if not record:  # etcdutl marks so how far it has raised the revision
             revision = changed
             compacted = max(compacted, changed)
@@ -114,43 +115,43 @@ def _look_through(
 
 
 def _is_deletion(name: bytes) -> bool:
-    return name[ITEM_NAME.size :] == _DELETED
+    return name[REVISION_KEY.size :] == _DELETED
 
 
-def _changes(
+def _read_changes(
     database: BoltReader, detached: Mapping[bytes, int]
 ) -> Iterator[tuple[int, int, bytes, bytes]]:
     """Yield revisions, places in them, keys, and what was done to these."""
     for name, record in database.items(b"key"):
         if not record:
             continue
-        changed, _, place = ITEM_NAME.unpack_from(name)
+        changed, _, sub_revision = REVISION_KEY.unpack_from(name)
         key = key_of(record)
         if _is_deletion(name):
-            yield changed, place, key, deletion(key, changed)
+            yield changed, sub_revision, key, encode_deletion(key, changed)
         elif detached.get(key) == changed:
             kv = pb.KeyValue.FromString(record)
             kv.lease = 0
-            yield changed, place, key, kv.SerializeToString()
+            yield changed, sub_revision, key, kv.SerializeToString()
         else:
-            yield changed, place, key, record
+            yield changed, sub_revision, key, record
 
 
-def _later_changes(
+def _changes_after_compaction(
     database: BoltReader, detached: Mapping[bytes, int], compacted: int
 ) -> Iterator[list[bytes]]:
     """Yield the changes of each revision behind a compaction."""
-    later = (each for each in _changes(database, detached) if each[0] > compacted)
-    for _, some in groupby(later, key=itemgetter(0)):
-        yield [change for *_, change in some]
+    later = (item for item in _read_changes(database, detached) if item[0] > compacted)
+    for _, group in groupby(later, key=itemgetter(0)):
+        yield [change for *_, change in group]
 
 
-def _leases(database: BoltReader) -> dict[int, int]:
+def _read_leases(database: BoltReader) -> dict[int, int]:
     leases = [pb.StoredLease.FromString(item) for _, item in database.items(b"lease")]
     return {lease.ID: lease.TTL for lease in leases}
 
 
-def _accounts(database: BoltReader) -> Accounts:
+def _read_accounts(database: BoltReader) -> Accounts:
     accounts = Accounts()
     switch = dict(database.items(b"auth"))
     accounts.enabled = switch.get(b"authEnabled") == b"\1"
@@ -168,6 +169,8 @@ def _accounts(database: BoltReader) -> Accounts:
         role = pb.Role.FromString(item)
         name = role.name.decode()
         accounts.put_role(name)
-        for each in role.keyPermission:
-            accounts.put_permission(name, (each.key, each.range_end), each.permType)
+        for permission in role.keyPermission:
+            accounts.put_permission(
+                name, (permission.key, permission.range_end), permission.permType
+            )
     return accounts

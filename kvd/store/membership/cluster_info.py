@@ -23,7 +23,7 @@ from kvd.store.membership.members import MemberRecord
 
 
 @attrs.frozen
-class ClusterFacts:
+class ClusterInfo:
     """
     The cluster as one member knows it; that member may lag behind.
 
@@ -40,26 +40,26 @@ class ClusterFacts:
     feature_level: int = FIRST
 
 
-def encode_facts(facts: ClusterFacts) -> bytes:
+def encode_cluster_info(info: ClusterInfo) -> bytes:
     return codec.dump(
         {
-            "cluster": f"{facts.cluster_id:x}",
-            "version": facts.version,
-            "index": facts.index,
+            "cluster": f"{info.cluster_id:x}",
+            "version": info.version,
+            "index": info.index,
             "members": [
                 codec.record_as_json(attrs.evolve(record, folder_id=0))
-                for record in facts.members
+                for record in info.members
             ],
         }
-        | codec.level_as_json(facts.feature_level)
+        | codec.level_as_json(info.feature_level)
     )
 
 
-def decode_facts(data: bytes) -> ClusterFacts:
+def decode_cluster_info(data: bytes) -> ClusterInfo:
     """
-    Decode :class:`ClusterFacts`.
+    Decode :class:`ClusterInfo`.
 
-    :raises RequestError: not what :func:`encode_facts` writes.
+    :raises RequestError: not what :func:`encode_cluster_info` writes.
     """
     match codec.load(data):
         case {
@@ -68,9 +68,9 @@ def decode_facts(data: bytes) -> ClusterFacts:
             "members": list(members),
             **others,
         } if codec.is_id(cluster_id):
-            records = tuple(codec.record_from_json(shown) for shown in members)
+            records = tuple(codec.record_from_json(document) for document in members)
             index = others.get("index")
-            return ClusterFacts(
+            return ClusterInfo(
                 int(cluster_id, 16),
                 version,
                 records,

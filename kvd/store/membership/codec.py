@@ -22,27 +22,27 @@ from kvd.store.membership.members import MemberRecord
 
 
 def record_as_json(record: MemberRecord) -> dict[str, object]:
-    shown: dict[str, object] = {
+    document: dict[str, object] = {
         "id": f"{record.member_id:x}",
         "name": record.name,
         "peerURLs": list(record.peer_urls),
         "clientURLs": list(record.client_urls),
         "learner": record.learner,
     }
-    if record.folder_id:
-        shown["folder"] = f"{record.folder_id:x}"
+    if record.directory_id:
+        document["folder"] = f"{record.directory_id:x}"
     if record.stays_learner:
-        shown["staysLearner"] = True
-    return shown | level_as_json(record.feature_level)
+        document["staysLearner"] = True
+    return document | level_as_json(record.feature_level)
 
 
-def record_from_json(shown: object) -> MemberRecord:
+def record_from_json(document: object) -> MemberRecord:
     """
     Decode a member record.
 
     :raises RequestError: no record.
     """
-    match shown:
+    match document:
         case {
             "id": str(member_id),
             "name": str(name),
@@ -88,8 +88,8 @@ def is_id(text: str) -> bool:
     )
 
 
-def dump(shown: object) -> bytes:
-    return json.dumps(shown, sort_keys=True, separators=(",", ":")).encode()
+def dump(document: object) -> bytes:
+    return json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
 
 
 # What JSON holds is anything until it has been matched.
@@ -137,7 +137,7 @@ def encode_publish(
         name,
         (),
         tuple(client_urls),
-        folder_id=folder_id,
+        directory_id=folder_id,
         feature_level=feature_level,
     )
     return dump({"publish": record_as_json(record)})

@@ -18,21 +18,21 @@ UNKNOWN = 0
 
 
 @attrs.frozen
-class Founders:
+class InitialMembers:
     """
     The founders of a cluster, as one of them knows them.
 
-    :ivar folder_ids: ids of their data folders, by member id; ``UNKNOWN`` for a founder that
+    :ivar directory_ids: ids of their data folders, by member id; ``UNKNOWN`` for a founder that
         has not heard of all others yet. Empty in a member that joined.
     :ivar feature_level: the highest feature level that all of them can apply.
     """
 
-    folder_ids: Mapping[int, int]
+    directory_ids: Mapping[int, int]
     feature_level: int = FIRST
 
 
 @attrs.frozen
-class FounderState:
+class BootstrapState:
     """
     The answer of a founder to another one.
 
@@ -40,11 +40,11 @@ class FounderState:
     :ivar begun: true if it takes part in the cluster already.
     """
 
-    founders: Founders
+    founders: InitialMembers
     begun: bool
 
 
-class FolderIds:
+class DirectoryIds:
     """
     The folder ids of the members, as far as this member knows them.
 
@@ -55,7 +55,12 @@ class FolderIds:
     """
 
     def __init__(
-        self, *, founders: Founders, begun: bool, own_id: int, cluster: ClusterMachine
+        self,
+        *,
+        founders: InitialMembers,
+        begun: bool,
+        own_id: int,
+        cluster: ClusterMachine,
     ) -> None:
         self.founders = founders
         self.begun = begun
@@ -64,8 +69,8 @@ class FolderIds:
 
     def of(self, member_id: int) -> int:
         """The id of a member's data folder, or ``UNKNOWN``."""
-        founded = self.founders.folder_ids.get(member_id, UNKNOWN)
-        return self.published(member_id) or founded
+        initial_id = self.founders.directory_ids.get(member_id, UNKNOWN)
+        return self.published(member_id) or initial_id
 
     def published(self, member_id: int) -> int:
         """
@@ -80,9 +85,9 @@ class FolderIds:
         if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
         record = cluster.member(member_id)
-        return record.folder_id if record is not None else UNKNOWN
+        return record.directory_id if record is not None else UNKNOWN
 
-    def may_begin(self, member_id: int, folder_id: int) -> bool:
+    def may_bootstrap(self, member_id: int, folder_id: int) -> bool:
         """
         True if a founder without data may begin, as far as this member knows.
 
@@ -93,4 +98,4 @@ class FolderIds:
             return True
         record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)
-        return self.founders.folder_ids.get(member_id) == folder_id and not has_run
+        return self.founders.directory_ids.get(member_id) == folder_id and not has_run

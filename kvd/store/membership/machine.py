@@ -14,11 +14,11 @@ from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership import codec
 from kvd.store.membership.feature_level import FIRST, NEWEST
-from kvd.store.membership.members import MemberRecord, RefusalReason, RefusedChange
+from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
-    BookkeepingMachine,
     InternalWrite,
-    Restoring,
+    InternalWriterMachine,
+    RestoreSteps,
     Section,
 )
 
@@ -29,7 +29,7 @@ _VERSION = 1
 _CHUNK_BYTES = 32 << 10
 
 
-class ClusterMachine(BookkeepingMachine):
+class ClusterMachine(InternalWriterMachine):
     """
     The state machine of the cluster's members, former members, version and feature
     level.
@@ -75,7 +75,7 @@ class ClusterMachine(BookkeepingMachine):
         return record is not None and record.stays_learner
 
     @property
-    def feature_level_due(self) -> int:
+    def supported_feature_level(self) -> int:
         """
         The highest level that all members can apply; if it is above the present one,
         that is to be raised.
@@ -97,7 +97,7 @@ class ClusterMachine(BookkeepingMachine):
 
     # -- the log --
 
-    def change(self, change: ConfigChange) -> MemberRecord | RefusedChange:
+    def change(self, change: ConfigChange) -> MemberRecord | RejectedChange:
         """
         Carry out a membership change, or return the reason why not.
 
@@ -108,7 +108,7 @@ class ClusterMachine(BookkeepingMachine):
         self._writes += [InternalWrite("get", "/0/members", ""), gone]
         id_ = change.member_id
         if id_ in self.removed:
-            return RefusedChange(RefusalReason.REMOVED, id_)
+            return RejectedChange(RejectionReason.REMOVED, id_)
         if change.kind is ChangeKind.REMOVE:
             return self._remove(id_)
         old = self._members.get(id_)
@@ -120,47 +120,47 @@ class ClusterMachine(BookkeepingMachine):
         try:
             record = codec.decode_record(change.context)
         except RequestError:
-            return RefusedChange(RefusalReason.UNDECODABLE, id_)
+            return RejectedChange(RejectionReason.UNDECODABLE, id_)
         if record.member_id != id_ or not record.peer_urls:
-            return RefusedChange(RefusalReason.UNDECODABLE, id_)
+            return RejectedChange(RejectionReason.UNDECODABLE, id_)
         if change.kind is ChangeKind.UPDATE:
             if old is None:
-                return RefusedChange(RefusalReason.NOT_FOUND, id_)
+                return RejectedChange(RejectionReason.NOT_FOUND, id_)
             record = attrs.evolve(old, peer_urls=record.peer_urls)
         elif old is not None:
-            return RefusedChange(RefusalReason.ID_EXISTS, id_)
+            return RejectedChange(RejectionReason.ID_EXISTS, id_)
         else:
             learner = change.kind is ChangeKind.ADD_LEARNER
             record = attrs.evolve(record, learner=learner)
         others = [other for other in self._members.values() if other is not old]
         taken = {url for other in others for url in other.peer_urls}
         if not taken.isdisjoint(record.peer_urls):
-            return RefusedChange(RefusalReason.PEER_URL_EXISTS, id_)
+            return RejectedChange(RejectionReason.PEER_URL_EXISTS, id_)
         if record.stays_learner and any(other.stays_learner for other in others):
-            return RefusedChange(RefusalReason.TOO_MANY_LEARNERS, id_)
-        return self._keep(record, "create" if old is None else "update")
+            return RejectedChange(RejectionReason.TOO_MANY_LEARNERS, id_)
+        return self._store_member(record, "create" if old is None else "update")
 
-    def _keep(self, record: MemberRecord, action: str) -> MemberRecord:
+    def _store_member(self, record: MemberRecord, action: str) -> MemberRecord:
         self._members[record.member_id] = record
         attributes = {"peerURLs": list(record.peer_urls)}
-        key = f"{_key(record.member_id)}/raftAttributes"
+        key = f"{_member_key(record.member_id)}/raftAttributes"
         self._writes.append(InternalWrite(action, key, json.dumps(attributes)))
         return record
 
-    def _remove(self, member_id: int) -> MemberRecord | RefusedChange:
+    def _remove(self, member_id: int) -> MemberRecord | RejectedChange:
         old = self._members.get(member_id)
         if old is None:
-            return RefusedChange(RefusalReason.NOT_FOUND, member_id)
+            return RejectedChange(RejectionReason.NOT_FOUND, member_id)
         voters = {id_ for id_, other in self._members.items() if not other.learner}
         if voters == {member_id}:
-            return RefusedChange(RefusalReason.LAST_VOTER, member_id)
+            return RejectedChange(RejectionReason.LAST_VOTER, member_id)
         del self._members[member_id]
         self.removed |= {member_id}
         self.former[member_id] = old
         if len(self.former) > FORMER_MAX:
             del self.former[next(iter(self.former))]
         gone = f"/0/removed_members/{member_id:x}"
-        self._writes.append(InternalWrite("delete", _key(member_id), ""))
+        self._writes.append(InternalWrite("delete", _member_key(member_id), ""))
         self._writes.append(InternalWrite("create", gone, ""))
         return old
 
@@ -168,7 +168,7 @@ class ClusterMachine(BookkeepingMachine):
         """
         Apply a request.
 
-        :returns: for a publish the MemberRecord, or why not (RefusedChange); for a
+        :returns: for a publish the MemberRecord, or why not (RejectedChange); for a
             version or a feature level the one that holds now; a RequestError for
             anything else.
         :raises UpgradeRequired: the feature level rises to one that is too high for this
@@ -177,35 +177,37 @@ class ClusterMachine(BookkeepingMachine):
         del index, time_ns
         try:
             match codec.load(body):
-                case {"publish": shown}:
-                    return self._publish(codec.record_from_json(shown))
+                case {"publish": document}:
+                    return self._publish(codec.record_from_json(document))
                 case {"version": str(version)}:
                     return self._raise_version(version)
                 case {"level": int(level)}:
                     return self._raise_feature_level(level)
-        except RequestError as refusal:
-            return refusal
+        except RequestError as error:
+            return error
         return RequestError(300, "undecodable cluster request")
 
-    def _publish(self, published: MemberRecord) -> MemberRecord | RefusedChange:
+    def _publish(self, published: MemberRecord) -> MemberRecord | RejectedChange:
         id_ = published.member_id
         old = self._members.get(id_)
         if old is None:
             removed = id_ in self.removed
-            return RefusedChange(
-                RefusalReason.REMOVED if removed else RefusalReason.NOT_FOUND, id_
+            return RejectedChange(
+                RejectionReason.REMOVED if removed else RejectionReason.NOT_FOUND, id_
             )
         record = attrs.evolve(
             old,
             name=published.name,
             client_urls=published.client_urls,
-            folder_id=published.folder_id,
+            directory_id=published.directory_id,
             feature_level=published.feature_level,
         )
         self._members[id_] = record
         attributes = {"name": record.name, "clientURLs": list(record.client_urls)}
         self._writes.append(
-            InternalWrite("set", f"{_key(id_)}/attributes", json.dumps(attributes))
+            InternalWrite(
+                "set", f"{_member_key(id_)}/attributes", json.dumps(attributes)
+            )
         )
         return record
 
@@ -229,7 +231,7 @@ class ClusterMachine(BookkeepingMachine):
 
         etcd has no feature level, so this is no write to its store, and costs no index.
         """
-        if self.feature_level < level <= self.feature_level_due:
+        if self.feature_level < level <= self.supported_feature_level:
             self._check_feature_level(level)
             self.feature_level = level
         return self.feature_level
@@ -254,7 +256,7 @@ class ClusterMachine(BookkeepingMachine):
         )
         return Section(self.name, _VERSION, chunks)
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot of the cluster machine.
 
@@ -275,7 +277,7 @@ class ClusterMachine(BookkeepingMachine):
                 }:
                     feature_level = codec.level_from_json(others.get("level"))
                     self._check_feature_level(feature_level)
-                    records = [codec.record_from_json(shown) for shown in members]
+                    records = [codec.record_from_json(document) for document in members]
                     gone = frozenset(int(id_, 16) for id_ in removed)
                 case _:
                     raise StorageError("the snapshot's cluster section is corrupt")
@@ -292,7 +294,7 @@ class ClusterMachine(BookkeepingMachine):
         return replace
 
 
-def _key(member_id: int) -> str:
+def _member_key(member_id: int) -> str:
     return f"/0/members/{member_id:x}"
 
 

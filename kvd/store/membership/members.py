@@ -21,8 +21,8 @@ class MemberRecord:
     :ivar learner: true while it has no vote.
     :ivar stays_learner: true for a learner that gets its vote only when a client promotes it;
         others get theirs once they have caught up.
-    :ivar folder_id: the id of its data folder, 0 until it has published itself; see
-        :class:`kvd.store.membership.directory_ids.FolderIds`.
+    :ivar directory_id: the id of its data folder, 0 until it has published itself; see
+        :class:`kvd.store.membership.directory_ids.DirectoryIds`.
     :ivar feature_level: the highest feature level that it can apply, as published at its last
         start.
     """
@@ -32,12 +32,12 @@ class MemberRecord:
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     learner: bool = False
-    folder_id: int = 0
+    directory_id: int = 0
     feature_level: int = FIRST
     stays_learner: bool = False
 
 
-class RefusalReason(Enum):
+class RejectionReason(Enum):
     """
     The reasons why a membership request is refused; the comments are the statuses of the v2
     API, which has words of its own for them.
@@ -53,10 +53,10 @@ class RefusalReason(Enum):
 
 
 @attrs.frozen
-class RefusedChange:
+class RejectedChange:
     """A refused change, returned in place of a member when nothing was changed."""
 
-    reason: RefusalReason
+    reason: RejectionReason
     member_id: int
 
 
@@ -67,15 +67,15 @@ def member_id_of(peer_urls: Iterable[str], token: str) -> int:
     :param token: the cluster's token for a founder; for a member that is added later, the
         time of that, as decimal seconds since 1970.
     """
-    return _first_eight("".join([*sorted(peer_urls), token]).encode())
+    return _hash_to_id("".join([*sorted(peer_urls), token]).encode())
 
 
 def cluster_id_of(member_ids: Iterable[int]) -> int:
     """The id of the cluster that these members found."""
-    return _first_eight(b"".join(id_.to_bytes(8, "big") for id_ in sorted(member_ids)))
+    return _hash_to_id(b"".join(id_.to_bytes(8, "big") for id_ in sorted(member_ids)))
 
 
-def _first_eight(data: bytes) -> int:
+def _hash_to_id(data: bytes) -> int:
     # Not for security: etcd's ids are defined by this hash.
     digest = hashlib.sha1(data, usedforsecurity=False).digest()
     return int.from_bytes(digest[:8], "big")

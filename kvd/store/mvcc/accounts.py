@@ -17,8 +17,14 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, interval
 from kvd.store.mvcc.leases import Lease, Owner
-from kvd.store.mvcc.permissions import LeaseKeys, Ranges, Rights, allows, is_for_root
-from kvd.store.mvcc.rpc_errors import Refusal
+from kvd.store.mvcc.permissions import (
+    KeyRanges,
+    LeaseKeyChecker,
+    UserPermissions,
+    allows,
+    requires_root,
+)
+from kvd.store.mvcc.rpc_errors import Rejection
 
 ROOT: Final = "root"
 BYTES_MAX: Final = 1 << 20
@@ -28,7 +34,7 @@ feature level.
 """
 
 _ITEM_BYTES: Final = 64  # added to the size of each user, role and permission
-_RIGHTS_MAX: Final = 1000  # number of users whose rights are remembered
+_CACHED_PERMISSIONS_MAX: Final = 1000  # number of users whose rights are remembered
 _STEP_ITEMS: Final = 256
 _READ, _WRITE, _READWRITE = 0, 1, 2
 
@@ -51,14 +57,14 @@ class Principal(ValueClass):
         return pb.Request(requester=requester).SerializeToString()
 
 
-_OF_MEMBER: Final = pb.Request(
+_MEMBER_REQUESTER: Final = pb.Request(
     requester=pb.Requester(is_member=True)
 ).SerializeToString()
 
 
 def member_request(request: pb.Request) -> bytes:
     """Encode a request that a member itself puts into the log; it needs no permission."""
-    return request.SerializeToString() + _OF_MEMBER
+    return request.SerializeToString() + _MEMBER_REQUESTER
 
 
 class User(ValueClass):
@@ -115,8 +121,8 @@ def _encode_role(name: str) -> bytes:
     return pb.StoredRole(name=name).SerializeToString()
 
 
-def _encode_permission(role: str, place: tuple[bytes, bytes], kind: int) -> bytes:
-    key, range_end = place
+def _encode_permission(role: str, key_range: tuple[bytes, bytes], kind: int) -> bytes:
+    key, range_end = key_range
     permission = pb.Permission(permType=kind, key=key, range_end=range_end)
     return pb.StoredRole(name=role, permission=permission).SerializeToString()
 
@@ -143,8 +149,8 @@ class Accounts:
         self.size = 0
         self.checksum = 0
         self.stamp = object()
-        self._rights: dict[str, Rights] = {}
-        self._changes: Final[dict[str, Callable[[Any], Refusal | None]]] = {
+        self._permission_cache: dict[str, UserPermissions] = {}
+        self._changes: Final[dict[str, Callable[[Any], Rejection | None]]] = {
             "auth_enable": self._enable,
             "auth_disable": self._disable,
             "user_add": self._add_user,
@@ -164,7 +170,7 @@ class Accounts:
         principal: Principal | None,
         request: pb.Message,
         leases: Mapping[int, Lease],
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         """Find what forbids a request, if anything does."""
         if not self.enabled:
             return None
@@ -174,23 +180,25 @@ class Accounts:
         if user is None:
             return (
                 rpc_errors.USER_NOT_FOUND
-                if is_for_root(request)
+                if requires_root(request)
                 else rpc_errors.PERMISSION_DENIED
             )
         if not self.is_current(principal):
             return rpc_errors.AUTH_OLD_REVISION
-        lease_keys = LeaseKeys(leases, user.name, user.created)
-        rights = self.rights_of(user)
-        if allows(rights, request, lease_keys) and (
+        lease_keys = LeaseKeyChecker(leases, user.name, user.created)
+        permissions = self.effective_permissions(user)
+        if allows(permissions, request, lease_keys) and (
             not isinstance(request, pb.LeaseRevokeRequest)
-            or self._may_overrule_owner(rights, leases.get(request.ID))
+            or self._may_overrule_owner(permissions, leases.get(request.ID))
         ):
             return None
-        if lease_keys.is_too_much:
+        if lease_keys.is_over_limit:
             return rpc_errors.TOO_MANY_OPS
         return rpc_errors.PERMISSION_DENIED
 
-    def _may_overrule_owner(self, rights: Rights, lease: Lease | None) -> bool:
+    def _may_overrule_owner(
+        self, permissions: UserPermissions, lease: Lease | None
+    ) -> bool:
         """
         True unless revoking a lease would take it from an owner with other permissions.
 
@@ -198,13 +206,13 @@ class Accounts:
         of administrators are exempt, because they may be granted on behalf of others.
         """
         owner = None if lease is None else lease.owner
-        if owner is None or rights.is_root:
+        if owner is None or permissions.is_root:
             return True
         user = self.users.get(owner.user)
         if user is None or user.created != owner.created or ROOT in user.roles:
             return True
-        return user.name == rights.user or rights.write.cover(
-            self.rights_of(user).write
+        return user.name == permissions.user or permissions.write.cover(
+            self.effective_permissions(user).write
         )
 
     def lease_owner(self, name: str) -> Owner | None:
@@ -222,32 +230,34 @@ class Accounts:
         user = self.users.get(principal.user)
         return user is not None and principal.revision < user.created
 
-    def rights_of(self, user: User) -> Rights:
+    def effective_permissions(self, user: User) -> UserPermissions:
         """The rights of a user."""
-        rights = self._rights.get(user.name)
-        if rights is None:
-            if len(self._rights) >= _RIGHTS_MAX:
-                self._rights = {}
-            rights = self._rights[user.name] = self._find_rights(user)
-        return rights
+        permissions = self._permission_cache.get(user.name)
+        if permissions is None:
+            if len(self._permission_cache) >= _CACHED_PERMISSIONS_MAX:
+                self._permission_cache = {}
+            permissions = self._permission_cache[user.name] = self._compute_permissions(
+                user
+            )
+        return permissions
 
-    def _find_rights(self, user: User) -> Rights:
+    def _compute_permissions(self, user: User) -> UserPermissions:
         granted = [
             (interval(key, range_end), kind)
             for role in user.roles
             for (key, range_end), kind in self.roles.get(role, {}).items()
         ]
-        return Rights(
+        return UserPermissions(
             user.name,
             user.roles,
             is_root=ROOT in user.roles,
-            read=Ranges([within for within, kind in granted if kind != _WRITE]),
-            write=Ranges([within for within, kind in granted if kind != _READ]),
+            read=KeyRanges([within for within, kind in granted if kind != _WRITE]),
+            write=KeyRanges([within for within, kind in granted if kind != _READ]),
         )
 
     # -- changes --
 
-    def change(self, kind: str, request: pb.Message) -> Refusal | None:
+    def change(self, kind: str, request: pb.Message) -> Rejection | None:
         """
         Carry out a change; see :meth:`delete_role` for the only one that takes long.
 
@@ -256,12 +266,12 @@ class Accounts:
         """
         return self._changes[kind](request)
 
-    def _changed(self) -> None:
+    def _advance_revision(self) -> None:
         self.revision += 1
         self.stamp = object()
-        self._rights = {}
+        self._permission_cache = {}
 
-    def _enable(self, _request: pb.AuthEnableRequest) -> Refusal | None:
+    def _enable(self, _request: pb.AuthEnableRequest) -> Rejection | None:
         root = self.users.get(ROOT)
         if self.enabled:
             return None
@@ -273,14 +283,14 @@ class Accounts:
         self.stamp = object()
         return None
 
-    def _disable(self, _request: pb.AuthDisableRequest) -> Refusal | None:
+    def _disable(self, _request: pb.AuthDisableRequest) -> Rejection | None:
         if self.enabled:
             self.enabled = False
-            self._changed()
+            self._advance_revision()
             self.since = self.revision
         return None
 
-    def _add_user(self, request: pb.AuthUserAddRequest) -> Refusal | None:
+    def _add_user(self, request: pb.AuthUserAddRequest) -> Rejection | None:
         name = request.name
         if not name:
             return rpc_errors.USER_EMPTY
@@ -288,34 +298,34 @@ class Accounts:
             return rpc_errors.USER_ALREADY_EXIST
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
-        self._changed()
+        self._advance_revision()
         now = self.revision
         self.put_user(User(name, request.hashedPassword, (), since=now, created=now))
         return None
 
-    def _delete_user(self, request: pb.AuthUserDeleteRequest) -> Refusal | None:
+    def _delete_user(self, request: pb.AuthUserDeleteRequest) -> Rejection | None:
         if self.enabled and request.name == ROOT:
             return rpc_errors.INVALID_AUTH_MGMT
         user = self.users.pop(request.name, None)
         if user is None:
             return rpc_errors.USER_NOT_FOUND
-        self._count(user.encode(), -1)
-        self._changed()
+        self._track_item(user.encode(), -1)
+        self._advance_revision()
         return None
 
     def _change_password(
         self, request: pb.AuthUserChangePasswordRequest
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         """Change a password; a user who was made without one never has any, as in etcd."""
         user = self.users.get(request.name)
         if user is None:
             return rpc_errors.USER_NOT_FOUND
         password_hash = request.hashedPassword if user.password_hash else ""
-        self._changed()
+        self._advance_revision()
         self.put_user(user._replace(password_hash=password_hash, since=self.revision))
         return None
 
-    def _grant_role(self, request: pb.AuthUserGrantRoleRequest) -> Refusal | None:
+    def _grant_role(self, request: pb.AuthUserGrantRoleRequest) -> Rejection | None:
         user, role = self.users.get(request.user), request.role
         if user is None:
             return rpc_errors.USER_NOT_FOUND
@@ -326,10 +336,10 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_user(user._replace(roles=tuple(sorted((*user.roles, role)))))
-        self._changed()
+        self._advance_revision()
         return None
 
-    def _revoke_role(self, request: pb.AuthUserRevokeRoleRequest) -> Refusal | None:
+    def _revoke_role(self, request: pb.AuthUserRevokeRoleRequest) -> Rejection | None:
         if self.enabled and request.name == request.role == ROOT:
             return rpc_errors.INVALID_AUTH_MGMT
         user = self.users.get(request.name)
@@ -337,11 +347,11 @@ class Accounts:
             return rpc_errors.USER_NOT_FOUND
         if request.role not in user.roles:
             return rpc_errors.ROLE_NOT_GRANTED
-        self.put_user(_without(user, request.role))
-        self._changed()
+        self.put_user(_without_role(user, request.role))
+        self._advance_revision()
         return None
 
-    def _add_role(self, request: pb.AuthRoleAddRequest) -> Refusal | None:
+    def _add_role(self, request: pb.AuthRoleAddRequest) -> Rejection | None:
         if not request.name:
             return rpc_errors.ROLE_EMPTY
         if request.name in self.roles:
@@ -349,12 +359,12 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_role(request.name)
-        self._changed()
+        self._advance_revision()
         return None
 
     def delete_role(
         self, request: pb.AuthRoleDeleteRequest
-    ) -> Generator[None, None, Refusal | None]:
+    ) -> Generator[None, None, Rejection | None]:
         """
         Delete a role, also from its users, in steps. Until the last one users have it still.
         """
@@ -367,24 +377,24 @@ class Accounts:
         others: dict[str, User] = {}
         for at, user in enumerate(self.users.values(), 1):
             if name in user.roles:
-                other = others[user.name] = _without(user, name)
-                self._count(user.encode(), -1)
-                self._count(other.encode(), 1)
+                other = others[user.name] = _without_role(user, name)
+                self._track_item(user.encode(), -1)
+                self._track_item(other.encode(), 1)
             if not at % _STEP_ITEMS:
                 yield
-        for at, (place, kind) in enumerate(grants.items(), 1):
-            self._count(_encode_permission(name, place, kind), -1)
+        for at, (key_range, kind) in enumerate(grants.items(), 1):
+            self._track_item(_encode_permission(name, key_range, kind), -1)
             if not at % _STEP_ITEMS:
                 yield
-        self._count(_encode_role(name), -1)
+        self._track_item(_encode_role(name), -1)
         self.users.update(others)
         del self.roles[name]
-        self._changed()
+        self._advance_revision()
         return None
 
     def _grant_permission(
         self, request: pb.AuthRoleGrantPermissionRequest
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         if not request.HasField("perm"):
             return rpc_errors.PERMISSION_NOT_GIVEN
         permission = request.perm
@@ -401,27 +411,29 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_permission(role, (key, range_end), kind)
-        self._changed()
+        self._advance_revision()
         return None
 
     def _revoke_permission(
         self, request: pb.AuthRoleRevokePermissionRequest
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         grants = self.roles.get(request.role)
         if grants is None:
             return rpc_errors.ROLE_NOT_FOUND
-        place = request.key, request.range_end
-        if place not in grants:
+        key_range = request.key, request.range_end
+        if key_range not in grants:
             return rpc_errors.PERMISSION_NOT_GRANTED
         left = grants.copy()
-        self._count(_encode_permission(request.role, place, left.pop(place)), -1)
+        self._track_item(
+            _encode_permission(request.role, key_range, left.pop(key_range)), -1
+        )
         self.roles[request.role] = left
-        self._changed()
+        self._advance_revision()
         return None
 
     # -- changes of the dicts, with size and checksum --
 
-    def _count(self, item: bytes, times: int) -> None:
+    def _track_item(self, item: bytes, times: int) -> None:
         self.size += times * (len(item) + _ITEM_BYTES)
         self.checksum += times * (crc32(item) + 1)
 
@@ -429,29 +441,31 @@ class Accounts:
         """Add a user, or put it in the place of the one with its name."""
         before = self.users.get(user.name)
         if before is not None:
-            self._count(before.encode(), -1)
+            self._track_item(before.encode(), -1)
         self.users[user.name] = user
-        self._count(user.encode(), 1)
+        self._track_item(user.encode(), 1)
 
     def put_role(self, name: str) -> None:
         """Add a role without permissions."""
         self.roles[name] = {}
-        self._count(_encode_role(name), 1)
+        self._track_item(_encode_role(name), 1)
 
-    def put_permission(self, role: str, place: tuple[bytes, bytes], kind: int) -> None:
+    def put_permission(
+        self, role: str, key_range: tuple[bytes, bytes], kind: int
+    ) -> None:
         """Add a permission to a role, or put it in the place of the one for these keys."""
         grants = self.roles[role].copy()
-        before = grants.get(place)
+        before = grants.get(key_range)
         if before is not None:
-            self._count(_encode_permission(role, place, before), -1)
-        grants[place] = kind
+            self._track_item(_encode_permission(role, key_range, before), -1)
+        grants[key_range] = kind
         self.roles[role] = grants
-        self._count(_encode_permission(role, place, kind), 1)
+        self._track_item(_encode_permission(role, key_range, kind), 1)
 
     # -- snapshots --
 
     @property
-    def is_untouched(self) -> bool:
+    def is_unmodified(self) -> bool:
         """True if nothing was ever changed: older releases can then read the snapshot."""
         return self.revision == 1
 
@@ -459,19 +473,19 @@ class Accounts:
         """
         Encode the state of this moment: the switch with its revisions, users, and roles.
         """
-        head = pb.StoredAccounts(
+        header = pb.StoredAccounts(
             enabled=self.enabled, revision=self.revision, since=self.since
         )
         users, roles = list(self.users.values()), list(self.roles.items())
-        return head.SerializeToString(), _encode_users(users), _encode_roles(roles)
+        return header.SerializeToString(), _encode_users(users), _encode_roles(roles)
 
-    def restore_head(self, data: bytes) -> None:
+    def restore_header(self, data: bytes) -> None:
         """Read the switch with its revisions."""
-        head = pb.StoredAccounts.FromString(data)
+        header = pb.StoredAccounts.FromString(data)
         self.enabled, self.revision, self.since = (
-            head.enabled,
-            head.revision,
-            head.since,
+            header.enabled,
+            header.revision,
+            header.since,
         )
 
     def restore_user(self, data: bytes) -> None:
@@ -495,12 +509,12 @@ class Accounts:
             return
         permission = role.permission
         # In place: no reader has this dict yet, and a copy for each permission takes long.
-        place, kind = (permission.key, permission.range_end), permission.permType
-        self.roles[role.name][place] = kind
-        self._count(_encode_permission(role.name, place, kind), 1)
+        key_range, kind = (permission.key, permission.range_end), permission.permType
+        self.roles[role.name][key_range] = kind
+        self._track_item(_encode_permission(role.name, key_range, kind), 1)
 
 
-def _without(user: User, role: str) -> User:
+def _without_role(user: User, role: str) -> User:
     """Copy a user without one of its roles."""
     return user._replace(roles=tuple([name for name in user.roles if name != role]))
 
@@ -513,5 +527,5 @@ def _encode_users(users: list[User]) -> Iterator[bytes]:
 def _encode_roles(roles: list[tuple[str, Grants]]) -> Iterator[bytes]:
     for name, grants in roles:
         yield _encode_role(name)
-        for place, kind in grants.items():
-            yield _encode_permission(name, place, kind)
+        for key_range, kind in grants.items():
+            yield _encode_permission(name, key_range, kind)

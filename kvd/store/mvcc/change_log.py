@@ -14,7 +14,7 @@ _PART_MAX: Final = 1 << 15
 
 # Forgotten revisions keep their places in the list until they are more than this number, and more
 # than half of the list.
-_EMPTY_PLACES_MAX: Final = 10_000
+_EMPTY_SLOTS_MAX: Final = 10_000
 _FREED_MAX: Final = 1024
 
 
@@ -71,12 +71,12 @@ class ChangeMap:
         for part in self._parts:
             yield from part.items()
 
-    def first(self, most: int) -> list[tuple[bytes, bytes]]:
-        """List the first ``most`` keys with their changes."""
+    def first(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """List the first ``limit`` keys with their changes."""
         found: list[tuple[bytes, bytes]] = []
         for part in self._parts:
             for key, change in part.items():
-                if len(found) == most:
+                if len(found) == limit:
                     return found
                 found.append((key, change))
         return found
@@ -98,14 +98,14 @@ class ChangeMap:
         """Return the total length of all keys."""
         return sum([sum(map(len, part)) for part in self._parts])
 
-    def shortest(self) -> Changes:
+    def compact_form(self) -> Changes:
         """The form in which a log keeps these changes: the only one, or this map."""
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
-    def free(self, most: int) -> None:
-        """Free up to ``most`` changes of a map that is not read any more, the last first."""
+    def free(self, limit: int) -> None:
+        """Free up to ``limit`` changes of a map that is not read any more, the last first."""
         part = self._parts[-1]
-        for _ in range(min(len(part), most)):
+        for _ in range(min(len(part), limit)):
             part.popitem()
             self._size -= 1
         if not part and len(self._parts) > 1:
@@ -116,23 +116,23 @@ Changes: TypeAlias = bytes | ChangeMap
 """The changes of one revision: one (see :mod:`kvd.store.mvcc.records`), or several."""
 
 
-def each_change(changes: Changes) -> Iterator[bytes]:
+def iter_changes(changes: Changes) -> Iterator[bytes]:
     """Iterate over the changes of a revision in their order; there may be a million."""
     return iter((changes,)) if isinstance(changes, bytes) else changes.values()
 
 
-def each_item(changes: Changes) -> Iterator[tuple[bytes, bytes]]:
+def iter_keyed_changes(changes: Changes) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the changes of a revision with their keys."""
     if isinstance(changes, bytes):
         return iter(((key_of(changes), changes),))
     return changes.items()
 
 
-NOTED_MAX: Final = 1000
-"""Maximum number of changes in a :class:`PastRevision`."""
+OBSERVED_CHANGES_MAX: Final = 1000
+"""Maximum number of changes in a :class:`RevisionSummary`."""
 
 
-class PastRevision(ValueClass):
+class RevisionSummary(ValueClass):
     """
     A revision with its first changes, for parts that remember more than the store does.
 
@@ -168,22 +168,22 @@ class ChangeLog:
         self.first = first
         self._changes: list[Changes] = []
         # For each revision 1 if it created or deleted keys: counts can skip the others.
-        self._turnover = bytearray()
-        self._forgotten = 0
+        self._key_set_changed = bytearray()
+        self._discarded = 0
 
     @property
     def end(self) -> int:
         """The revision after the last."""
-        return self.first + len(self._changes) - self._forgotten
+        return self.first + len(self._changes) - self._discarded
 
-    def append(self, changes: Changes, *, turnover: bool) -> None:
+    def append(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
         Add the changes of the next revision.
 
-        :param turnover: keys were created or deleted.
+        :param key_set_changed: keys were created or deleted.
         """
         self._changes.append(changes)
-        self._turnover.append(turnover)
+        self._key_set_changed.append(key_set_changed)
 
     def at(self, revision: int) -> Changes:
         """The changes of a revision."""
@@ -191,29 +191,31 @@ class ChangeLog:
             self.first <= revision < self.end,
             "the requested revision is not in the retained history",
         )
-        return self._changes[revision - self.first + self._forgotten]
+        return self._changes[revision - self.first + self._discarded]
 
     def of(self, revision: int, key: bytes) -> bytes:
         """The change of a key in a revision that changed it."""
         changes = self.at(revision)
         return changes if isinstance(changes, bytes) else changes[key]
 
-    def next_turnover(self, revision: int) -> int:
+    def next_key_set_change(self, revision: int) -> int:
         """The first revision from this one on in which keys came or went; 0: none."""
-        at = self._turnover.find(1, max(revision - self.first, 0) + self._forgotten)
-        return 0 if at < 0 else at - self._forgotten + self.first
+        at = self._key_set_changed.find(
+            1, max(revision - self.first, 0) + self._discarded
+        )
+        return 0 if at < 0 else at - self._discarded + self.first
 
-    def forget_first(self) -> None:
+    def discard_oldest(self) -> None:
         """Forget the oldest revision."""
-        self._changes[self._forgotten] = b""
-        self._forgotten += 1
+        self._changes[self._discarded] = b""
+        self._discarded += 1
         self.first += 1
-        if self._forgotten > _EMPTY_PLACES_MAX and 2 * self._forgotten > len(
+        if self._discarded > _EMPTY_SLOTS_MAX and 2 * self._discarded > len(
             self._changes
         ):
-            del self._changes[: self._forgotten]
-            del self._turnover[: self._forgotten]
-            self._forgotten = 0
+            del self._changes[: self._discarded]
+            del self._key_set_changed[: self._discarded]
+            self._discarded = 0
 
     def free_some(self) -> bool:
         """Free a part of a log that is not used any more; returns whether there is more."""

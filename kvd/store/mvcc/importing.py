@@ -11,24 +11,24 @@ from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.records import encode_record, lease_of
-from kvd.store.mvcc.rpc_errors import Refusal, Status
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.store import KEY_BYTES, Store
 
 # All members must agree on these limits: changing one needs a new feature level.
 KEYS_MAX: Final = 1024
 REVISION_MAX: Final = 1 << 61
 
-BAD_KEY_COUNT: Final = Refusal(
+BAD_KEY_COUNT: Final = Rejection(
     Status.INVALID_ARGUMENT, f"etcdserver: an import must have 1 to {KEYS_MAX} keys"
 )
-BAD_REVISIONS: Final = Refusal(
+BAD_REVISIONS: Final = Rejection(
     Status.INVALID_ARGUMENT,
     "etcdserver: an imported key needs 0 < create_revision <= mod_revision <= 2^61 "
     "and 0 < version <= 2^61",
 )
 
 
-def check_import(kvs: list[KeyValue]) -> Refusal | None:
+def check_import(kvs: list[KeyValue]) -> Rejection | None:
     """Return the reason to reject an import, or None if it is well-formed."""
     if not 0 < len(kvs) <= KEYS_MAX:
         return BAD_KEY_COUNT
@@ -64,7 +64,7 @@ def import_keys(
     else:
         # No key changes at this revision, so watchers may start there.
         store = Store(revision - 1, revision)
-        store.complete(ChangeMap(), turnover=False)
+        store.finish_revision(ChangeMap(), key_set_changed=False)
     if has_readers:
         store.live = yield from old.live.copy()
     else:

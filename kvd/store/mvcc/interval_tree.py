@@ -57,7 +57,7 @@ class IntervalTree:
         """Remove an interval that is there."""
         self._root = _remove(self._root, _order(within))
 
-    def with_key(self, key: bytes) -> list[Interval]:
+    def containing(self, key: bytes) -> list[Interval]:
         """The intervals that a key lies in."""
         found: list[Interval] = []
         _find(self._root, key, found)

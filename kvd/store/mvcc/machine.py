@@ -11,7 +11,12 @@ from kvd.errors import StorageError, WatchersFailed
 from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, Principal
 from kvd.store.mvcc.backend_items import Item, stored_items
-from kvd.store.mvcc.change_log import NOTED_MAX, ChangeMap, PastRevision, each_item
+from kvd.store.mvcc.change_log import (
+    OBSERVED_CHANGES_MAX,
+    ChangeMap,
+    RevisionSummary,
+    iter_keyed_changes,
+)
 from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease, Owner, lease_checksum
@@ -32,14 +37,26 @@ from kvd.store.mvcc.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvd.store.mvcc.put_fast_path import PlainPut, puts_of_entry
-from kvd.store.mvcc.ranges import Found, find, find_now, size_of
+from kvd.store.mvcc.put_fast_path import PlainPut, parse_put_entry
+from kvd.store.mvcc.ranges import (
+    RangeResult,
+    estimate_range_size,
+    evaluate_range,
+    evaluate_short_range,
+)
 from kvd.store.mvcc.records import key_of, mod_revision_of
-from kvd.store.mvcc.results import Deleted, Done, OperationResult, Put, TxnResult, View
-from kvd.store.mvcc.revision_pins import Hold
-from kvd.store.mvcc.rpc_errors import Refusal, Refused, Status
-from kvd.store.mvcc.snapshot import State
-from kvd.store.mvcc.store import FIRST_REVISION, FORGOTTEN_MAX, Store, Unheard
+from kvd.store.mvcc.results import (
+    ApplyResult,
+    DeleteResult,
+    OperationResult,
+    PutResult,
+    ReadView,
+    TxnResult,
+)
+from kvd.store.mvcc.revision_pins import RevisionPin
+from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
+from kvd.store.mvcc.snapshot import SnapshotState
+from kvd.store.mvcc.store import FIRST_REVISION, GC_STEP_CHANGES, Store, WatcherBacklog
 from kvd.store.mvcc.transaction import STEP_KEYS, Transaction, comparison_holds
 from kvd.store.mvcc.watchers import (
     FAILED,
@@ -47,17 +64,17 @@ from kvd.store.mvcc.watchers import (
     NEVER,
     Backlog,
     Callback,
-    Round,
     Watcher,
+    WatcherGroup,
 )
 from kvd.store.state_machine import (
-    Applying,
-    Checking,
+    ChecksumSteps,
+    IncrementalApply,
     InternalWrite,
-    Missed,
-    Restoring,
+    MissedChanges,
+    RestoreSteps,
     Section,
-    at_once,
+    run_to_completion,
 )
 
 NO_SPACE: Final = 1
@@ -68,7 +85,7 @@ Maximum number of alarms: a client may raise them for members that do not exist.
 agree on it: a change needs another feature level.
 """
 
-_UNREADABLE: Final = Refusal(Status.INTERNAL, "cannot decode the request")
+_UNREADABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
 
 # All comparisons and deletions of a transaction may look at _WEIGHT_FREE keys and, beyond
 # that, _WALKS_MAX times at each key of the store: nothing else is applied meanwhile. Members
@@ -76,7 +93,7 @@ _UNREADABLE: Final = Refusal(Status.INTERNAL, "cannot decode the request")
 _WALKS_MAX: Final = 8
 _WEIGHT_FREE: Final = 100_000
 
-UNTAKEN_BYTES_MAX: Final = 128 << 20
+UNDELIVERED_BYTES_MAX: Final = 128 << 20
 """
 Maximum size of the history that a compaction leaves, for a while, to watchers whose clients
 read more slowly than others write; etcd keeps as much for one of them.
@@ -85,7 +102,7 @@ read more slowly than others write; etcd keeps as much for one of them.
 NEAR_REVISIONS: Final = 1000
 """Lag beyond which watchers catch up in a group of their own, so that others do not wait."""
 
-_COMPARED_AT_ONCE: Final = 8 << 20  # bytes
+_COMPARED_BYTES_PER_STEP: Final = 8 << 20  # bytes
 
 _LEASE_OWNERS_LEVEL: Final = 5
 _USERS_LEVEL: Final = 4  # the feature level from which on there are users and roles
@@ -96,7 +113,7 @@ _IMPORT: Final = b"\xaa\x01"  # the tag of an import, field 21
 _TXN: Final = 0x1A  # the first byte of a transaction, field 3
 
 # Requests that an alarm for damaged data refuses.
-_ALARMED: Final = frozenset(
+_BLOCKED_BY_CORRUPT_ALARM: Final = frozenset(
     (
         "put",
         "delete_range",
@@ -109,7 +126,9 @@ _ALARMED: Final = frozenset(
 )
 
 # Requests that an alarm for want of space refuses; a transaction only if it puts.
-_ALARMED_BY_PUTS: Final = frozenset(("put", "txn", "lease_grant", "import_keys"))
+_BLOCKED_BY_NO_SPACE_ALARM: Final = frozenset(
+    ("put", "txn", "lease_grant", "import_keys")
+)
 
 
 class V3:
@@ -117,10 +136,10 @@ class V3:
     The v3 machine: writes come through the log, ranges and watches are local.
 
     The body of a request is a ``kvdpb.Request``. ``apply`` answers a
-    :class:`~kvd.store.mvcc.results.Done` or a
-    :class:`~kvd.store.mvcc.rpc_errors.Refusal`.
+    :class:`~kvd.store.mvcc.results.ApplyResult` or a
+    :class:`~kvd.store.mvcc.rpc_errors.Rejection`.
 
-    :param untaken_bytes_max: see :data:`UNTAKEN_BYTES_MAX`.
+    :param undelivered_bytes_max: see :data:`UNDELIVERED_BYTES_MAX`.
     :param matches_max: see :data:`kvd.store.mvcc.watchers.MATCHES_MAX`.
     :ivar leases: the leases by id.
     :ivar accounts: the users and roles.
@@ -140,10 +159,10 @@ class V3:
     def __init__(
         self,
         *,
-        untaken_bytes_max: int = UNTAKEN_BYTES_MAX,
+        undelivered_bytes_max: int = UNDELIVERED_BYTES_MAX,
         matches_max: int = MATCHES_MAX,
     ) -> None:
-        self._untaken_bytes_max = untaken_bytes_max
+        self._undelivered_bytes_max = undelivered_bytes_max
         self._feature_level = 0  # of the cluster
         self._store = Store()
         self.leases: dict[int, Lease] = {}
@@ -154,18 +173,18 @@ class V3:
         self.accounts = Accounts()
         self.token_issued: Callable[[str, Principal, int], object] | None = None
         self.lease_expired: Callable[[int, int, int], object] | None = None
-        self._live = Round(FIRST_REVISION + 1, matches_max=matches_max)
+        self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
         # Watchers that are some revisions behind, and those that are far behind.
         self._near = Backlog(matches_max=matches_max)
         self._far = Backlog(matches_max=matches_max)
         self._backlogs = [self._near, self._far]  # the next to be told first
         # The first revision that a watcher did not take, or waits for: since the last call of
-        # release_untaken, and between that one and the call before.
-        self._untaken = self._untaken_before = NEVER
+        # release_undelivered, and between that one and the call before.
+        self._undelivered = self._undelivered_before = NEVER
         self._replaced: list[Store] = []  # old stores, whose memory is freed bit by bit
         # Stores on which transactions ran since the last publish, oldest first. Their
         # ranges are evaluated after the batch, when an import may have replaced them.
-        self._unanswered: list[Store] = []
+        self._stores_with_pending_ranges: list[Store] = []
 
     # -- the log --
 
@@ -181,11 +200,13 @@ class V3:
         self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        self._store.time_ns = time_ns  # for note_changes; leases have their own clock
+        self._store.time_ns = (
+            time_ns  # for observe_changes; leases have their own clock
+        )
         if not (self.accounts.enabled or self._alarms):
-            plain = puts_of_entry(body)
+            plain = parse_put_entry(body)
             if plain is not None and comparison_holds(plain.comparison, self._store):
-                return self._put_all(plain.puts, is_txn=body[0] == _TXN)
+                return self._apply_plain_puts(plain.puts, is_txn=body[0] == _TXN)
         try:
             request = Request.FromString(body)
         except DecodeError:
@@ -194,69 +215,77 @@ class V3:
         if kind is None:
             return _UNREADABLE
         if self.accounts.enabled:
-            refusal = self.unauthorized(request, getattr(request, kind))
-            if refusal is not None:
-                return refusal
+            rejection = self.unauthorized(request, getattr(request, kind))
+            if rejection is not None:
+                return rejection
         if self._alarms:
-            refusal = self._alarmed(kind, request)
-            if refusal is not None:
-                return refusal
+            rejection = self._check_alarms(kind, request)
+            if rejection is not None:
+                return rejection
         if kind == "put":
-            return self._put(request.put)
+            return self._apply_put(request.put)
         if kind == "txn":
-            weight = _weight(self._store, request.txn)
+            weight = _txn_cost(self._store, request.txn)
             if weight > _WEIGHT_FREE + _WALKS_MAX * len(self._store.live):
                 return rpc_errors.TOO_MANY_OPS
-            return self._begin(self._txn(request.txn), weight, len(body))
+            return self._run_or_defer(self._apply_txn(request.txn), weight, len(body))
         if kind == "delete_range":
             deletion = request.delete_range
-            keys = _keys_in(self._store, deletion.key, deletion.range_end)
-            return self._begin(self._delete(deletion), keys)
+            keys = _count_keys(self._store, deletion.key, deletion.range_end)
+            return self._run_or_defer(self._apply_delete(deletion), keys)
         if kind == "compaction":
-            return self._compact(request.compaction)
+            return self._apply_compaction(request.compaction)
         if kind == "lease_grant":
-            return self._grant(request.lease_grant, request.requester.user)
+            return self._grant_lease(request.lease_grant, request.requester.user)
         if kind == "lease_revoke":
             lease = self.leases.get(request.lease_revoke.ID)
             if lease is None:
                 return rpc_errors.LEASE_NOT_FOUND
-            revoking = self._revoke(
+            revoking = self._revoke_lease(
                 request.lease_revoke.ID, lease, expired=request.requester.is_member
             )
-            return self._begin(revoking, len(lease.keys))
+            return self._run_or_defer(revoking, len(lease.keys))
         if kind == "lease_checkpoint":
-            return self._checkpoint(request.lease_checkpoint)
+            return self._checkpoint_leases(request.lease_checkpoint)
         if kind == "import_keys":
-            return Applying(self._import(request.import_keys.kvs[:]))
+            return IncrementalApply(self._apply_import(request.import_keys.kvs[:]))
         if kind == "alarm":
-            return self._alarm(request)
+            return self._apply_alarm(request)
         if kind == "issue_token":
             return self._issue_token(request.issue_token, index, time_ns)
         if kind == "role_delete":
             grants = self.accounts.roles.get(request.role_delete.role, {})
             items = len(self.accounts.users) + len(grants)
-            return self._begin(self._delete_role(request.role_delete), items)
-        refusal = self.accounts.change(kind, getattr(request, kind))
-        return refusal or Done(self._store.revision)
+            return self._run_or_defer(self._delete_role(request.role_delete), items)
+        rejection = self.accounts.change(kind, getattr(request, kind))
+        return rejection or ApplyResult(self._store.revision)
 
     @staticmethod
-    def _begin(
+    def _run_or_defer(
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """Carry out a request at once, unless it takes long; see :func:`_is_short`."""
-        return at_once(steps) if _is_short(keys, size) else Applying(steps)
+        return (
+            run_to_completion(steps)
+            if _is_short(keys, size)
+            else IncrementalApply(steps)
+        )
 
-    def _put(self, put: PutRequest) -> Done | Refusal:
+    def _apply_put(self, put: PutRequest) -> ApplyResult | Rejection:
         transaction = Transaction(self._store, self.leases)
-        refusal = transaction.check_put(put)
-        if refusal is not None:
-            return refusal
+        rejection = transaction.check_put(put)
+        if rejection is not None:
+            return rejection
         before = transaction.put(put)
         transaction.make_changes()
-        return Done(self._store.revision, Put(before if put.prev_kv else None))
+        return ApplyResult(
+            self._store.revision, PutResult(before if put.prev_kv else None)
+        )
 
-    def _put_all(self, puts: list[PlainPut], *, is_txn: bool) -> Done | Refusal:
-        """Carry out a request as :meth:`_put` or :meth:`_txn` would, if it has only such puts."""
+    def _apply_plain_puts(
+        self, puts: list[PlainPut], *, is_txn: bool
+    ) -> ApplyResult | Rejection:
+        """Carry out a request as :meth:`_apply_put` or :meth:`_apply_txn` would, if it has only such puts."""
         for _, _, lease in puts:
             if lease and lease not in self.leases:
                 return rpc_errors.LEASE_NOT_FOUND
@@ -265,31 +294,33 @@ class V3:
         for key, value, lease in puts:
             transaction.put_record(key, value, lease, live.get(key))
         transaction.make_changes()
-        done = Put(None)
+        done = PutResult(None)
         results: list[OperationResult] = [done] * len(puts)
-        return Done(
+        return ApplyResult(
             self._store.revision, TxnResult(True, results, 0) if is_txn else done
         )
 
-    def _txn(self, txn: TxnRequest) -> Generator[None, None, object]:
-        if self._store not in self._unanswered:
-            self._unanswered.append(self._store)
+    def _apply_txn(self, txn: TxnRequest) -> Generator[None, None, object]:
+        if self._store not in self._stores_with_pending_ranges:
+            self._stores_with_pending_ranges.append(self._store)
         transaction = Transaction(self._store, self.leases)
-        branch = yield from transaction.choose(txn)
-        refusal = transaction.check(branch)
-        if refusal is not None:
-            return refusal
+        branch = yield from transaction.choose_branch(txn)
+        rejection = transaction.check(branch)
+        if rejection is not None:
+            return rejection
         result = yield from transaction.run(branch)
         yield from transaction.commit()
-        return Done(self._store.revision, result)
+        return ApplyResult(self._store.revision, result)
 
-    def _delete(self, request: DeleteRangeRequest) -> Generator[None, None, object]:
+    def _apply_delete(
+        self, request: DeleteRangeRequest
+    ) -> Generator[None, None, object]:
         transaction = Transaction(self._store, self.leases)
-        deleted: Deleted = yield from transaction.delete(request)
+        deleted: DeleteResult = yield from transaction.delete(request)
         yield from transaction.commit()
-        return Done(self._store.revision, deleted)
+        return ApplyResult(self._store.revision, deleted)
 
-    def _compact(self, request: CompactionRequest) -> Done | Refusal:
+    def _apply_compaction(self, request: CompactionRequest) -> ApplyResult | Rejection:
         store, revision = self._store, request.revision
         if revision > store.revision:
             return rpc_errors.FUTURE_REV
@@ -297,17 +328,17 @@ class V3:
         if revision < 0 or (compacted and revision <= compacted):
             return rpc_errors.COMPACTED
         store.compacted_revision = revision
-        return Done(store.revision)
+        return ApplyResult(store.revision)
 
-    def _import(self, kvs: list[KeyValue]) -> Generator[None, None, object]:
-        refusal = check_import(kvs)
-        if refusal is not None:
-            return refusal
+    def _apply_import(self, kvs: list[KeyValue]) -> Generator[None, None, object]:
+        rejection = check_import(kvs)
+        if rejection is not None:
+            return rejection
         if any(kv.lease and kv.lease not in self.leases for kv in kvs):
             return rpc_errors.LEASE_NOT_FOUND
         revision = max([self._store.revision + 1] + [kv.mod_revision for kv in kvs])
         yield from self._discard_history(revision, kvs)
-        return Done(revision)
+        return ApplyResult(revision)
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """See ``Revisioned``."""
@@ -318,15 +349,19 @@ class V3:
     ) -> Generator[None, None, None]:
         """Continue at ``revision`` with only the live keys and ``kvs``."""
         old = self._store
-        has_readers = old.is_held or old in self._unanswered
+        has_readers = old.is_pinned or old in self._stores_with_pending_ranges
         store = yield from import_keys(
             old, kvs, self.leases, revision=revision, has_readers=has_readers
         )
-        self._replace(
-            State(store, self.leases, self._alarms, self.accounts, self._lease_sum)
+        self._replace_state(
+            SnapshotState(
+                store, self.leases, self._alarms, self.accounts, self._lease_sum
+            )
         )
 
-    def _grant(self, request: LeaseGrantRequest, user: str) -> Done | Refusal:
+    def _grant_lease(
+        self, request: LeaseGrantRequest, user: str
+    ) -> ApplyResult | Rejection:
         if request.ID in self.leases:
             return rpc_errors.LEASE_EXIST
         # Members of release 1.0 know no owners, and must reach the same decisions.
@@ -336,38 +371,38 @@ class V3:
         lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
         self._lease_sum += lease_checksum(request.ID, lease)
         self.leases_granted += 1
-        self._note_lease(request.ID)
-        return Done(self._store.revision, request.TTL)
+        self._record_lease_change(request.ID)
+        return ApplyResult(self._store.revision, request.TTL)
 
-    def _revoke(
+    def _revoke_lease(
         self, lease_id: int, lease: Lease, *, expired: bool
     ) -> Generator[None, None, object]:
         transaction = Transaction(self._store, self.leases)
         before = self._store.revision
-        yield from transaction.end_lease(lease)
+        yield from transaction.delete_lease_keys(lease)
         del self.leases[lease_id]
         self._lease_sum -= lease_checksum(lease_id, lease)
         self.leases_revoked += 1
-        self._note_lease(lease_id)
+        self._record_lease_change(lease_id)
         yield from transaction.commit()
         now = self._store.revision
         changed = now if now > before else 0
         if expired and self.lease_expired is not None:
             self.lease_expired(lease_id, self._store.time_ns, changed)
-        return Done(now, changed)
+        return ApplyResult(now, changed)
 
-    def _note_lease(self, lease_id: int) -> None:
+    def _record_lease_change(self, lease_id: int) -> None:
         if self.lease_changes is not None:
             self.lease_changes.append(lease_id)
 
-    def _checkpoint(self, request: LeaseCheckpointRequest) -> Done:
+    def _checkpoint_leases(self, request: LeaseCheckpointRequest) -> ApplyResult:
         for checkpoint in request.checkpoints:
             lease = self.leases.get(checkpoint.ID)
             if lease is not None:
                 lease.remaining = checkpoint.remaining_TTL
-        return Done(self._store.revision)
+        return ApplyResult(self._store.revision)
 
-    def _alarm(self, request: Request) -> Done | Refusal:
+    def _apply_alarm(self, request: Request) -> ApplyResult | Rejection:
         alarm = request.alarm
         key = alarm.memberID, alarm.alarm
         changed: list[tuple[int, int]] = []
@@ -379,21 +414,21 @@ class V3:
         elif alarm.action == alarm.DEACTIVATE and key in self._alarms:
             del self._alarms[key]
             changed = [key]
-        return Done(self._store.revision, changed)
+        return ApplyResult(self._store.revision, changed)
 
     # -- users --
 
-    def unauthorized(self, request: Request, asked: Message) -> Refusal | None:
+    def unauthorized(self, request: Request, operation: Message) -> Rejection | None:
         """Find what forbids a client's request in the log; members' own are allowed."""
         by = request.requester
         if by.is_member:
             return None
         principal = Principal(by.user, by.revision) if by.user else None
-        return self.refusal_of(principal, asked)
+        return self.refusal_of(principal, operation)
 
     def refusal_of(
         self, principal: Principal | None, request: Message
-    ) -> Refusal | None:
+    ) -> Rejection | None:
         """
         Find what forbids a request, by the users, roles and leases of this moment.
 
@@ -408,40 +443,40 @@ class V3:
         :raises Refused: it may not.
         """
         for at, lease_id in enumerate(list(self.leases), 1):
-            asked = LeaseTimeToLiveRequest(ID=lease_id, keys=True)
-            refusal = self.refusal_of(principal, asked)
-            if refusal is not None:
-                raise Refused(refusal)
+            operation = LeaseTimeToLiveRequest(ID=lease_id, keys=True)
+            rejection = self.refusal_of(principal, operation)
+            if rejection is not None:
+                raise RequestRejected(rejection)
             if not at % STEP_KEYS:
                 yield
 
     def _issue_token(
         self, request: IssueTokenRequest, index: int, time_ns: int
-    ) -> Done | Refusal:
+    ) -> ApplyResult | Rejection:
         if not self.accounts.enabled:
             return rpc_errors.AUTH_NOT_ENABLED
         token = f"{request.secret}.{index}"
         if self.token_issued is not None:
             principal = Principal(request.user, self.accounts.revision)
             self.token_issued(token, principal, time_ns)
-        return Done(self._store.revision, token)
+        return ApplyResult(self._store.revision, token)
 
     def _delete_role(
         self, request: AuthRoleDeleteRequest
     ) -> Generator[None, None, object]:
-        refusal = yield from self.accounts.delete_role(request)
-        return refusal or Done(self._store.revision)
+        rejection = yield from self.accounts.delete_role(request)
+        return rejection or ApplyResult(self._store.revision)
 
-    def _alarmed(self, kind: str, request: Request) -> Refusal | None:
+    def _check_alarms(self, kind: str, request: Request) -> Rejection | None:
         """Find the alarm that forbids a request."""
-        if kind not in _ALARMED:
+        if kind not in _BLOCKED_BY_CORRUPT_ALARM:
             return None
         kinds = {alarm for _, alarm in self._alarms}
         if CORRUPT in kinds:
             return rpc_errors.CORRUPT
         if (
             NO_SPACE in kinds
-            and kind in _ALARMED_BY_PUTS
+            and kind in _BLOCKED_BY_NO_SPACE_ALARM
             and (kind != "txn" or any(puts_in(request.txn)))
         ):
             return rpc_errors.NO_SPACE
@@ -460,26 +495,26 @@ class V3:
     # -- snapshots --
 
     def snapshot(self) -> Section:
-        state = State(self._store, self.leases, self._alarms, self.accounts)
-        chunks = snapshot.encode(state, self._hold_log())
+        state = SnapshotState(self._store, self.leases, self._alarms, self.accounts)
+        chunks = snapshot.encode(state, self._pin_log())
         return Section(self.name, snapshot.VERSION, chunks)
 
-    def _hold_log(self) -> Hold:
-        return self._store.hold(self._store.log.first - 1)
+    def _pin_log(self) -> RevisionPin:
+        return self._store.pin(self._store.log.first - 1)
 
-    def checking(self) -> Checking:
-        head = b"%d %d %r" % (len(self.leases), self._lease_sum, self.alarms)
+    def checking(self) -> ChecksumSteps:
+        header = b"%d %d %r" % (len(self.leases), self._lease_sum, self.alarms)
         accounts = self.accounts
-        if not accounts.is_untouched:
-            head += b" %d %d %d %d" % (
+        if not accounts.is_unmodified:
+            header += b" %d %d %d %d" % (
                 accounts.enabled,
                 accounts.revision,
                 accounts.since,
                 accounts.checksum,
             )
-        return checksums.checking(self._store, head, self._hold_log())
+        return checksums.compute_checksum(self._store, header, self._pin_log())
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot that replaces everything; version 0: of a release without v3.
 
@@ -487,19 +522,21 @@ class V3:
         if that was compacted.
         """
         if version == 0:
-            return partial(self._replace, State(Store(), {}, {}, Accounts()))
+            return partial(
+                self._replace_state, SnapshotState(Store(), {}, {}, Accounts())
+            )
         if version != snapshot.VERSION:
             raise StorageError(
                 f"the snapshot's v3 section has unknown version {version}"
             )
-        state = yield from snapshot.restoring(chunks)
-        return partial(self._replace, state)
+        state = yield from snapshot.decode_snapshot(chunks)
+        return partial(self._replace_state, state)
 
-    def _replace(self, state: State) -> None:
-        self._live.leave_store()
+    def _replace_state(self, state: SnapshotState) -> None:
+        self._live.detach_from_store()
         for backlog in self._backlogs:
-            if backlog.round is not None:
-                backlog.round.leave_store()
+            if backlog.group is not None:
+                backlog.group.detach_from_store()
         seen, note = self._store.revision, self._store.note
         self._replaced.append(self._store)
         self._store = state.store
@@ -509,11 +546,11 @@ class V3:
         self.accounts = state.accounts
         if note is not None:
             state.store.note = note
-            self._note_past(note, seen)
+            self._report_restored_changes(note, seen)
 
-    def history(self, key: bytes, most: int) -> list[tuple[int, bytes | None]]:
+    def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """See :meth:`kvd.store.mvcc.store.Store.history`."""
-        return self._store.history(key, most)
+        return self._store.history(key, limit)
 
     def changes_at(self, revision: int) -> ChangeMap:
         """Return a copy of a revision's changes; empty if it is 0 or was compacted."""
@@ -528,7 +565,9 @@ class V3:
                 break
         return found
 
-    def note_changes(self, note: Callable[[PastRevision | Missed], object]) -> None:
+    def observe_changes(
+        self, note: Callable[[RevisionSummary | MissedChanges], object]
+    ) -> None:
         """
         Call ``note`` with each revision from now on, and with the last ones of a snapshot.
 
@@ -537,30 +576,30 @@ class V3:
         """
         self._store.note = note
 
-    def _note_past(
-        self, note: Callable[[PastRevision | Missed], object], seen: int
+    def _report_restored_changes(
+        self, note: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
         """Call ``note`` with a restored snapshot's last changes after revision ``seen``."""
         store = self._store
-        revision, room = store.revision, NOTED_MAX
-        first = max(seen + 1, store.log.first, revision + 1 - NOTED_MAX)
-        found: list[PastRevision] = []
-        while revision >= first and room > 0:
+        revision, budget = store.revision, OBSERVED_CHANGES_MAX
+        first = max(seen + 1, store.log.first, revision + 1 - OBSERVED_CHANGES_MAX)
+        found: list[RevisionSummary] = []
+        while revision >= first and budget > 0:
             changes = store.log.at(revision)
             noted = tuple(
                 [
                     (key, change, self.record_before(change))
-                    for key, change in islice(each_item(changes), room)
+                    for key, change in islice(iter_keyed_changes(changes), budget)
                 ]
             )
             if not noted:  # a revision bump, before which there is no history
                 break
             count = 1 if isinstance(changes, bytes) else len(changes)
-            found.append(PastRevision(revision, 0, count, noted))
-            room -= len(noted)
+            found.append(RevisionSummary(revision, 0, count, noted))
+            budget -= len(noted)
             revision -= 1
         if revision > seen:
-            note(Missed(self.name, seen + 1, revision))
+            note(MissedChanges(self.name, seen + 1, revision))
         for past in reversed(found):
             note(past)
 
@@ -614,29 +653,29 @@ class V3:
 
         :raises Refused: it was compacted, or is yet to come.
         """
-        refusal = self._store.refusal_at(revision)
-        if refusal is not None:
-            raise Refused(refusal)
+        rejection = self._store.check_readable(revision)
+        if rejection is not None:
+            raise RequestRejected(rejection)
 
     def count(self, within: Interval) -> int:
         """Count the keys of an interval as they are now."""
         return self._store.live.count(*within)
 
-    def some(self, within: Interval, most: int) -> tuple[list[bytes], list[bytes]]:
-        """The first ``most`` keys of an interval as they are now, and their records."""
-        return self._store.live.some(*within, most)
+    def some(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
+        """The first ``limit`` keys of an interval as they are now, and their records."""
+        return self._store.live.some(*within, limit)
 
     def size_of(self, request: RangeRequest) -> int:
         """Count the records that a range may find, about, without a look at them."""
-        return size_of(self._store, request)
+        return estimate_range_size(self._store, request)
 
-    def find_now(self, request: RangeRequest) -> Found | None:
-        """Evaluate a short range of the newest state; None: it takes :meth:`find`."""
-        return find_now(self._store, request)
+    def find_now(self, request: RangeRequest) -> RangeResult | None:
+        """Evaluate a short range of the newest state; None: it takes :meth:`evaluate_range`."""
+        return evaluate_short_range(self._store, request)
 
     def find(
-        self, request: RangeRequest, view: View | None = None
-    ) -> Generator[None, None, Found]:
+        self, request: RangeRequest, view: ReadView | None = None
+    ) -> Generator[None, None, RangeResult]:
         """
         Evaluate a range in steps of about 1 ms, on the state of this moment.
 
@@ -646,35 +685,41 @@ class V3:
         if view is None:
             self.check_revision(request.revision)
             revision = request.revision
-            view = View(revision if revision > 0 else self._store.revision)
+            view = ReadView(revision if revision > 0 else self._store.revision)
         store = self._store_at(view.revision)
-        return find(store, request, view, store.hold(view.revision))
+        return evaluate_range(store, request, view, store.pin(view.revision))
 
     def _store_at(self, revision: int) -> Store:
         """Return the store that has a revision which was readable in this batch."""
         if revision >= self._store.log.first - 1:
             return self._store
-        stores = [store for store in self._unanswered if revision <= store.revision]
+        stores = [
+            store
+            for store in self._stores_with_pending_ranges
+            if revision <= store.revision
+        ]
         return stores[0] if stores else self._store
 
     def weigh(self, txn: TxnRequest) -> int:
         """Count the operations of a transaction, and the keys that they look at."""
-        return _weight(self._store, txn)
+        return _txn_cost(self._store, txn)
 
-    def read_txn(self, txn: TxnRequest) -> Done | Refusal | None:
+    def read_txn(self, txn: TxnRequest) -> ApplyResult | Rejection | None:
         """
         Carry out a transaction that only reads on the state of this moment.
 
         :returns: None if it takes so long that it has to go through the log.
         """
-        if not _is_short(_weight(self._store, txn), txn.ByteSize()):
+        if not _is_short(_txn_cost(self._store, txn), txn.ByteSize()):
             return None
         transaction = Transaction(self._store, self.leases)
-        branch = at_once(transaction.choose(txn))
-        refusal = transaction.check(branch)
-        if refusal is not None:
-            return refusal
-        return Done(self._store.revision, at_once(transaction.run(branch)))
+        branch = run_to_completion(transaction.choose_branch(txn))
+        rejection = transaction.check(branch)
+        if rejection is not None:
+            return rejection
+        return ApplyResult(
+            self._store.revision, run_to_completion(transaction.run(branch))
+        )
 
     def hash_kv(self, revision: int) -> Generator[None, None, tuple[int, int]]:
         """
@@ -684,7 +729,7 @@ class V3:
         :raises Refused: see :meth:`check_revision`.
         """
         self.check_revision(revision)
-        hold = self._hold_log()
+        hold = self._pin_log()
         return checksums.hash_kv(self._store, revision or self._store.revision, hold)
 
     def stored(self) -> Callable[[], Iterator[list[Item]]]:
@@ -699,7 +744,7 @@ class V3:
             stored_items,
             store,
             store.revision,
-            self._hold_log(),
+            self._pin_log(),
             compacted=compacted,
             live_at=compacted,
         )
@@ -711,14 +756,14 @@ class V3:
         Tell some of the watchers that are up to date what was applied.
 
         :returns: whether there is more to tell them.
-        :raises WatchersFailed: see :meth:`_step`.
+        :raises WatchersFailed: see :meth:`_step_group`.
         """
-        self._unanswered.clear()
+        self._stores_with_pending_ranges.clear()
         store, live = self._store, self._live
-        if live.position > store.revision and not live.is_gathering:
+        if live.position > store.revision and not live.has_pending_changes:
             return False
-        is_publishing = self._step(live)
-        self.forget(FORGOTTEN_MAX)
+        is_publishing = self._step_group(live)
+        self.forget(GC_STEP_CHANGES)
         return is_publishing
 
     def watch(self, within: Interval, *, position: int, callback: Callback) -> Watcher:
@@ -739,7 +784,7 @@ class V3:
         if watcher.position > self._store.revision and self._live.may_join(watcher):
             self._live.add(watcher)
         else:
-            self._untaken = min(self._untaken, watcher.position)
+            self._undelivered = min(self._undelivered, watcher.position)
             is_near = watcher.position >= self._store.revision - NEAR_REVISIONS
             (self._near if is_near else self._far).waiting[watcher] = None
 
@@ -750,12 +795,12 @@ class V3:
             self._near.remove(watcher)
             self._far.remove(watcher)
 
-    def has_told(self, watcher: Watcher) -> bool:
+    def is_synced(self, watcher: Watcher) -> bool:
         """True if a watcher has heard of everything that was applied."""
         live = self._live
         return (
             live.position > self._store.revision
-            and not live.is_gathering
+            and not live.has_pending_changes
             and live.has(watcher)
         )
 
@@ -765,29 +810,29 @@ class V3:
 
         :returns: whether some are still behind; those that did not take their changes are
             not among them.
-        :raises WatchersFailed: see :meth:`_step`.
+        :raises WatchersFailed: see :meth:`_step_group`.
         """
         self._backlogs.reverse()  # they take turns
         for backlog in self._backlogs:
             if not backlog.is_empty:
-                self._tell_some(backlog)
+                self._advance_backlog(backlog)
                 break
         return not (self._near.is_empty and self._far.is_empty)
 
-    def _tell_some(self, backlog: Backlog) -> None:
-        late, live = backlog.begun(), self._live
-        self._step(late)
+    def _advance_backlog(self, backlog: Backlog) -> None:
+        late, live = backlog.current_group(), self._live
+        self._step_group(late)
         if (
             late.position >= live.position
-            and not late.is_gathering
-            and not live.is_gathering
+            and not late.has_pending_changes
+            and not live.has_pending_changes
         ):
             for watcher in late.all():
                 watcher.position = max(watcher.position, late.position)
                 live.add(watcher)
-            backlog.round = None
+            backlog.group = None
 
-    def _step(self, around: Round) -> bool:
+    def _step_group(self, group: WatcherGroup) -> bool:
         """
         Take a step of a round.
 
@@ -795,17 +840,17 @@ class V3:
             changed, and all the others go on.
         """
         try:
-            around.end_before(self._store.log.first)
-            is_telling = around.step(self._store)
+            group.cancel_compacted(self._store.log.first)
+            has_more = group.step(self._store)
         except Exception as error:
-            for watcher in around.abandon():
+            for watcher in group.abandon():
                 callback = watcher.callback
                 if callback is not None:  # else another callback has ended the watcher
                     callback([], FAILED)
             raise WatchersFailed from error
-        self._untaken = min(self._untaken, around.untaken)
-        around.untaken = NEVER
-        return is_telling
+        self._undelivered = min(self._undelivered, group.first_undelivered)
+        group.first_undelivered = NEVER
+        return has_more
 
     def record_before(self, change: bytes) -> bytes | None:
         """
@@ -820,12 +865,12 @@ class V3:
         # Amid the first revision of the log, what is before it may be forgotten already.
         return None if found is None or mod_revision_of(found) >= revision else found
 
-    def hold_before(self, change: bytes) -> Hold:
+    def pin_before(self, change: bytes) -> RevisionPin:
         """
         Keep what :meth:`record_before` finds for a change and those after it, as long as the
         result exists.
         """
-        return self._store.hold(mod_revision_of(change) - 1)
+        return self._store.pin(mod_revision_of(change) - 1)
 
     # -- memory --
 
@@ -833,34 +878,36 @@ class V3:
     def has_garbage(self) -> bool:
         """True while :meth:`forget` has something to do."""
         return any(
-            not store.is_held for store in self._replaced
-        ) or self._store.has_garbage(self._unheard())
+            not store.is_pinned for store in self._replaced
+        ) or self._store.has_garbage(self._watcher_backlog())
 
-    def _unheard(self) -> Unheard:
-        untold = self._live.untold
+    def _watcher_backlog(self) -> WatcherBacklog:
+        first_unsent = self._live.first_unsent
         for backlog in self._backlogs:
-            if backlog.round is not None:
-                untold = min(untold, backlog.round.untold)
-        untaken = min(self._untaken, self._untaken_before)
-        return Unheard(untold, untaken, self._untaken_bytes_max)
+            if backlog.group is not None:
+                first_unsent = min(first_unsent, backlog.group.first_unsent)
+        first_undelivered = min(self._undelivered, self._undelivered_before)
+        return WatcherBacklog(
+            first_unsent, first_undelivered, self._undelivered_bytes_max
+        )
 
-    def release_untaken(self) -> None:
+    def release_undelivered(self) -> None:
         """
         Let a compaction remove the changes that watchers have not taken since the last call.
 
         To be called about twice a minute: a client that reads has taken them by then, and
         one that reads nothing has its watcher ended.
         """
-        self._untaken_before, self._untaken = self._untaken, NEVER
+        self._undelivered_before, self._undelivered = self._undelivered, NEVER
 
-    def forget(self, most: int) -> None:
-        """Free the memory of about ``most`` changes that were compacted."""
+    def forget(self, limit: int) -> None:
+        """Free the memory of about ``limit`` changes that were compacted."""
         for store in self._replaced:
-            if not store.is_held:  # by a reader that began before it was replaced
+            if not store.is_pinned:  # by a reader that began before it was replaced
                 if not store.free_some():
                     self._replaced.remove(store)
                 return
-        self._store.forget(most, self._unheard())
+        self._store.forget(limit, self._watcher_backlog())
 
 
 def operations_of(txn: TxnRequest) -> list[RequestOp]:
@@ -885,28 +932,28 @@ def _is_short(keys: int, size: int) -> bool:
 
     :param size: bytes with which it may compare each of the keys that it looks at.
     """
-    return keys <= STEP_KEYS and keys * size <= _COMPARED_AT_ONCE
+    return keys <= STEP_KEYS and keys * size <= _COMPARED_BYTES_PER_STEP
 
 
-def _weight(store: Store, txn: TxnRequest) -> int:
+def _txn_cost(store: Store, txn: TxnRequest) -> int:
     """Count the operations of a transaction, and the keys that they look at."""
     weight = 0
     for compare in txn.compare[:]:
         weight += 1
         if compare.range_end:
-            weight += _keys_in(store, compare.key, compare.range_end)
+            weight += _count_keys(store, compare.key, compare.range_end)
     for operation in operations_of(txn):
         weight += 1
         kind = operation.WhichOneof("request")
         if kind == "request_txn":
-            weight += _weight(store, operation.request_txn)
+            weight += _txn_cost(store, operation.request_txn)
         elif kind == "request_delete_range":
             deletion = operation.request_delete_range
-            weight += _keys_in(store, deletion.key, deletion.range_end)
+            weight += _count_keys(store, deletion.key, deletion.range_end)
     return weight
 
 
-def _keys_in(store: Store, key: bytes, range_end: bytes) -> int:
+def _count_keys(store: Store, key: bytes, range_end: bytes) -> int:
     if not range_end:
         return 1
     least, end = interval(key, range_end)

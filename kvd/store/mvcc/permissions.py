@@ -12,7 +12,7 @@ from kvd.store.mvcc.intervals import EVERYTHING, Interval, interval
 from kvd.store.mvcc.leases import Lease
 
 
-class Ranges:
+class KeyRanges:
     """
     The keys of several intervals together.
 
@@ -24,7 +24,7 @@ class Ranges:
     def __init__(self, intervals: Iterable[Interval]) -> None:
         starts: list[bytes] = []
         ends: list[bytes | None] = []
-        for least, end in sorted(intervals, key=_least):
+        for least, end in sorted(intervals, key=_interval_start):
             last = ends[-1] if ends else b""
             if not starts or (last is not None and last < least):
                 starts.append(least)
@@ -44,7 +44,7 @@ class Ranges:
         last = self._ends[at]
         return last is None or (end is not None and least < last and end <= last)
 
-    def cover(self, other: Ranges) -> bool:
+    def cover(self, other: KeyRanges) -> bool:
         """True if every key of ``other`` is among them."""
         return all(self.contain(within) for within in other.parts_of(EVERYTHING))
 
@@ -76,11 +76,11 @@ class Ranges:
         return True
 
 
-def _least(within: Interval) -> bytes:
+def _interval_start(within: Interval) -> bytes:
     return within[0]
 
 
-class Rights:
+class UserPermissions:
     """
     The rights of a user, by all of its roles together.
 
@@ -96,8 +96,8 @@ class Rights:
         roles: tuple[str, ...],
         *,
         is_root: bool,
-        read: Ranges,
-        write: Ranges,
+        read: KeyRanges,
+        write: KeyRanges,
     ) -> None:
         self.user: Final = user
         self.roles: Final = roles
@@ -114,13 +114,13 @@ needs another feature level.
 """
 
 
-class LeaseKeys:
+class LeaseKeyChecker:
     """
     The keys of leases that one request is about; each lease is looked at once.
 
     :param user: name of the user who makes the request.
     :param created: the auth revision at which that user was added.
-    :ivar is_too_much: true if the request needed more than :data:`WALKS_MAX`.
+    :ivar is_over_limit: true if the request needed more than :data:`WALKS_MAX`.
     """
 
     def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
@@ -129,9 +129,9 @@ class LeaseKeys:
         self._created: Final = created
         self._known: dict[int, bool] = {}
         self._left = WALKS_MAX
-        self.is_too_much = False
+        self.is_over_limit = False
 
-    def may_use(self, rights: Rights, lease_id: int) -> bool:
+    def may_use(self, permissions: UserPermissions, lease_id: int) -> bool:
         """True if the user owns a lease, or may write all of its keys."""
         lease = self._leases.get(lease_id)
         owner = None if lease is None else lease.owner
@@ -140,119 +140,147 @@ class LeaseKeys:
             self._created,
         ):
             return True
-        return self.are_in(rights.write, lease_id)
+        return self.are_keys_within(permissions.write, lease_id)
 
-    def are_in(self, ranges: Ranges, lease_id: int) -> bool:
+    def are_keys_within(self, ranges: KeyRanges, lease_id: int) -> bool:
         """True if all keys of a lease are among others; always the same ones in a request."""
         known = self._known.get(lease_id)
         if known is None:
-            known = self._known[lease_id] = self._look(ranges, lease_id)
+            known = self._known[lease_id] = self._check_keys(ranges, lease_id)
         return known
 
-    def _look(self, ranges: Ranges, lease_id: int) -> bool:
+    def _check_keys(self, ranges: KeyRanges, lease_id: int) -> bool:
         lease = self._leases.get(lease_id)
         if lease is None:
             return True
         self._left -= min(ranges.size, len(lease.keys))
         if self._left < 0:
-            self.is_too_much = True
+            self.is_over_limit = True
             return False
         return ranges.contain_all(lease.keys)
 
 
 # The request is a message of the rule's class.
-_Rule: TypeAlias = Callable[[Rights, Any, LeaseKeys], bool]
+_Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseKeyChecker], bool]
 
 
-def allows(rights: Rights, request: pb.Message, leases: LeaseKeys) -> bool:
+def allows(
+    permissions: UserPermissions, request: pb.Message, leases: LeaseKeyChecker
+) -> bool:
     """
     True if a user may do what a request asks for.
 
     :param leases: a request for a lease needs the rights to all keys attached to it.
     """
     rule = _RULES.get(type(request))
-    return rights.is_root or (rule is not None and rule(rights, request, leases))
+    return permissions.is_root or (
+        rule is not None and rule(permissions, request, leases)
+    )
 
 
-def is_for_root(request: pb.Message) -> bool:
+def requires_root(request: pb.Message) -> bool:
     """True if only users with the role ``root`` may ask for this."""
     return type(request) not in _RULES
 
 
-def _range(rights: Rights, request: pb.RangeRequest, _leases: LeaseKeys) -> bool:
-    return rights.read.contain(interval(request.key, request.range_end))
+def _allows_range(
+    permissions: UserPermissions, request: pb.RangeRequest, _leases: LeaseKeyChecker
+) -> bool:
+    return permissions.read.contain(interval(request.key, request.range_end))
 
 
-def _put(rights: Rights, request: pb.PutRequest, leases: LeaseKeys) -> bool:
+def _allows_put(
+    permissions: UserPermissions, request: pb.PutRequest, leases: LeaseKeyChecker
+) -> bool:
     within = interval(request.key, b"")
     return (
-        rights.write.contain(within)
-        and (not request.prev_kv or rights.read.contain(within))
-        and (not request.lease or leases.may_use(rights, request.lease))
+        permissions.write.contain(within)
+        and (not request.prev_kv or permissions.read.contain(within))
+        and (not request.lease or leases.may_use(permissions, request.lease))
     )
 
 
-def _delete(rights: Rights, request: pb.DeleteRangeRequest, _leases: LeaseKeys) -> bool:
+def _allows_delete(
+    permissions: UserPermissions,
+    request: pb.DeleteRangeRequest,
+    _leases: LeaseKeyChecker,
+) -> bool:
     within = interval(request.key, request.range_end)
-    return rights.write.contain(within) and (
-        not request.prev_kv or rights.read.contain(within)
+    return permissions.write.contain(within) and (
+        not request.prev_kv or permissions.read.contain(within)
     )
 
 
-def _txn(rights: Rights, request: pb.TxnRequest, leases: LeaseKeys) -> bool:
+def _allows_txn(
+    permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseKeyChecker
+) -> bool:
     """Check both branches: which one runs would tell what is in keys of no concern."""
     for compare in request.compare:
-        if not rights.read.contain(interval(compare.key, compare.range_end)):
+        if not permissions.read.contain(interval(compare.key, compare.range_end)):
             return False
     for branch in (request.success, request.failure):
         for operation in branch:
             kind = operation.WhichOneof("request")
-            if kind and not allows(rights, getattr(operation, kind), leases):
+            if kind and not allows(permissions, getattr(operation, kind), leases):
                 return False
     return True
 
 
-def _watch(rights: Rights, request: pb.WatchRequest, leases: LeaseKeys) -> bool:
-    return request.WhichOneof("request_union") != "create_request" or _watcher(
-        rights, request.create_request, leases
+def _allows_watch(
+    permissions: UserPermissions, request: pb.WatchRequest, leases: LeaseKeyChecker
+) -> bool:
+    return request.WhichOneof(
+        "request_union"
+    ) != "create_request" or _allows_watch_create(
+        permissions, request.create_request, leases
     )
 
 
-def _watcher(
-    rights: Rights, request: pb.WatchCreateRequest, _leases: LeaseKeys
+def _allows_watch_create(
+    permissions: UserPermissions,
+    request: pb.WatchCreateRequest,
+    _leases: LeaseKeyChecker,
 ) -> bool:
-    return rights.read.contain(interval(request.key or b"\0", request.range_end))
+    return permissions.read.contain(interval(request.key or b"\0", request.range_end))
 
 
-def _lease(
-    rights: Rights,
+def _allows_lease_use(
+    permissions: UserPermissions,
     request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
-    leases: LeaseKeys,
+    leases: LeaseKeyChecker,
 ) -> bool:
-    return leases.may_use(rights, request.ID)
+    return leases.may_use(permissions, request.ID)
 
 
-def _time_to_live(
-    rights: Rights, request: pb.LeaseTimeToLiveRequest, leases: LeaseKeys
+def _allows_time_to_live(
+    permissions: UserPermissions,
+    request: pb.LeaseTimeToLiveRequest,
+    leases: LeaseKeyChecker,
 ) -> bool:
-    return not request.keys or leases.are_in(rights.read, request.ID)
+    return not request.keys or leases.are_keys_within(permissions.read, request.ID)
 
 
 _RULES: Final[dict[type, _Rule]] = {
-    pb.RangeRequest: _range,
-    pb.PutRequest: _put,
-    pb.DeleteRangeRequest: _delete,
-    pb.TxnRequest: _txn,
-    pb.WatchRequest: _watch,
-    pb.WatchCreateRequest: _watcher,
-    pb.LeaseGrantRequest: lambda _rights, _request, _leases: True,
-    pb.LeaseRevokeRequest: _lease,
-    pb.LeaseKeepAliveRequest: _lease,
-    pb.LeaseTimeToLiveRequest: _time_to_live,
+    pb.RangeRequest: _allows_range,
+    pb.PutRequest: _allows_put,
+    pb.DeleteRangeRequest: _allows_delete,
+    pb.TxnRequest: _allows_txn,
+    pb.WatchRequest: _allows_watch,
+    pb.WatchCreateRequest: _allows_watch_create,
+    pb.LeaseGrantRequest: lambda _permissions, _request, _leases: True,
+    pb.LeaseRevokeRequest: _allows_lease_use,
+    pb.LeaseKeepAliveRequest: _allows_lease_use,
+    pb.LeaseTimeToLiveRequest: _allows_time_to_live,
     # The service looks at the keys of all leases, which takes its time.
-    pb.LeaseLeasesRequest: lambda _rights, _request, _leases: True,
-    pb.IssueTokenRequest: lambda rights, request, _: request.user == rights.user,
-    pb.AuthUserGetRequest: lambda rights, request, _: request.name == rights.user,
-    pb.AuthRoleGetRequest: lambda rights, request, _: request.role in rights.roles,
+    pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
+    pb.IssueTokenRequest: lambda permissions, request, _: (
+        request.user == permissions.user
+    ),
+    pb.AuthUserGetRequest: lambda permissions, request, _: (
+        request.name == permissions.user
+    ),
+    pb.AuthRoleGetRequest: lambda permissions, request, _: (
+        request.role in permissions.roles
+    ),
 }
 """The rule for each kind of request; those without a rule are for root alone."""

@@ -70,7 +70,7 @@ class PlainPuts(ValueClass):
         self.comparison: Final = comparison
 
 
-def puts_of_entry(body: bytes) -> PlainPuts | None:
+def parse_put_entry(body: bytes) -> PlainPuts | None:
     """
     Read an encoded ``kvdpb.Request``: a put, or a transaction.
 
@@ -79,33 +79,35 @@ def puts_of_entry(body: bytes) -> PlainPuts | None:
     """
     try:
         if body[0] == _PUT_ENTRY:
-            put = _plain_put(body, 0, len(body))
+            put = _parse_put(body, 0, len(body))
             return PlainPuts([put], None) if put[0] else None
-        size, at = _checked_number_at(body, 1)
+        size, at = _read_canonical_varint(body, 1)
         is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
-        return plain_puts(body, at) if is_txn else None
+        return parse_put_txn(body, at) if is_txn else None
     except IndexError:
         return None
 
 
-def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
-    """Read an encoded ``TxnRequest`` from ``at`` to the end, as :func:`puts_of_entry`."""
+def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
+    """Read an encoded ``TxnRequest`` from ``at`` to the end, as :func:`parse_put_entry`."""
     puts: list[PlainPut] = []
     comparison = None
     end = len(txn)
     try:
         if txn[at] == _COMPARE:
-            size, at = _checked_number_at(txn, at + 1)
-            comparison = _comparison(txn, at, at + size) if at + size < end else None
+            size, at = _read_canonical_varint(txn, at + 1)
+            comparison = (
+                _parse_comparison(txn, at, at + size) if at + size < end else None
+            )
             if comparison is None:
                 return None
             at += size
         while at < end and txn[at] == _SUCCESS:
-            size, at = _checked_number_at(txn, at + 1)
+            size, at = _read_canonical_varint(txn, at + 1)
             stop = at + size
             if stop > end or txn[at] != _PUT or len(puts) == PUTS_MAX:
                 return None
-            put = _plain_put(txn, at, stop)
+            put = _parse_put(txn, at, stop)
             if not put[0]:
                 return None
             puts.append(put)
@@ -116,7 +118,7 @@ def plain_puts(txn: bytes, at: int = 0) -> PlainPuts | None:
     return PlainPuts(puts, comparison) if puts and is_plain else None
 
 
-def _comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
+def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
     """
     Read the fields of a ``Compare``; None if it is of another kind.
 
@@ -131,11 +133,11 @@ def _comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
         at += 2
     if txn[at] != _COMPARED_KEY or result >= _RESULTS or target >= _TARGETS:
         return None
-    size, at = _checked_number_at(txn, at + 1)
+    size, at = _read_canonical_varint(txn, at + 1)
     key = txn[at : at + size]
     at += size
     if at < stop and txn[at] == _VERSION + 8 * target:
-        number, at = _checked_number_at(txn, at + 1)
+        number, at = _read_canonical_varint(txn, at + 1)
     if not key or at != stop:
         return None
     return Comparison(key, result=result, target=target, number=number)
@@ -150,37 +152,37 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
     for tag in (_FAILURE, _RANGE, _KEY):  # each holds the next, and nothing else
         if txn[at] != tag:
             return False
-        size, at = _checked_number_at(txn, at + 1)
+        size, at = _read_canonical_varint(txn, at + 1)
         if not size or at + size != len(txn):
             return False
     return True
 
 
-def _plain_put(message: bytes, at: int, stop: int) -> PlainPut:
+def _parse_put(message: bytes, at: int, stop: int) -> PlainPut:
     """
     Read a field that holds a ``PutRequest``, from its tag to ``stop``.
 
     :returns: a put without a key if there is anything else in it.
     :raises IndexError: the bytes end too early.
     """
-    size, at = _checked_number_at(message, at + 1)
+    size, at = _read_canonical_varint(message, at + 1)
     if at + size != stop or message[at] != _KEY:
         return _NO_PUT
-    size, at = _checked_number_at(message, at + 1)
+    size, at = _read_canonical_varint(message, at + 1)
     key = message[at : at + size]
     at += size
     value = b""
     lease = 0
     if at < stop and message[at] == _VALUE:
-        size, at = _checked_number_at(message, at + 1)
+        size, at = _read_canonical_varint(message, at + 1)
         value = message[at : at + size]
         at += size
     if at < stop and message[at] == _LEASE:
-        lease, at = _checked_number_at(message, at + 1)
+        lease, at = _read_canonical_varint(message, at + 1)
     return (key, value, lease) if at == stop else _NO_PUT
 
 
-def _checked_number_at(message: bytes, at: int) -> tuple[int, int]:
+def _read_canonical_varint(message: bytes, at: int) -> tuple[int, int]:
     """
     Decode a number below 2**63; returns it, and where the next field begins.
 

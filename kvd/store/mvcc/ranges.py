@@ -2,7 +2,7 @@
 Evaluates ranges: which records an interval had at a revision, how many, in which order.
 
 A short range of the newest state is evaluated at once; any other in steps, between which
-the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.revision_pins.Hold`).
+the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.revision_pins.RevisionPin`).
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from operator import itemgetter
 from typing import Final
 
 from kvd.base.value_class import ValueClass
-from kvd.store.mvcc.change_log import ChangeMap, each_change
+from kvd.store.mvcc.change_log import ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import Interval, contains, interval
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import (
     is_deletion,
     key_of,
     mod_revision_of,
-    stamps,
+    revisions_and_version,
     value_of,
 )
-from kvd.store.mvcc.results import View
-from kvd.store.mvcc.revision_pins import Hold
+from kvd.store.mvcc.results import ReadView
+from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 512
@@ -52,7 +52,7 @@ _KEY, _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3, 4
 _FIRST: Final = itemgetter(0)
 
 
-class Found(ValueClass):
+class RangeResult(ValueClass):
     """
     The records of a range.
 
@@ -68,7 +68,7 @@ class Found(ValueClass):
         self.more: Final = more
 
 
-def size_of(store: Store, request: RangeRequest) -> int:
+def estimate_range_size(store: Store, request: RangeRequest) -> int:
     """Count the records that a range may find, about, without a look at them."""
     if not request.range_end:
         return 1
@@ -87,66 +87,66 @@ def size_of(store: Store, request: RangeRequest) -> int:
     return size
 
 
-def find_now(store: Store, request: RangeRequest) -> Found | None:
-    """Evaluate a short range of the newest state; None: it takes :func:`find`."""
+def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | None:
+    """Evaluate a short range of the newest state; None: it takes :func:`evaluate_range`."""
     if request.revision > 0 or is_filtered(request) or is_sorted(request):
         return None
     if not request.range_end:
         record = store.live.get(request.key)
         if record is None:
-            return Found([], 0, False)
-        return Found([] if request.count_only else [record], 1, False)
+            return RangeResult([], 0, False)
+        return RangeResult([] if request.count_only else [record], 1, False)
     least, end = interval(request.key, request.range_end)
     count = store.live.count(least, end)
     if request.count_only or not count:
-        return Found([], count, False)
+        return RangeResult([], count, False)
     limit = request.limit if 0 < request.limit < count else count
     if limit > SHORT_KEYS:
         return None
-    return Found(store.live.some(least, end, limit)[1], count, limit < count)
+    return RangeResult(store.live.some(least, end, limit)[1], count, limit < count)
 
 
-def find(
+def evaluate_range(
     store: Store,
     request: RangeRequest,
-    view: View,
-    hold: Hold,  # noqa: ARG001 -- lives as long as the generator
-) -> Generator[None, None, Found]:
+    view: ReadView,
+    pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
+) -> Generator[None, None, RangeResult]:
     """
     Evaluate any range.
 
     Anything but the lookup of one key yields before it does any work. A transaction
     with many ranges therefore never evaluates two of them in one step.
 
-    :param hold: keeps the revision of the view.
+    :param pin: keeps the revision of the view.
     """
     within = interval(request.key, request.range_end)
-    overlay = yield from _overlay(view)
+    overlay = yield from _visible_txn_changes(view)
     if not request.range_end:
         record = _record_at(store, view.revision, overlay, request.key)
         if record is None:
-            return Found([], 0, False)
+            return RangeResult([], 0, False)
         kept = [record]
         if is_filtered(request):
-            kept = next(_filtered(iter([kept]), request))
-        return Found([] if request.count_only else kept, 1, False)
+            kept = next(_filter_by_revision(iter([kept]), request))
+        return RangeResult([] if request.count_only else kept, 1, False)
     yield
-    count = yield from _count(store, view, overlay, within)
+    count = yield from _count_keys_at(store, view, overlay, within)
     if request.count_only or not count:
-        return Found([], count, False)
+        return RangeResult([], count, False)
     limit = max(request.limit, 0)
-    found_in = batches(store, view.revision, within, overlay)
+    found_in = record_batches(store, view.revision, within, overlay)
     if is_filtered(request):
-        found_in = _filtered(found_in, request)
+        found_in = _filter_by_revision(found_in, request)
     if is_sorted(request):
-        return (yield from _sorted(found_in, request, count))
+        return (yield from _sort_records(found_in, request, count))
     found: list[bytes] = []
     for batch in found_in:
         found += batch
         if limit and len(found) > limit:
-            return Found(found[:limit], count, True)
+            return RangeResult(found[:limit], count, True)
         yield
-    return Found(found, count, False)
+    return RangeResult(found, count, False)
 
 
 def is_filtered(request: RangeRequest) -> bool:
@@ -164,7 +164,7 @@ def is_sorted(request: RangeRequest) -> bool:
     return request.sort_target != _KEY or request.sort_order == _DESCEND
 
 
-def _overlay(view: View) -> Generator[None, None, ChangeMap]:
+def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
     """Find the changes that a range amid a transaction sees beside its revision."""
     changes = view.changes
     if changes is None:
@@ -183,8 +183,8 @@ def _overlay(view: View) -> Generator[None, None, ChangeMap]:
 # -- counting -------------------------------------------------------------------------------
 
 
-def _count(
-    store: Store, view: View, overlay: ChangeMap, within: Interval
+def _count_keys_at(
+    store: Store, view: ReadView, overlay: ChangeMap, within: Interval
 ) -> Generator[None, None, int]:
     """
     Count the keys of an interval at a revision: those of now, less what came since.
@@ -195,27 +195,27 @@ def _count(
     count = store.live.count(within[0], within[1])
     newest = store.revision
     looked_at = 0
-    revision = store.log.next_turnover(view.revision + 1)
+    revision = store.log.next_key_set_change(view.revision + 1)
     while 0 < revision <= newest:
-        for change in each_change(store.log.at(revision)):
-            count -= _turnover(change, within)
+        for change in iter_changes(store.log.at(revision)):
+            count -= _key_count_delta(change, within)
             looked_at += 1
             if not looked_at % STEP_KEYS:
                 yield
-        revision = store.log.next_turnover(revision + 1)
+        revision = store.log.next_key_set_change(revision + 1)
     for change in overlay.values():
-        count += _turnover(change, within)
+        count += _key_count_delta(change, within)
         looked_at += 1
         if not looked_at % STEP_KEYS:
             yield
     return count
 
 
-def _turnover(change: bytes, within: Interval) -> int:
+def _key_count_delta(change: bytes, within: Interval) -> int:
     """Number of keys that a change adds to an interval: 1, 0 or -1."""
     if is_deletion(change):
         return -1 if contains(within, key_of(change)) else 0
-    if stamps(change)[2] == 1 and contains(within, key_of(change)):
+    if revisions_and_version(change)[2] == 1 and contains(within, key_of(change)):
         return 1
     return 0
 
@@ -223,7 +223,7 @@ def _turnover(change: bytes, within: Interval) -> int:
 # -- records --------------------------------------------------------------------------------
 
 
-def batches(
+def record_batches(
     store: Store,
     revision: int,
     within: Interval,
@@ -246,7 +246,7 @@ def batches(
         others, _ = store.past.some(least, end, STEP_KEYS)
         # Both lists count only up to the end of the one that was cut off first.
         last = min(
-            [some[-1] for some in (keys, others) if len(some) == STEP_KEYS],
+            [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
             default=None,
         )
         merged = sorted({*keys, *others})
@@ -268,16 +268,16 @@ def _record_at(
     return None if is_deletion(change) else change
 
 
-def _filtered(
-    batches: Iterator[list[bytes]], request: RangeRequest
+def _filter_by_revision(
+    record_batches: Iterator[list[bytes]], request: RangeRequest
 ) -> Iterator[list[bytes]]:
     least_mod, least_create = request.min_mod_revision, request.min_create_revision
     most_mod = request.max_mod_revision or 1 << 63
     most_create = request.max_create_revision or 1 << 63
-    for batch in batches:
+    for batch in record_batches:
         found = []
         for record in batch:
-            created, modified, _ = stamps(record)
+            created, modified, _ = revisions_and_version(record)
             if (
                 least_mod <= modified <= most_mod
                 and least_create <= created <= most_create
@@ -289,18 +289,18 @@ def _filtered(
 # -- order ----------------------------------------------------------------------------------
 
 
-def _sorted(
-    batches: Iterator[list[bytes]], request: RangeRequest, count: int
-) -> Generator[None, None, Found]:
+def _sort_records(
+    record_batches: Iterator[list[bytes]], request: RangeRequest, count: int
+) -> Generator[None, None, RangeResult]:
     order = _ORDERS[request.sort_target]
     descending = request.sort_order == _DESCEND
     limit = max(request.limit, 0)
     # Sorted runs of (sort key, record). A sort key may be a copy of a long value: it is made once.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
-    for some in chain.from_iterable(map(_in_steps, batches)):
-        seen += len(some)
-        run = [(order(record), record) for record in some]
+    for batch in chain.from_iterable(map(_split_into_steps, record_batches)):
+        seen += len(batch)
+        run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:
             # Keep only the best so far: the newest of 100,000 keys needs no copy of all.
             run = runs.pop() + run
@@ -309,30 +309,30 @@ def _sorted(
         yield
     found: list[bytes] = []
     best = islice(merge(*runs, key=_FIRST, reverse=descending), limit or None)
-    for some in _in_steps(record for _, record in best):
-        found += some
+    for batch in _split_into_steps(record for _, record in best):
+        found += batch
         yield
-    return Found(found, count, 0 < limit < seen)
+    return RangeResult(found, count, 0 < limit < seen)
 
 
-def _in_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
+def _split_into_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yield some records at a time: a step as long as their number and their size allow."""
-    some: list[bytes] = []
-    room = STEP_BYTES
+    batch: list[bytes] = []
+    budget = STEP_BYTES
     for record in records:
-        some.append(record)
-        room -= len(record) + RECORD_BYTES
-        if room < 0:
-            yield some
-            some = []
-            room = STEP_BYTES
-    yield some
+        batch.append(record)
+        budget -= len(record) + RECORD_BYTES
+        if budget < 0:
+            yield batch
+            batch = []
+            budget = STEP_BYTES
+    yield batch
 
 
 _ORDERS: Final[dict[int, Callable[[bytes], bytes | int]]] = {
     _KEY: key_of,
-    _VERSION: lambda record: stamps(record)[2],
-    _CREATE: lambda record: stamps(record)[0],
+    _VERSION: lambda record: revisions_and_version(record)[2],
+    _CREATE: lambda record: revisions_and_version(record)[0],
     _MOD: mod_revision_of,
     _VALUE: value_of,
 }

@@ -40,7 +40,7 @@ def varint_size(number: int) -> int:
     return 10 if number < 0 else max(1, (number.bit_length() + 6) // 7)
 
 
-def number_at(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Decode a number; returns it, and where the next field begins."""
     byte = data[at]
     at += 1
@@ -85,7 +85,7 @@ def encode_record(
     return b"".join(parts)
 
 
-def deletion(key: bytes, mod_revision: int) -> bytes:
+def encode_deletion(key: bytes, mod_revision: int) -> bytes:
     """Encode the deletion of a key."""
     size = varint(len(key))
     revision = varint(mod_revision)
@@ -102,43 +102,43 @@ def key_of(change: bytes) -> bytes:
     """The key that a change is about."""
     at = 0
     if change[0] == _DELETION:
-        at = number_at(change, 3)[1]
-    size, at = number_at(change, at + 1)
+        at = read_varint(change, 3)[1]
+    size, at = read_varint(change, at + 1)
     return change[at : at + size]
 
 
-def stamps(record: bytes) -> tuple[int, int, int]:
+def revisions_and_version(record: bytes) -> tuple[int, int, int]:
     """Create revision, mod revision and version of a record."""
-    size, at = number_at(record, 1)
-    created, at = number_at(record, at + size + 1)
-    modified, at = number_at(record, at + 1)
-    return created, modified, number_at(record, at + 1)[0]
+    size, at = read_varint(record, 1)
+    created, at = read_varint(record, at + size + 1)
+    modified, at = read_varint(record, at + 1)
+    return created, modified, read_varint(record, at + 1)[0]
 
 
 def mod_revision_of(change: bytes) -> int:
     """The revision of a change: that in which a record was put, or its key deleted."""
     if change[0] == _DELETION:
-        size, at = number_at(change, number_at(change, 3)[1] + 1)
-        return number_at(change, at + size + 1)[0]
-    size, at = number_at(change, 1)
-    at = number_at(change, at + size + 1)[1]
-    return number_at(change, at + 1)[0]
+        size, at = read_varint(change, read_varint(change, 3)[1] + 1)
+        return read_varint(change, at + size + 1)[0]
+    size, at = read_varint(change, 1)
+    at = read_varint(change, at + size + 1)[1]
+    return read_varint(change, at + 1)[0]
 
 
-def _behind_version(record: bytes) -> int:
-    size, at = number_at(record, 1)
+def _offset_after_version(record: bytes) -> int:
+    size, at = read_varint(record, 1)
     at += size
     for _ in range(3):
-        at = number_at(record, at + 1)[1]
+        at = read_varint(record, at + 1)[1]
     return at
 
 
 def _value_bounds(record: bytes) -> tuple[int, int]:
     """The begin and the end of the value in a record."""
-    at = _behind_version(record)
+    at = _offset_after_version(record)
     if at == len(record) or record[at] != _VALUE:
         return at, at
-    size, at = number_at(record, at + 1)
+    size, at = read_varint(record, at + 1)
     return at, at + size
 
 
@@ -159,14 +159,14 @@ def lease_of(record: bytes) -> int:
     at = _value_bounds(record)[1]
     if at == len(record):
         return 0
-    lease = number_at(record, at + 1)[0]
+    lease = read_varint(record, at + 1)[0]
     return lease - _U64 if lease >> 63 else lease
 
 
 def without_value(record: bytes) -> bytes:
     """Copy a record without its value, as a range with ``keys_only`` shows it."""
-    at = _behind_version(record)
+    at = _offset_after_version(record)
     if at == len(record) or record[at] != _VALUE:
         return record
-    size, end = number_at(record, at + 1)
+    size, end = read_varint(record, at + 1)
     return record[:at] + record[end + size :]

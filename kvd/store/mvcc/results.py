@@ -9,7 +9,7 @@ from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.messages import RangeRequest
 
 
-class Done(ValueClass):
+class ApplyResult(ValueClass):
     """
     The result of a request that was carried out.
 
@@ -24,7 +24,7 @@ class Done(ValueClass):
         self.value: Final = value
 
 
-class Deleted(ValueClass):
+class DeleteResult(ValueClass):
     """
     Keys that a request deleted.
 
@@ -39,7 +39,7 @@ class Deleted(ValueClass):
         self.records: Final = records
 
 
-class View(ValueClass):
+class ReadView(ValueClass):
     """
     The state of the keys after a revision, and after some changes of the next one.
 
@@ -59,17 +59,17 @@ class View(ValueClass):
         self.seen: Final = seen
 
 
-class Selected(ValueClass):
+class PendingRange(ValueClass):
     """A range of a transaction, with the state that it is to be evaluated on."""
 
     __slots__ = ("request", "view")
 
-    def __init__(self, request: RangeRequest, view: View) -> None:
+    def __init__(self, request: RangeRequest, view: ReadView) -> None:
         self.request: Final = request
         self.view: Final = view
 
 
-class Put(ValueClass):
+class PutResult(ValueClass):
     """
     A key that was put.
 
@@ -106,4 +106,4 @@ class TxnResult(ValueClass):
         return self.unchanged < len(self.results)
 
 
-OperationResult: TypeAlias = Put | Deleted | Selected | TxnResult
+OperationResult: TypeAlias = PutResult | DeleteResult | PendingRange | TxnResult

@@ -5,7 +5,7 @@ from __future__ import annotations
 from weakref import WeakValueDictionary
 
 
-class Hold:
+class RevisionPin:
     """
     Keeps the keys readable as they were at a revision, for as long as this object exists.
 
@@ -14,23 +14,23 @@ class Hold:
     """
 
 
-class Holds:
+class RevisionPins:
     """All holds on a store."""
 
     def __init__(self) -> None:
         # Readers of one revision share a hold: each write may ask for the oldest.
-        self._holds: WeakValueDictionary[int, Hold] = WeakValueDictionary()
+        self._pins: WeakValueDictionary[int, RevisionPin] = WeakValueDictionary()
 
-    def add(self, revision: int) -> Hold:
+    def add(self, revision: int) -> RevisionPin:
         """Hold a revision."""
-        hold = self._holds.get(revision)
-        if hold is None:
-            hold = self._holds[revision] = Hold()
-        return hold
+        pin = self._pins.get(revision)
+        if pin is None:
+            pin = self._pins[revision] = RevisionPin()
+        return pin
 
     def __len__(self) -> int:
-        return len(self._holds)
+        return len(self._pins)
 
     def oldest(self) -> int | None:
         """The oldest revision that is held; None: there is none."""
-        return min(self._holds, default=None)
+        return min(self._pins, default=None)

@@ -36,7 +36,7 @@ class Status(IntEnum):
     UNAUTHENTICATED = 16
 
 
-class Refusal(ValueClass):
+class Rejection(ValueClass):
     """A reason why a call is not carried out, in the words that clients know."""
 
     __slots__ = ("status", "text")
@@ -46,19 +46,19 @@ class Refusal(ValueClass):
         self.text: Final = text
 
 
-class Refused(KvdError):
+class RequestRejected(KvdError):
     """A call is not carried out; the API renders the refusal, and it is not logged."""
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: Rejection) -> None:
         super().__init__(refusal.text)
         self.refusal = refusal
 
 
 # The statuses of most refusals.
-_invalid: Final = partial(Refusal, Status.INVALID_ARGUMENT)
-_precondition: Final = partial(Refusal, Status.FAILED_PRECONDITION)
-_unavailable: Final = partial(Refusal, Status.UNAVAILABLE)
-_unknown: Final = partial(Refusal, Status.UNKNOWN)
+_invalid: Final = partial(Rejection, Status.INVALID_ARGUMENT)
+_precondition: Final = partial(Rejection, Status.FAILED_PRECONDITION)
+_unavailable: Final = partial(Rejection, Status.UNAVAILABLE)
+_unknown: Final = partial(Rejection, Status.UNKNOWN)
 
 EMPTY_KEY: Final = _invalid("etcdserver: key is not provided")
 KEY_NOT_FOUND: Final = _invalid("etcdserver: key not found")
@@ -66,21 +66,21 @@ VALUE_PROVIDED: Final = _invalid("etcdserver: value is provided")
 LEASE_PROVIDED: Final = _invalid("etcdserver: lease is provided")
 TOO_MANY_OPS: Final = _invalid("etcdserver: too many operations in txn request")
 DUPLICATE_KEY: Final = _invalid("etcdserver: duplicate key given in txn request")
-COMPACTED: Final = Refusal(
+COMPACTED: Final = Rejection(
     Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
 )
-FUTURE_REV: Final = Refusal(
+FUTURE_REV: Final = Rejection(
     Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
 )
-NO_SPACE: Final = Refusal(
+NO_SPACE: Final = Rejection(
     Status.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
 )
 DISK_FULL: Final = _unavailable("etcdserver: the disk is full")
-LEASE_NOT_FOUND: Final = Refusal(
+LEASE_NOT_FOUND: Final = Rejection(
     Status.NOT_FOUND, "etcdserver: requested lease not found"
 )
 LEASE_EXIST: Final = _precondition("etcdserver: lease already exists")
-LEASE_TTL_TOO_LARGE: Final = Refusal(
+LEASE_TTL_TOO_LARGE: Final = Rejection(
     Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
 )
 MEMBER_EXIST: Final = _precondition("etcdserver: member ID already exist")
@@ -89,7 +89,7 @@ MEMBER_NOT_ENOUGH_STARTED: Final = _precondition(
     "etcdserver: re-configuration failed due to not enough started members"
 )
 MEMBER_BAD_URLS: Final = _invalid("etcdserver: given member URLs are invalid")
-MEMBER_NOT_FOUND: Final = Refusal(Status.NOT_FOUND, "etcdserver: member not found")
+MEMBER_NOT_FOUND: Final = Rejection(Status.NOT_FOUND, "etcdserver: member not found")
 MEMBER_NOT_LEARNER: Final = _precondition(
     "etcdserver: can only promote a learner member"
 )
@@ -100,7 +100,7 @@ TOO_MANY_LEARNERS: Final = _precondition(
     "etcdserver: too many learner members in cluster"
 )
 REQUEST_TOO_LARGE: Final = _invalid("etcdserver: request is too large")
-TOO_MANY_REQUESTS: Final = Refusal(
+TOO_MANY_REQUESTS: Final = Rejection(
     Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
 )
 ROOT_USER_NOT_EXIST: Final = _precondition("etcdserver: root user does not exist")
@@ -116,7 +116,7 @@ ROLE_EMPTY: Final = _invalid("etcdserver: role name is empty")
 AUTH_FAILED: Final = _invalid(
     "etcdserver: authentication failed, invalid user ID or password"
 )
-PERMISSION_DENIED: Final = Refusal(
+PERMISSION_DENIED: Final = Rejection(
     Status.PERMISSION_DENIED, "etcdserver: permission denied"
 )
 ROLE_NOT_GRANTED: Final = _precondition("etcdserver: role is not granted to the user")
@@ -124,12 +124,12 @@ PERMISSION_NOT_GRANTED: Final = _precondition(
     "etcdserver: permission is not granted to the role"
 )
 AUTH_NOT_ENABLED: Final = _precondition("etcdserver: authentication is not enabled")
-INVALID_AUTH_TOKEN: Final = Refusal(
+INVALID_AUTH_TOKEN: Final = Rejection(
     Status.UNAUTHENTICATED, "etcdserver: invalid auth token"
 )
 INVALID_AUTH_MGMT: Final = _invalid("etcdserver: invalid auth management")
 AUTH_OLD_REVISION: Final = _invalid("etcdserver: revision of auth store is old")
-ACCOUNTS_FULL: Final = Refusal(
+ACCOUNTS_FULL: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     "etcdserver: users and roles have reached their limit of 1 MiB",
 )
@@ -145,7 +145,7 @@ TIMEOUT_DUE_TO_CONNECTION_LOST: Final = _unavailable(
     "etcdserver: request timed out, possibly due to connection lost"
 )
 UNHEALTHY: Final = _unavailable("etcdserver: unhealthy cluster")
-CORRUPT: Final = Refusal(Status.DATA_LOSS, "etcdserver: corrupt cluster")
+CORRUPT: Final = Rejection(Status.DATA_LOSS, "etcdserver: corrupt cluster")
 NOT_SUPPORTED_FOR_LEARNER: Final = _precondition(
     "etcdserver: rpc not supported for learner"
 )
@@ -156,11 +156,11 @@ INVALID_DOWNGRADE_TARGET_VERSION: Final = _invalid(
     "etcdserver: invalid downgrade target version"
 )
 NO_INFLIGHT_DOWNGRADE: Final = _precondition("etcdserver: no inflight downgrade job")
-CANCELED: Final = Refusal(Status.CANCELLED, "etcdserver: request canceled")
-DEADLINE_EXCEEDED: Final = Refusal(
+CANCELED: Final = Rejection(Status.CANCELLED, "etcdserver: request canceled")
+DEADLINE_EXCEEDED: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded"
 )
-INTERNAL_ERROR: Final = Refusal(Status.INTERNAL, "etcdserver: internal error")
+INTERNAL_ERROR: Final = Rejection(Status.INTERNAL, "etcdserver: internal error")
 """Refusal for a fault of the member's own, which is described in its log."""
 
 ELECTION_NOT_LEADER: Final = _unknown("election: not leader")
@@ -174,10 +174,10 @@ TRANSFER_TIMEOUT: Final = _unknown(
     "etcdserver: request timed out, leader transfer took too long"
 )
 UNKNOWN_METHOD: Final = _unknown("etcdserver: unknown method")
-STREAM_SORT: Final = Refusal(
+STREAM_SORT: Final = Rejection(
     Status.UNIMPLEMENTED, "RangeStream does not support custom sort orders"
 )
-STREAM_FILTER: Final = Refusal(
+STREAM_FILTER: Final = Rejection(
     Status.UNIMPLEMENTED, "RangeStream does not support revision filters"
 )
 
@@ -187,7 +187,7 @@ WATCH_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStrea
 WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 
-def after_write(revision: int, reason: Refusal) -> Refusal:
+def error_after_write(revision: int, reason: Rejection) -> Rejection:
     """
     Make the error for a transaction that ran, but whose response cannot be sent.
 

@@ -30,19 +30,19 @@ import attrs
 
 from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
-from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, each_change
+from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, Owner, lease_checksum
 from kvd.store.mvcc.messages import DecodeError
-from kvd.store.mvcc.ranges import batches
+from kvd.store.mvcc.ranges import record_batches
 from kvd.store.mvcc.records import (
     is_deletion,
     key_of,
     lease_of,
     mod_revision_of,
-    stamps,
+    revisions_and_version,
 )
-from kvd.store.mvcc.revision_pins import Hold
+from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import KEY_BYTES, Store
 from kvd.store.state_machine import ChunkReader
 
@@ -50,16 +50,16 @@ VERSION: Final = 1
 CHUNK_BYTES: Final = 60 << 10
 _ITEM: Final = struct.Struct(">BI")
 _ITEM_BYTES: Final = 5
-_HEAD: Final = struct.Struct(">QQQ")
+_HEADER: Final = struct.Struct(">QQQ")
 _LEASE: Final = struct.Struct(">qqq")
 _OWNED_LEASE: Final = struct.Struct(">qqqQ")
 _ALARM: Final = struct.Struct(">QI")
 _COUNT: Final = struct.Struct(">I")
-_HEAD_KIND: Final = 1
+_HEADER_KIND: Final = 1
 _LEASE_KIND: Final = 2
 _ALARM_KIND: Final = 3
 _RECORD_KIND: Final = 4
-_SEVERAL_KIND: Final = 5
+_CHANGE_COUNT_KIND: Final = 5
 _CHANGE_KIND: Final = 6
 _END_KIND: Final = 7
 _ACCOUNTS_KIND: Final = 8
@@ -67,16 +67,16 @@ _USER_KIND: Final = 9
 _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
 _EMPTY_REVISION_KIND: Final = 12
-_NOTHING: Final = _ITEM.pack(_SEVERAL_KIND, _COUNT.size) + _COUNT.pack(0)
+_NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0)
 # The heads of short changes, by their sizes.
-_CHANGE_HEADS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
+_CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
 _PARTS_MAX: Final = 2 * _STEP_ITEMS + 2  # with a last change, and one item behind it
 _STEP_BYTES: Final = 1 << 20
 
 
 @attrs.define
-class State:
+class SnapshotState:
     """
     All that a section holds.
 
@@ -90,27 +90,29 @@ class State:
     lease_sum: int = 0
 
 
-def encode(state: State, hold: Hold) -> Iterator[bytes]:
+def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     """
     Encode the state of this moment in chunks of at most 60 KiB.
 
-    :param hold: keeps the revision before the log.
+    :param pin: keeps the revision before the log.
     """
     store = state.store
-    head = [
-        _item(
-            _HEAD_KIND,
-            _HEAD.pack(store.revision, store.compacted_revision, store.log.first),
+    header = [
+        _encode_item(
+            _HEADER_KIND,
+            _HEADER.pack(store.revision, store.compacted_revision, store.log.first),
         )
     ]
     leases = state.leases.copy()  # quick, however many there are
-    head += [_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
+    header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
-    if not state.accounts.is_untouched:
+    if not state.accounts.is_unmodified:
         first, users, roles = state.accounts.encode()
-        head.append(_item(_ACCOUNTS_KIND, first))
+        header.append(_encode_item(_ACCOUNTS_KIND, first))
         accounts = [(_USER_KIND, users), (_ROLE_KIND, roles)]
-    return _chunks(_items(store, store.revision, head, leases, accounts, hold))
+    return _split_into_chunks(
+        _encode_items(store, store.revision, header, leases, accounts, pin)
+    )
 
 
 def encode_history(
@@ -131,54 +133,56 @@ def encode_history(
     :param leases: times to live in seconds, by id.
     """
     first, users, roles = accounts.encode()
-    head = _HEAD.pack(revision, compacted, max(compacted + 1, 2))
-    yield _item(_HEAD_KIND, head) + _item(_ACCOUNTS_KIND, first)
+    header = _HEADER.pack(revision, compacted, max(compacted + 1, 2))
+    yield _encode_item(_HEADER_KIND, header) + _encode_item(_ACCOUNTS_KIND, first)
     for lease_id, ttl in leases.items():
-        yield _item(_LEASE_KIND, _LEASE.pack(lease_id, ttl, 0))
+        yield _encode_item(_LEASE_KIND, _LEASE.pack(lease_id, ttl, 0))
     for kind, items in ((_USER_KIND, users), (_ROLE_KIND, roles)):
         for item in items:
-            yield _item(kind, item)
-    for place, record in records:
-        yield _item(_RECORD_KIND, _COUNT.pack(place) + record)
-    for several in changes:
-        yield _item(_SEVERAL_KIND, _COUNT.pack(len(several)))
-        for change in several:
-            yield _item(_CHANGE_KIND, change)
-    yield _item(_END_KIND, b"")
+            yield _encode_item(kind, item)
+    for sub_revision, record in records:
+        yield _encode_item(_RECORD_KIND, _COUNT.pack(sub_revision) + record)
+    for revision_changes in changes:
+        yield _encode_item(_CHANGE_COUNT_KIND, _COUNT.pack(len(revision_changes)))
+        for change in revision_changes:
+            yield _encode_item(_CHANGE_KIND, change)
+    yield _encode_item(_END_KIND, b"")
 
 
-def _item(kind: int, content: bytes) -> bytes:
+def _encode_item(kind: int, content: bytes) -> bytes:
     return _ITEM.pack(kind, len(content)) + content
 
 
-def _chunks(pieces: Iterator[list[bytes]]) -> Iterator[bytes]:
-    for parts in pieces:
+def _split_into_chunks(batches: Iterator[list[bytes]]) -> Iterator[bytes]:
+    for parts in batches:
         data = b"".join(parts)
         for at in range(0, len(data), CHUNK_BYTES):
             yield data[at : at + CHUNK_BYTES]
 
 
-def _items(
+def _encode_items(
     store: Store,
     revision: int,
-    head: list[bytes],
+    header: list[bytes],
     leases: dict[int, Lease],
     accounts: list[tuple[int, Iterator[bytes]]],
-    hold: Hold,  # noqa: ARG001 -- lives as long as the generator
+    pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
 ) -> Iterator[list[bytes]]:
-    yield head
+    yield header
     left = iter(leases.items())
-    while some := list(islice(left, _STEP_ITEMS)):
-        yield [_lease_item(id_, lease) for id_, lease in some]
+    while lease_batch := list(islice(left, _STEP_ITEMS)):
+        yield [_lease_item(id_, lease) for id_, lease in lease_batch]
     for kind, items in accounts:
-        while some_items := list(islice(items, _STEP_ITEMS)):
-            yield [_item(kind, item) for item in some_items]
+        while item_batch := list(islice(items, _STEP_ITEMS)):
+            yield [_encode_item(kind, item) for item in item_batch]
     first = store.log.first
     if first > 2:
-        for batch in batches(store, first - 1, EVERYTHING):
+        for batch in record_batches(store, first - 1, EVERYTHING):
             # A chunk for each batch, also where all keys are newer: it has taken its time.
-            yield [_NOTHING] + [
-                _item(_RECORD_KIND, _COUNT.pack(_place(store, record)) + record)
+            yield [_NO_OP_ITEM] + [
+                _encode_item(
+                    _RECORD_KIND, _COUNT.pack(_sub_revision_of(store, record)) + record
+                )
                 for record in batch
                 if mod_revision_of(record) < first
             ]
@@ -190,60 +194,64 @@ def _items(
         changes = store.log.at(logged)
         if not isinstance(changes, bytes):
             parts[count] = (
-                _item(_SEVERAL_KIND, _COUNT.pack(len(changes)))
+                _encode_item(_CHANGE_COUNT_KIND, _COUNT.pack(len(changes)))
                 if changes
-                else _item(_EMPTY_REVISION_KIND, b"")
+                else _encode_item(_EMPTY_REVISION_KIND, b"")
             )
             count += 1
-            size += len(_NOTHING)
-        for change in each_change(changes):
+            size += len(_NO_OP_ITEM)
+        for change in iter_changes(changes):
             length = len(change)
             size += _ITEM_BYTES + length
             if count and (count >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
                 yield parts
                 parts = [b""] * _PARTS_MAX
                 count, size = 0, _ITEM_BYTES + length
-            is_short = length < len(_CHANGE_HEADS)
+            is_short = length < len(_CHANGE_HEADERS)
             parts[count] = (
-                _CHANGE_HEADS[length] if is_short else _ITEM.pack(_CHANGE_KIND, length)
+                _CHANGE_HEADERS[length]
+                if is_short
+                else _ITEM.pack(_CHANGE_KIND, length)
             )
             parts[count + 1] = change
             count += 2
-    parts[count] = _item(_END_KIND, b"")
+    parts[count] = _encode_item(_END_KIND, b"")
     yield parts
 
 
 def _lease_item(lease_id: int, lease: Lease) -> bytes:
     owner = lease.owner
     if owner is None:
-        return _item(_LEASE_KIND, _LEASE.pack(lease_id, lease.ttl, lease.remaining))
+        return _encode_item(
+            _LEASE_KIND, _LEASE.pack(lease_id, lease.ttl, lease.remaining)
+        )
     numbers = _OWNED_LEASE.pack(lease_id, lease.ttl, lease.remaining, owner.created)
-    return _item(_OWNED_LEASE_KIND, numbers + owner.user.encode())
+    return _encode_item(_OWNED_LEASE_KIND, numbers + owner.user.encode())
 
 
-def _place(store: Store, record: bytes) -> int:
-    return (store.places.get(key_of(record)) or 0) if store.places else 0
+def _sub_revision_of(store: Store, record: bytes) -> int:
+    return (store.sub_revisions.get(key_of(record)) or 0) if store.sub_revisions else 0
 
 
-class _Reader(ChunkReader):
+class _ItemReader(ChunkReader):
     """Reads items out of a section."""
 
     def item(self) -> tuple[int, bytes]:
-        head = self.take(_ITEM_BYTES)
+        header = self.take(_ITEM_BYTES)
         # Written out: there may be millions.
-        size = head[1] << 24 | head[2] << 16 | head[3] << 8 | head[4]
-        return head[0], self.take(size)
+        size = header[1] << 24 | header[2] << 16 | header[3] << 8 | header[4]
+        return header[0], self.take(size)
 
 
-def restoring(chunks: Iterable[bytes]) -> Generator[None, None, State]:
+def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotState]:
     """
     Read the state out of a section, in steps.
 
     :raises StorageError: it cannot be read.
     """
-    source = _Reader(chunks)
+    source = _ItemReader(chunks)
     try:
-        return (yield from _read(source))
+        return (yield from _read_state(source))
     except (
         struct.error,
         InvariantViolated,
@@ -255,19 +263,19 @@ def restoring(chunks: Iterable[bytes]) -> Generator[None, None, State]:
         raise StorageError(f"corrupt v3 snapshot: {error}") from error
 
 
-def _read(source: _Reader) -> Generator[None, None, State]:
+def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
     kind, content = source.item()
-    if kind != _HEAD_KIND:
+    if kind != _HEADER_KIND:
         raise StorageError("corrupt v3 snapshot: the header is missing")
-    revision, compacted, first = _HEAD.unpack(content)
+    revision, compacted, first = _HEADER.unpack(content)
     if not 2 <= first <= revision + 1 or compacted > revision:
         raise StorageError(
             "corrupt v3 snapshot: the revisions in the header are inconsistent"
         )
     store = Store(first - 1, compacted)
     store.log = ChangeLog(first)
-    state = State(store, {}, {}, Accounts())
-    several = 0
+    state = SnapshotState(store, {}, {}, Accounts())
+    change_count = 0
     changes = ChangeMap()
     turnover = False
     left = _STEP_BYTES
@@ -279,29 +287,29 @@ def _read(source: _Reader) -> Generator[None, None, State]:
             member_id, alarm = _ALARM.unpack(content)
             state.alarms[member_id, alarm] = None
         elif kind == _ACCOUNTS_KIND:
-            state.accounts.restore_head(content)
+            state.accounts.restore_header(content)
         elif kind == _USER_KIND:
             state.accounts.restore_user(content)
         elif kind == _ROLE_KIND:
             state.accounts.restore_role(content)
         elif kind == _RECORD_KIND:
-            (place,) = _COUNT.unpack_from(content)
-            _restore_record(store, content[_COUNT.size :], place)
-        elif kind == _SEVERAL_KIND:
-            (several,) = _COUNT.unpack(content)
+            (sub_revision,) = _COUNT.unpack_from(content)
+            _restore_record(store, content[_COUNT.size :], sub_revision)
+        elif kind == _CHANGE_COUNT_KIND:
+            (change_count,) = _COUNT.unpack(content)
         elif kind == _EMPTY_REVISION_KIND:
-            store.complete(ChangeMap(), turnover=False)
+            store.finish_revision(ChangeMap(), key_set_changed=False)
         elif kind == _CHANGE_KIND:
             key = key_of(content)
             turnover = _restore_change(store, key, content) or turnover
-            if several <= 1:
-                store.complete(content, turnover=turnover)
+            if change_count <= 1:
+                store.finish_revision(content, key_set_changed=turnover)
                 turnover = False
             else:
                 changes[key] = content
-                if len(changes) == several:
-                    store.complete(changes, turnover=turnover)
-                    several = 0
+                if len(changes) == change_count:
+                    store.finish_revision(changes, key_set_changed=turnover)
+                    change_count = 0
                     changes = ChangeMap()
                     turnover = False
         elif kind == _END_KIND:
@@ -317,11 +325,11 @@ def _read(source: _Reader) -> Generator[None, None, State]:
             "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
         )
     if state.leases:
-        yield from _attach(state)
+        yield from _attach_lease_keys(state)
     return state
 
 
-def _restore_lease(state: State, kind: int, content: bytes) -> None:
+def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
     owner = None
     if kind == _LEASE_KIND:
         lease_id, ttl, remaining = _LEASE.unpack(content)
@@ -332,15 +340,15 @@ def _restore_lease(state: State, kind: int, content: bytes) -> None:
     state.lease_sum += lease_checksum(lease_id, lease)
 
 
-def _restore_record(store: Store, record: bytes, place: int) -> None:
+def _restore_record(store: Store, record: bytes, sub_revision: int) -> None:
     if mod_revision_of(record) >= store.log.first:
         raise StorageError(
             "corrupt v3 snapshot: a key has a revision outside the expected range"
         )
     key = key_of(record)
     store.put(key, record, None)
-    if place:
-        store.places.put(key, place)
+    if sub_revision:
+        store.sub_revisions.put(key, sub_revision)
 
 
 def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
@@ -349,7 +357,7 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
     if is_deletion(change):
         modified, version = mod_revision_of(change), 0
     else:
-        _, modified, version = stamps(change)
+        _, modified, version = revisions_and_version(change)
     if modified != revision:
         raise StorageError("corrupt v3 snapshot: a change has the wrong revision")
     if version:
@@ -357,7 +365,7 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         return version == 1
     before = store.live.get(key)
     if before is not None:
-        store.note_deletion(key, before, change)
+        store.record_deletion(key, before, change)
         store.live.pop(key)
     elif revision == store.log.first <= store.compacted_revision:
         # The deleted record was compacted, and may have been forgotten.
@@ -369,9 +377,9 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
     return True
 
 
-def _attach(state: State) -> Generator[None, None, None]:
+def _attach_lease_keys(state: SnapshotState) -> Generator[None, None, None]:
     """Give each lease the keys that are attached to it."""
-    for batch in batches(state.store, state.store.revision, EVERYTHING):
+    for batch in record_batches(state.store, state.store.revision, EVERYTHING):
         for record in batch:
             lease = state.leases.get(lease_of(record))
             if lease is not None:

@@ -27,13 +27,13 @@ from kvd.store.mvcc.change_log import (
     ChangeLog,
     ChangeMap,
     Changes,
-    PastRevision,
-    each_item,
+    RevisionSummary,
+    iter_keyed_changes,
 )
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
-from kvd.store.mvcc.revision_pins import Hold, Holds
-from kvd.store.mvcc.rpc_errors import Refusal
-from kvd.store.state_machine import Missed
+from kvd.store.mvcc.revision_pins import RevisionPin, RevisionPins
+from kvd.store.mvcc.rpc_errors import Rejection
+from kvd.store.state_machine import MissedChanges
 
 FIRST_REVISION: Final = 1
 """The revision of a store in which nothing was written yet."""
@@ -41,10 +41,10 @@ FIRST_REVISION: Final = 1
 KEY_BYTES: Final = 200
 """Approximate memory that a record takes beside its own bytes."""
 
-FORGOTTEN_MAX: Final = 256
+GC_STEP_CHANGES: Final = 256
 """Maximum number of changes that are forgotten in one step, which takes about 1 ms."""
 
-UNTAKEN_REVISIONS_MAX: Final = 100_000
+UNDELIVERED_REVISIONS_MAX: Final = 100_000
 """
 Maximum number of revisions that a compaction leaves to slow watchers. A limit in bytes alone
 would not do: revisions that create keys take hardly any bytes of their own.
@@ -53,7 +53,7 @@ would not do: revisions that create keys take hardly any bytes of their own.
 _FREED_AT_ONCE: Final = 8  # changes freed in the time of forgetting one
 _REVISION: Final = struct.Struct("=q")
 
-Past: TypeAlias = tuple[bytes | None, bytearray]
+KeyHistory: TypeAlias = tuple[bytes | None, bytearray]
 """
 The history of a key but for its live record: its last record before the log, and the
 revisions in the log that put or deleted it, ascending, eight bytes each.
@@ -62,24 +62,26 @@ Neither of them, nor a tuple of both, is a container to Python's garbage collect
 """
 
 
-class Unheard(ValueClass):
+class WatcherBacklog(ValueClass):
     """
     The revisions that watchers have yet to hear of, which a compaction leaves in the log.
 
-    :ivar untold: the first revision that watchers have yet to be told of.
-    :ivar untaken: the first revision that their clients have yet to take; it stays only while
-        there are fewer than ``untaken_bytes_max`` bytes of history.
+    :ivar first_unsent: the first revision that watchers have yet to be told of.
+    :ivar first_undelivered: the first revision that their clients have yet to take; it stays only while
+        there are fewer than ``undelivered_bytes_max`` bytes of history.
     """
 
-    __slots__ = ("untold", "untaken", "untaken_bytes_max")
+    __slots__ = ("first_unsent", "first_undelivered", "undelivered_bytes_max")
 
-    def __init__(self, untold: int, untaken: int, untaken_bytes_max: int) -> None:
-        self.untold: Final = untold
-        self.untaken: Final = untaken
-        self.untaken_bytes_max: Final = untaken_bytes_max
+    def __init__(
+        self, first_unsent: int, first_undelivered: int, undelivered_bytes_max: int
+    ) -> None:
+        self.first_unsent: Final = first_unsent
+        self.first_undelivered: Final = first_undelivered
+        self.undelivered_bytes_max: Final = undelivered_bytes_max
 
 
-def _last(revisions: bytearray) -> int:
+def _last_revision(revisions: bytearray) -> int:
     (revision,) = _REVISION.unpack_from(revisions, len(revisions) - _REVISION.size)
     return int(revision)
 
@@ -102,22 +104,22 @@ class Store:
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.live: SortedMap[bytes, bytes] = SortedMap()
-        self.past: SortedMap[bytes, Past] = SortedMap()
+        self.past: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)
         # The place of a record among the changes of its revision, once the log has
         # forgotten them; only for others than the first.
-        self.places: SortedMap[bytes, int] = SortedMap()
+        self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
         self.time_ns = 0
-        self.note: Callable[[PastRevision | Missed], object] | None = None
-        self._holds = Holds()
+        self.note: Callable[[RevisionSummary | MissedChanges], object] | None = None
+        self._pins = RevisionPins()
         # The changes that are left of the log's first revision, once some are forgotten.
         self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
         # The compacted revision, once all older records are forgotten; and the changes of it
         # whose older records are still to be forgotten.
-        self._settled = 0
-        self._unsettled: Iterator[tuple[bytes, bytes]] | None = None
+        self._superseded_freed_at = 0
+        self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
         # Changes of a revision that is forgotten: to free a million takes its time, too.
         self._freed = ChangeMap()
 
@@ -142,13 +144,13 @@ class Store:
                 return None if is_deletion(change) else change
         return base
 
-    def refusal_at(self, revision: int) -> Refusal | None:
+    def check_readable(self, revision: int) -> Rejection | None:
         """Find what forbids to read a revision; 0 and less stand for the newest."""
         if revision > self.revision:
             return rpc_errors.FUTURE_REV
         return rpc_errors.COMPACTED if 0 < revision < self.compacted_revision else None
 
-    def history(self, key: bytes, most: int) -> list[tuple[int, bytes | None]]:
+    def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """
         List the last changes of a key, newest first, back to the record that it had at the
         compaction.
@@ -157,13 +159,13 @@ class Store:
         """
         base, revisions = self.past.get(key) or (None, bytearray())
         # Take one revision more: the last may belong to a change that is not visible yet.
-        last = memoryview(revisions).cast("q")[-most - 1 :]
-        found = {each: self.log.of(each, key) for each in last if each <= self.revision}
+        last = memoryview(revisions).cast("q")[-limit - 1 :]
+        found = {rev: self.log.of(rev, key) for rev in last if rev <= self.revision}
         for record in (self.live.get(key), base):
             if record is not None:
                 found[mod_revision_of(record)] = record
         listed: list[tuple[int, bytes | None]] = []
-        for revision in sorted(found, reverse=True)[:most]:
+        for revision in sorted(found, reverse=True)[:limit]:
             change = found[revision]
             is_oldest = revision <= self.compacted_revision
             if not is_deletion(change):
@@ -174,14 +176,14 @@ class Store:
                 break
         return listed
 
-    def hold(self, revision: int) -> Hold:
+    def pin(self, revision: int) -> RevisionPin:
         """Keep everything that was there at a revision, as long as the result exists."""
-        return self._holds.add(revision)
+        return self._pins.add(revision)
 
     @property
-    def is_held(self) -> bool:
+    def is_pinned(self) -> bool:
         """True while a reader is on its way through the store."""
-        return len(self._holds) > 0
+        return len(self._pins) > 0
 
     # -- changing -----------------------------------------------------------------------
 
@@ -199,7 +201,7 @@ class Store:
         self.live_size += cost
         self.size += cost
 
-    def supersede(self, key: bytes, record: bytes) -> Past:
+    def supersede(self, key: bytes, record: bytes) -> KeyHistory:
         """Remember a live record that is about to be replaced or deleted."""
         modified = mod_revision_of(record)
         past = self.past.get(key)
@@ -217,7 +219,7 @@ class Store:
         past[1].extend(_REVISION.pack(modified))
         return past
 
-    def note_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
+    def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
         Remember the deletion of a key that is still live.
 
@@ -228,54 +230,57 @@ class Store:
         self.live_size -= len(record) + KEY_BYTES
         self.size += len(change) + KEY_BYTES
 
-    def complete(self, changes: Changes, *, turnover: bool) -> None:
+    def finish_revision(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
         Complete the revision that is being made.
 
-        :param turnover: true if it has created or deleted keys.
+        :param key_set_changed: true if it has created or deleted keys.
         """
-        self.log.append(changes, turnover=turnover)
+        self.log.append(changes, key_set_changed=key_set_changed)
         self.revision += 1
 
     # -- forgetting ---------------------------------------------------------------------
 
-    def has_garbage(self, unheard: Unheard) -> bool:
+    def has_garbage(self, backlog: WatcherBacklog) -> bool:
         """True if :meth:`forget` has something to do now."""
         return (
             bool(self._freed)
-            or self._unsettled is not None
+            or self._superseded_to_free is not None
             or (
-                (self.log.first < self._forgotten_end() or self._may_settle())
-                and self._is_heard(unheard)
+                (
+                    self.log.first < self._first_retained_revision()
+                    or self._may_free_superseded()
+                )
+                and self._is_oldest_delivered(backlog)
             )
         )
 
-    def _forgotten_end(self) -> int:
+    def _first_retained_revision(self) -> int:
         """The first revision that has to stay in the log: a reader needs what was after its own."""
         compacted = self.compacted_revision
         if compacted <= self.log.first:  # as nearly always when a write asks
             return compacted
-        held = self._holds.oldest()
-        return compacted if held is None else min(compacted, held + 1)
+        pinned = self._pins.oldest()
+        return compacted if pinned is None else min(compacted, pinned + 1)
 
-    def _is_heard(self, unheard: Unheard) -> bool:
+    def _is_oldest_delivered(self, backlog: WatcherBacklog) -> bool:
         """True if watchers do without the log's first revision, and the records before it."""
         first = self.log.first
-        return first < unheard.untold and (
-            first < unheard.untaken
-            or self.revision - first >= UNTAKEN_REVISIONS_MAX
-            or self.size - self.live_size >= unheard.untaken_bytes_max
+        return first < backlog.first_unsent and (
+            first < backlog.first_undelivered
+            or self.revision - first >= UNDELIVERED_REVISIONS_MAX
+            or self.size - self.live_size >= backlog.undelivered_bytes_max
         )
 
-    def forget(self, most: int, unheard: Unheard) -> None:
-        """Forget about ``most`` changes that were compacted and that no reader needs."""
-        if self._unsettled is not None:
-            most = self._settle(self._unsettled, most)
-        end = self._forgotten_end()  # there may be thousands of readers
-        while most > 0 and (
-            self._freed or (self.log.first < end and self._is_heard(unheard))
+    def forget(self, limit: int, backlog: WatcherBacklog) -> None:
+        """Forget about ``limit`` changes that were compacted and that no reader needs."""
+        if self._superseded_to_free is not None:
+            limit = self._free_superseded(self._superseded_to_free, limit)
+        end = self._first_retained_revision()  # there may be thousands of readers
+        while limit > 0 and (
+            self._freed or (self.log.first < end and self._is_oldest_delivered(backlog))
         ):
-            most -= 1
+            limit -= 1
             if self._freed:
                 self._freed.free(_FREED_AT_ONCE)
                 continue
@@ -284,8 +289,8 @@ class Store:
             if left is None:
                 changes = self.log.at(revision)
                 if isinstance(changes, bytes):
-                    self.log.forget_first()
-                    self._forget_change(revision, 0, key_of(changes), changes)
+                    self.log.discard_oldest()
+                    self._discard_change(revision, 0, key_of(changes), changes)
                 else:
                     self._left = enumerate(changes.items())
                 continue
@@ -293,32 +298,38 @@ class Store:
             if item is None:
                 self._left = None
                 self._freed = cast(ChangeMap, self.log.at(revision))
-                self.log.forget_first()
+                self.log.discard_oldest()
             else:
-                place, (key, change) = item
-                self._forget_change(revision, place, key, change)
+                sub_revision, (key, change) = item
+                self._discard_change(revision, sub_revision, key, change)
 
-        if most > 0 and self._may_settle() and self._is_heard(unheard):
+        if (
+            limit > 0
+            and self._may_free_superseded()
+            and self._is_oldest_delivered(backlog)
+        ):
             changes = self.log.at(self.log.first)
-            self._settle(each_item(changes), most)
+            self._free_superseded(iter_keyed_changes(changes), limit)
 
-    def _may_settle(self) -> bool:
+    def _may_free_superseded(self) -> bool:
         first = self.log.first
-        if first != self.compacted_revision or self._settled == first:
+        if first != self.compacted_revision or self._superseded_freed_at == first:
             return False
-        held = self._holds.oldest()
-        return first < self.log.end and (held is None or held >= first)
+        pinned = self._pins.oldest()
+        return first < self.log.end and (pinned is None or pinned >= first)
 
-    def _settle(self, changes: Iterator[tuple[bytes, bytes]], most: int) -> int:
+    def _free_superseded(
+        self, changes: Iterator[tuple[bytes, bytes]], limit: int
+    ) -> int:
         """
         Forget what was before the changes of the compacted revision itself.
 
         The changes stay, for watchers that begin there. But the quota does not count its
         deletions: a client that deletes everything and compacts shall have all room again.
 
-        :returns: what is left of ``most``.
+        :returns: what is left of ``limit``.
         """
-        self._unsettled = changes
+        self._superseded_to_free = changes
         for key, change in changes:
             past = self.past.get(key)
             if past is not None:
@@ -329,19 +340,19 @@ class Store:
                     self.past.put(key, (None, revisions))
                 else:
                     self.past.pop(key)
-            if self.places:
-                self.places.pop(key)
+            if self.sub_revisions:
+                self.sub_revisions.pop(key)
             if is_deletion(change):
                 self.size -= len(change) + KEY_BYTES
-            most -= 1
-            if most <= 0:
+            limit -= 1
+            if limit <= 0:
                 return 0
-        self._unsettled = None
-        self._settled = self.log.first
-        return most
+        self._superseded_to_free = None
+        self._superseded_freed_at = self.log.first
+        return limit
 
-    def _forget_change(
-        self, revision: int, place: int, key: bytes, change: bytes
+    def _discard_change(
+        self, revision: int, sub_revision: int, key: bytes, change: bytes
     ) -> None:
         """Keep a change that has left the log as the record before the log, if needed."""
         past = self.past.get(key)
@@ -352,7 +363,7 @@ class Store:
             if revisions.startswith(_REVISION.pack(revision)):
                 del revisions[: _REVISION.size]
         if is_deletion(change):
-            if revision != self._settled:
+            if revision != self._superseded_freed_at:
                 self.size -= len(change) + KEY_BYTES
             kept = None
         else:
@@ -361,7 +372,7 @@ class Store:
             is_current = (
                 live is not None
                 and mod_revision_of(live) == revision
-                and (not revisions or _last(revisions) <= self.revision)
+                and (not revisions or _last_revision(revisions) <= self.revision)
             )
             kept = None if is_current else change
         if base is not None and base is not kept:
@@ -370,10 +381,10 @@ class Store:
             self.past.put(key, (kept, revisions))
         elif past is not None:
             self.past.pop(key)
-        if place and not is_deletion(change):
-            self.places.put(key, place)
-        elif self.places:
-            self.places.pop(key)
+        if sub_revision and not is_deletion(change):
+            self.sub_revisions.put(key, sub_revision)
+        elif self.sub_revisions:
+            self.sub_revisions.pop(key)
 
     def free_some(self) -> bool:
         """
@@ -385,5 +396,5 @@ class Store:
             self.log.free_some()
             or self.live.free_run()
             or self.past.free_run()
-            or self.places.free_run()
+            or self.sub_revisions.free_run()
         )

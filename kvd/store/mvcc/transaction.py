@@ -20,7 +20,7 @@ from typing import Final, cast
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.change_log import NOTED_MAX, ChangeMap, PastRevision
+from kvd.store.mvcc.change_log import OBSERVED_CHANGES_MAX, ChangeMap, RevisionSummary
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import (
@@ -34,23 +34,23 @@ from kvd.store.mvcc.messages import (
 from kvd.store.mvcc.put_fast_path import Comparison
 from kvd.store.mvcc.ranges import STEP_BYTES
 from kvd.store.mvcc.records import (
-    deletion,
+    encode_deletion,
     encode_record,
     lease_of,
     mod_revision_of,
-    stamps,
+    revisions_and_version,
     value_of,
     value_view,
 )
 from kvd.store.mvcc.results import (
-    Deleted,
+    DeleteResult,
     OperationResult,
-    Put,
-    Selected,
+    PendingRange,
+    PutResult,
+    ReadView,
     TxnResult,
-    View,
 )
-from kvd.store.mvcc.rpc_errors import Refusal
+from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 256
@@ -61,8 +61,8 @@ _EQUAL, _GREATER, _LESS, _NOT_EQUAL = 0, 1, 2, 3
 _VERSION, _CREATE, _MOD, _VALUE, _LEASE = 0, 1, 2, 3, 4
 # Targets that are numbers: the field of a Compare, and how to read the same of a record.
 _NUMBERS: Final[dict[int, tuple[str, Callable[[bytes], int]]]] = {
-    _VERSION: ("version", lambda record: stamps(record)[2]),
-    _CREATE: ("create_revision", lambda record: stamps(record)[0]),
+    _VERSION: ("version", lambda record: revisions_and_version(record)[2]),
+    _CREATE: ("create_revision", lambda record: revisions_and_version(record)[0]),
     _MOD: ("mod_revision", mod_revision_of),
     _LEASE: ("lease", lease_of),
 }
@@ -97,7 +97,7 @@ class Transaction:
         self._deleted: list[Interval] = []
         self._left: SortedMap[bytes, bytes] | None = None  # live keys after commit
         self._detached: list[tuple[int, bytes]] = []
-        self._turnover = False
+        self._key_set_changed = False
         self._step_keys = 0  # examined in the current step, by all operations
 
     def _fills_step(self, keys: int) -> bool:
@@ -110,11 +110,11 @@ class Transaction:
 
     # -- choose -------------------------------------------------------------------------
 
-    def choose(self, txn: TxnRequest) -> Generator[None, None, Branch]:
+    def choose_branch(self, txn: TxnRequest) -> Generator[None, None, Branch]:
         """Find out which operations run; inner transactions see the same state."""
         succeeded = True
         for compare in txn.compare[:]:
-            succeeded = yield from self._is_true(compare)
+            succeeded = yield from self._evaluate_compare(compare)
             if self._fills_step(1):
                 yield
             if not succeeded:
@@ -123,22 +123,22 @@ class Transaction:
         inner: list[Branch] = []
         for operation in operations:
             if operation.WhichOneof("request") == "request_txn":
-                chosen = yield from self.choose(operation.request_txn)
+                chosen = yield from self.choose_branch(operation.request_txn)
                 inner.append(chosen)
         return Branch(succeeded, operations, inner)
 
-    def _is_true(self, compare: Compare) -> Generator[None, None, bool]:
+    def _evaluate_compare(self, compare: Compare) -> Generator[None, None, bool]:
         least, end = interval(compare.key, compare.range_end)
         live = self._store.live
         if not compare.range_end:
-            return _holds(compare, [live.get(least)])
+            return _compare_holds(compare, [live.get(least)])
         # Fewer keys in a step for a long value: each key costs a comparison of that many bytes.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
         keys, records = live.some(least, end, count)
         if not keys:
-            return _holds(compare, [None])
+            return _compare_holds(compare, [None])
         while keys:
-            holds = _holds(compare, records)
+            holds = _compare_holds(compare, records)
             if self._fills_step(len(keys) * STEP_KEYS // count):
                 yield
             if not holds or len(keys) < count:
@@ -148,23 +148,23 @@ class Transaction:
 
     # -- check --------------------------------------------------------------------------
 
-    def check(self, branch: Branch) -> Refusal | None:
+    def check(self, branch: Branch) -> Rejection | None:
         """Find what refuses the request as a whole; after this check nothing may."""
         inner = iter(branch.inner)
         for operation in branch.operations:
             kind = operation.WhichOneof("request")
-            refusal = None
+            rejection = None
             if kind == "request_put":
-                refusal = self.check_put(operation.request_put)
+                rejection = self.check_put(operation.request_put)
             elif kind == "request_range":
-                refusal = self._store.refusal_at(operation.request_range.revision)
+                rejection = self._store.check_readable(operation.request_range.revision)
             elif kind == "request_txn":
-                refusal = self.check(next(inner))
-            if refusal is not None:
-                return refusal
+                rejection = self.check(next(inner))
+            if rejection is not None:
+                return rejection
         return None
 
-    def check_put(self, put: PutRequest) -> Refusal | None:
+    def check_put(self, put: PutRequest) -> Rejection | None:
         """Find what refuses a put."""
         if put.lease and put.lease not in self._leases:
             return rpc_errors.LEASE_NOT_FOUND
@@ -186,14 +186,14 @@ class Transaction:
             if kind == "request_put":
                 put = operation.request_put
                 before = self.put(put)
-                results.append(Put(before if put.prev_kv else None))
+                results.append(PutResult(before if put.prev_kv else None))
             elif kind == "request_delete_range":
                 deleted = yield from self.delete(operation.request_delete_range)
                 results.append(deleted)
             elif kind == "request_txn":
                 results.append((yield from self.run(next(inner))))
             else:
-                results.append(self._select(operation.request_range))
+                results.append(self._defer_range(operation.request_range))
             if not self._changes:
                 unchanged += 1
             if self._fills_step(1):
@@ -218,9 +218,9 @@ class Transaction:
         """Gather the new record of a key, whose live one is ``before``."""
         if before is None:
             create_revision, version = self._revision, 1
-            self._turnover = True
+            self._key_set_changed = True
         else:
-            create_revision, _, version = stamps(before)
+            create_revision, _, version = revisions_and_version(before)
             version += 1
         self._changes[key] = encode_record(
             key,
@@ -232,7 +232,9 @@ class Transaction:
         )
         self._puts[key] = before
 
-    def delete(self, request: DeleteRangeRequest) -> Generator[None, None, Deleted]:
+    def delete(
+        self, request: DeleteRangeRequest
+    ) -> Generator[None, None, DeleteResult]:
         """Gather the deletion of an interval."""
         least, end = interval(request.key, request.range_end)
         count = 0
@@ -251,23 +253,23 @@ class Transaction:
             keys, records = self._store.live.some(keys[-1] + b"\0", end, STEP_KEYS)
         if count:
             self._deleted.append((least, end))
-        return Deleted(count, removed)
+        return DeleteResult(count, removed)
 
     def delete_key(self, key: bytes, record: bytes) -> bool:
         """Gather the deletion of a live key; False if the request changed it before."""
         if key in self._changes:
             return False
-        change = deletion(key, self._revision)
+        change = encode_deletion(key, self._revision)
         self._changes[key] = change
-        self._store.note_deletion(key, record, change)
-        self._turnover = True
+        self._store.record_deletion(key, record, change)
+        self._key_set_changed = True
         if self._leases:
             lease = lease_of(record)
             if lease:
                 self._detached.append((lease, key))
         return True
 
-    def end_lease(self, lease: Lease) -> Generator[None, None, None]:
+    def delete_lease_keys(self, lease: Lease) -> Generator[None, None, None]:
         """Gather the deletion of all keys that are attached to a lease, and nothing else."""
         live = self._store.live
         for at, key in enumerate(lease.keys.iter_from(b""), start=1):
@@ -281,13 +283,13 @@ class Transaction:
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
 
-    def _select(self, request: RangeRequest) -> Selected:
+    def _defer_range(self, request: RangeRequest) -> PendingRange:
         revision, seen = request.revision, len(self._changes)
         if revision > 0 or not seen:
-            view = View(revision if revision > 0 else self._store.revision)
+            view = ReadView(revision if revision > 0 else self._store.revision)
         else:
-            view = View(self._store.revision, self._changes, seen)
-        return Selected(request, view)
+            view = ReadView(self._store.revision, self._changes, seen)
+        return PendingRange(request, view)
 
     # -- commit -------------------------------------------------------------------------
 
@@ -307,7 +309,7 @@ class Transaction:
         if not changes:
             return
         if store.note is not None:
-            store.note(self._past())
+            store.note(self._summarize_revision())
         if self._left is not None:
             store.live = self._left
         for least, end in self._deleted:
@@ -317,21 +319,25 @@ class Transaction:
             record = changes[key]
             store.put(key, record, before)
             if leases:
-                self._attach(key, record, before)
-        store.complete(changes.shortest(), turnover=self._turnover)
+                self._update_lease_keys(key, record, before)
+        store.finish_revision(
+            changes.compact_form(), key_set_changed=self._key_set_changed
+        )
 
-    def _past(self) -> PastRevision:
+    def _summarize_revision(self) -> RevisionSummary:
         """The revision as it is noted, before it is made."""
         changes, puts, live = self._changes, self._puts, self._store.live
         noted = tuple(
             [
                 (key, change, puts[key] if key in puts else live.get(key))
-                for key, change in changes.first(NOTED_MAX)
+                for key, change in changes.first(OBSERVED_CHANGES_MAX)
             ]
         )
-        return PastRevision(self._revision, self._store.time_ns, len(changes), noted)
+        return RevisionSummary(self._revision, self._store.time_ns, len(changes), noted)
 
-    def _attach(self, key: bytes, record: bytes, before: bytes | None) -> None:
+    def _update_lease_keys(
+        self, key: bytes, record: bytes, before: bytes | None
+    ) -> None:
         lease = lease_of(record)
         old = 0 if before is None else lease_of(before)
         if old != lease:
@@ -342,15 +348,15 @@ class Transaction:
 
 
 def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
-    """True if the puts behind a comparison are to run, as :meth:`Transaction.choose` would find."""
+    """True if the puts behind a comparison are to run, as :meth:`Transaction.choose_branch` would find."""
     if comparison is None:
         return True
     record = store.live.get(comparison.key)
     found = 0 if record is None else _NUMBERS[comparison.target][1](record)
-    return _is_wanted(comparison.result, found - comparison.number)
+    return _matches_result(comparison.result, found - comparison.number)
 
 
-def _holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
+def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     """
     Compare records with what a client has given; true if all of them pass.
 
@@ -364,7 +370,7 @@ def _holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     number: int = getattr(compare, field)
     for record in records:
         found = 0 if record is None else read(record)
-        if not _is_wanted(wanted, found - number):
+        if not _matches_result(wanted, found - number):
             return False
     return True
 
@@ -375,12 +381,12 @@ def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> 
             return False
         # Copy only as much of a long value as decides the order: a request may compare it often.
         value = bytes(value_view(record)[: len(given) + 1])
-        if not _is_wanted(wanted, (value > given) - (value < given)):
+        if not _matches_result(wanted, (value > given) - (value < given)):
             return False
     return True
 
 
-def _is_wanted(wanted: int, order: int) -> bool:
+def _matches_result(wanted: int, order: int) -> bool:
     """
     True if a comparison holds.
 

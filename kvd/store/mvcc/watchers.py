@@ -49,7 +49,7 @@ PREFIX_LENGTHS_MAX: Final = 64
 CALLBACKS_MAX: Final = 500
 """Maximum number of callbacks in one step; each of them may write to a socket."""
 
-TOLD_MAX: Final = 10_000
+DELIVERY_BUDGET: Final = 10_000
 """
 Maximum work of these callbacks, about: changes that they are told, and KiB of them. Lists of
 more than ``MATCHES_MAX`` do not count, since they are encoded in later turns.
@@ -73,7 +73,7 @@ class Watcher:
         self.callback: Callback | None = callback
 
 
-class _Interests:
+class _WatcherIndex:
     """
     Watchers by what they watch, so that a change need not look at all of them.
 
@@ -99,7 +99,7 @@ class _Interests:
                 self._keys[least] = within
             elif (
                 end is not None
-                and end == after_prefix(least)
+                and end == prefix_range_end(least)
                 and (
                     len(least) in self._prefixes
                     or len(self._prefixes) < PREFIX_LENGTHS_MAX
@@ -136,7 +136,7 @@ class _Interests:
                 self._others.remove(within)
         return True
 
-    def of(self, key: bytes) -> list[dict[Watcher, None]]:
+    def matching(self, key: bytes) -> list[dict[Watcher, None]]:
         """The groups of watchers that watch a key."""
         found = []
         within = self._keys.get(key)
@@ -148,7 +148,7 @@ class _Interests:
                 within = prefixes.get(key[:length])
                 if within is not None:
                     found.append(self._groups[within])
-        found += [self._groups[other] for other in self._others.with_key(key)]
+        found += [self._groups[other] for other in self._others.containing(key)]
         return found
 
     def group(self, within: Interval) -> dict[Watcher, None]:
@@ -159,20 +159,20 @@ class _Interests:
         return [watcher for group in self._groups.values() for watcher in group]
 
 
-class Round:
+class WatcherGroup:
     """
     Watchers that go through the changes of the store together.
 
     :param matches_max: see :data:`MATCHES_MAX`.
     :ivar position: the next revision whose changes are to be looked at.
-    :ivar untaken: the first revision that a watcher did not take since this was last reset.
+    :ivar first_undelivered: the first revision that a watcher did not take since this was last reset.
     """
 
     def __init__(self, position: int, *, matches_max: int) -> None:
         self.position = position
         self._matches_max: Final = matches_max
-        self.untaken = NEVER
-        self._interests = _Interests()
+        self.first_undelivered = NEVER
+        self._index = _WatcherIndex()
         self._gathered: dict[Watcher, list[bytes]] = {}
         # Changes that are still to be looked at, of a revision with several.
         self._left: Iterator[bytes] | None = None
@@ -181,18 +181,18 @@ class Round:
         self._first_gathered = position
 
     @property
-    def is_gathering(self) -> bool:
+    def has_pending_changes(self) -> bool:
         """True if some of the watchers have yet to hear of revisions before ``position``."""
         return bool(self._gathered) or self._left is not None
 
     @property
-    def untold(self) -> int:
+    def first_unsent(self) -> int:
         """The first revision that some of the watchers have yet to hear of."""
-        return self._first_gathered if self.is_gathering else self.position
+        return self._first_gathered if self.has_pending_changes else self.position
 
     def has(self, watcher: Watcher) -> bool:
         """True if a watcher is in this round."""
-        return self._interests.has(watcher)
+        return self._index.has(watcher)
 
     def may_join(self, watcher: Watcher) -> bool:
         """True if a watcher would miss nothing here."""
@@ -200,20 +200,20 @@ class Round:
 
     def add(self, watcher: Watcher) -> None:
         """Add a watcher; see :meth:`may_join`."""
-        self._interests.add(watcher)
+        self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
         """Remove a watcher, which hears nothing more; False if it is not in this round."""
         self._gathered.pop(watcher, None)
-        return self._interests.remove(watcher)
+        return self._index.remove(watcher)
 
     def all(self) -> list[Watcher]:
         """All watchers, in any order."""
-        return self._interests.all()
+        return self._index.all()
 
-    def end_before(self, first: int) -> None:
+    def cancel_compacted(self, first: int) -> None:
         """End the watchers whose next changes are not there any more."""
-        if self.position >= first or self.is_gathering:
+        if self.position >= first or self.has_pending_changes:
             return
         for watcher in self.all():
             if watcher.position < first:
@@ -223,14 +223,14 @@ class Round:
     def abandon(self) -> list[Watcher]:
         """Remove all watchers, in whatever state they are, and begin anew for others."""
         watchers = self.all()
-        self._interests = _Interests()
+        self._index = _WatcherIndex()
         self._gathered.clear()
         # Amid a revision nobody may join, so nobody misses the rest of it.
         self.position += self._left is not None
         self._left = self._shared = None
         return watchers
 
-    def leave_store(self) -> None:
+    def detach_from_store(self) -> None:
         """Keep what is left of a revision: the store that has it is about to be freed."""
         if self._left is not None:
             self._left = iter(list(self._left))
@@ -241,29 +241,29 @@ class Round:
 
         :returns: whether there is more to tell.
         """
-        if not self._interests.size:
+        if not self._index.size:
             self._gathered.clear()
             self._left = self._shared = None
             self.position = store.revision + 1
             return False
         if self._left is not None or not self._gathered:
-            self._first_gathered = self.untold
-            self._gather(store)
+            self._first_gathered = self.first_unsent
+            self._collect_changes(store)
         if self._left is None:
-            self._tell()
-        return self.is_gathering or self.position <= store.revision
+            self._deliver()
+        return self.has_pending_changes or self.position <= store.revision
 
-    def _gather(self, store: Store) -> None:
+    def _collect_changes(self, store: Store) -> None:
         """Find out who has to hear of the next revisions; each of them is taken whole."""
-        room = self._matches_max
-        while room > 0:
+        budget = self._matches_max
+        while budget > 0:
             left = self._left
             if left is None:
                 if not store.log.first <= self.position <= store.revision:
                     return
                 changes = store.log.at(self.position)
                 if isinstance(changes, bytes):
-                    room -= self._match(changes)
+                    budget -= self._match(changes)
                     self.position += 1
                     continue
                 if len(changes) > self._matches_max:
@@ -275,13 +275,13 @@ class Round:
             if change is None:
                 self._left = None
                 if self._shared is not None:
-                    self._share(self._shared)
+                    self._distribute_shared(self._shared)
                     return
                 self.position += 1
             elif self._shared is not None:
-                room -= self._match_shared(self._shared, change)
+                budget -= self._match_shared(self._shared, change)
             else:
-                room -= self._match(change)
+                budget -= self._match(change)
 
     def _match_shared(self, shared: dict[Interval, list[bytes]], change: bytes) -> int:
         """
@@ -290,7 +290,7 @@ class Round:
         If each had a list of its own, a thousand watchers of a million keys would keep all
         others waiting for minutes.
         """
-        groups = self._interests.of(key_of(change))
+        groups = self._index.matching(key_of(change))
         for group in groups:
             within = next(iter(group)).within
             changes = shared.get(within)
@@ -300,10 +300,10 @@ class Round:
                 changes.append(change)
         return 1 + len(groups)
 
-    def _share(self, shared: dict[Interval, list[bytes]]) -> None:
+    def _distribute_shared(self, shared: dict[Interval, list[bytes]]) -> None:
         """Complete a revision with very many changes."""
         for within, changes in shared.items():
-            for watcher in self._interests.group(within):
+            for watcher in self._index.group(within):
                 if watcher.position <= self.position:
                     self._gathered[watcher] = changes
         self._shared = None
@@ -317,7 +317,7 @@ class Round:
         """
         cost = 1 + (len(change) >> 10)
         gathered = self._gathered
-        for group in self._interests.of(key_of(change)):
+        for group in self._index.matching(key_of(change)):
             for watcher in group:
                 if watcher.position <= self.position:
                     changes = gathered.get(watcher)
@@ -328,25 +328,25 @@ class Round:
             cost += len(group)
         return cost
 
-    def _tell(self) -> None:
+    def _deliver(self) -> None:
         gathered = self._gathered
         revision = self.position - 1
-        room = TOLD_MAX
+        budget = DELIVERY_BUDGET
         for watcher in list(islice(gathered, CALLBACKS_MAX)):
-            if room <= 0:
+            if budget <= 0:
                 return
             changes = gathered.pop(watcher, None)
             if changes is None:  # a callback has removed the watcher
                 continue
             if len(changes) <= self._matches_max:
-                room -= len(changes) + (sum(len(each) for each in changes) >> 10)
+                budget -= len(changes) + (sum(len(change) for change in changes) >> 10)
             callback = watcher.callback
             if not changes:
-                self._interests.remove(watcher)
+                self._index.remove(watcher)
             if callback is not None and not callback(changes, revision) and changes:
                 watcher.position = mod_revision_of(changes[0])
-                self.untaken = min(self.untaken, watcher.position)
-                self._interests.remove(watcher)
+                self.first_undelivered = min(self.first_undelivered, watcher.position)
+                self._index.remove(watcher)
 
 
 class Backlog:
@@ -355,39 +355,39 @@ class Backlog:
 
     :param matches_max: see :data:`MATCHES_MAX`.
     :ivar waiting: the watchers that wait for the next round.
-    :ivar round: the round of those that go through the log now; None: there is none.
+    :ivar group: the round of those that go through the log now; None: there is none.
     """
 
     def __init__(self, *, matches_max: int) -> None:
         self._matches_max: Final = matches_max
         self.waiting: dict[Watcher, None] = {}
-        self.round: Round | None = None
+        self.group: WatcherGroup | None = None
 
     @property
     def is_empty(self) -> bool:
         """True if no watcher is behind."""
-        return self.round is None and not self.waiting
+        return self.group is None and not self.waiting
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher that may be here."""
         self.waiting.pop(watcher, None)
-        if self.round is not None:
-            self.round.remove(watcher)
+        if self.group is not None:
+            self.group.remove(watcher)
 
-    def begun(self) -> Round:
+    def current_group(self) -> WatcherGroup:
         """The round that is on its way, or a new one with all that wait."""
-        if self.round is None:
+        if self.group is None:
             watchers, self.waiting = self.waiting, {}
-            self.round = Round(
+            self.group = WatcherGroup(
                 min([watcher.position for watcher in watchers]),
                 matches_max=self._matches_max,
             )
             for watcher in watchers:
-                self.round.add(watcher)
-        return self.round
+                self.group.add(watcher)
+        return self.group
 
 
-def after_prefix(prefix: bytes) -> bytes | None:
+def prefix_range_end(prefix: bytes) -> bytes | None:
     """The first key behind all that begin with a prefix; None: there is none."""
     end = prefix.rstrip(b"\xff")
     return end[:-1] + bytes((end[-1] + 1,)) if end else None

@@ -9,11 +9,11 @@ import attrs
 from kvd.store.v2.permissions import (
     EVERYTHING,
     NOTHING,
-    DuplicateError,
+    DuplicatePermissionError,
+    OptionalStrings,
     Permissions,
-    Texts,
-    granted,
-    revoked,
+    grant_permissions,
+    revoke_permissions,
 )
 
 ROOT = "root"  # name of a user, and of a role
@@ -21,7 +21,7 @@ GUEST = "guest"
 
 
 @attrs.frozen
-class Refused:
+class AuthRejection:
     """
     A refused change; nothing was changed.
 
@@ -44,7 +44,7 @@ class User:
 
     name: str
     password_hash: str = attrs.field(repr=False)
-    roles: Texts
+    roles: OptionalStrings
     since: int
 
     def with_root(self) -> User:
@@ -84,7 +84,7 @@ class PutUser:
 
     name: str
     password_hash: str = attrs.field(default="", repr=False)
-    roles: Texts = None
+    roles: OptionalStrings = None
     grant: tuple[str, ...] = ()
     revoke: tuple[str, ...] = ()
 
@@ -98,7 +98,9 @@ class PutRole(Role):
         return not any(part and not part.empty for part in (self.grant, self.revoke))
 
 
-def changed_user(old: User, change: PutUser, *, index: int) -> User | Refused:
+def apply_user_change(
+    old: User, change: PutUser, *, index: int
+) -> User | AuthRejection:
     """
     Compute a user after a change.
 
@@ -118,26 +120,26 @@ def changed_user(old: User, change: PutUser, *, index: int) -> User | Refused:
     if change.password_hash:
         new = attrs.evolve(new, password_hash=change.password_hash, since=index)
     if new == old:
-        return Refused(
+        return AuthRejection(
             400,
             "auth: User not updated. Use grant/revoke/password to update the user.",
         )
     return new
 
 
-def changed_role(old: Role, change: PutRole) -> Role | Refused:
+def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
     """Compute a role after a change; a grant or revoke at its creation is dropped."""
     try:
-        permissions = granted(old.permissions, change.grant)
-    except DuplicateError as error:
+        permissions = grant_permissions(old.permissions, change.grant)
+    except DuplicatePermissionError as error:
         return _conflict(str(error))
-    new = Role(old.name, revoked(permissions, change.revoke))
+    new = Role(old.name, revoke_permissions(permissions, change.revoke))
     if new == old:
-        return Refused(
+        return AuthRejection(
             400, "auth: Role not updated. Use grant/revoke to update the role."
         )
     return new
 
 
-def _conflict(text: str) -> Refused:
-    return Refused(409, f"auth: {text}")
+def _conflict(text: str) -> AuthRejection:
+    return AuthRejection(409, f"auth: {text}")

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import (
-    BookkeepingMachine,
     InternalWrite,
-    Restoring,
+    InternalWriterMachine,
+    RestoreSteps,
     Section,
 )
 from kvd.store.v2.accounts import (
@@ -17,19 +17,19 @@ from kvd.store.v2.accounts import (
     GUEST_ROLE,
     ROOT,
     ROOT_ROLE,
+    AuthRejection,
     PutRole,
     PutUser,
-    Refused,
     Role,
     User,
-    changed_role,
-    changed_user,
+    apply_role_change,
+    apply_user_change,
 )
 from kvd.store.v2.auth_codec import (
-    Captured,
+    AuthSnapshot,
     RemoveRole,
     RemoveUser,
-    Switch,
+    SetAuthEnabled,
     decode_auth,
     decode_auth_request,
     encode_account,
@@ -43,7 +43,7 @@ INSUFFICIENT = "Insufficient credentials"
 _STORE = "/2"  # etcd's folder for users and roles
 
 
-class Done(NamedTuple):
+class AuthResult(NamedTuple):
     """
     The result of a change.
 
@@ -55,7 +55,7 @@ class Done(NamedTuple):
     created: bool = False
 
 
-class Verdict(NamedTuple):
+class AccessDecision(NamedTuple):
     """
     The answer to a permission check.
 
@@ -68,10 +68,10 @@ class Verdict(NamedTuple):
     missing: int
 
 
-class Auth(BookkeepingMachine):
+class Auth(InternalWriterMachine):
     """
-    The state machine of users and roles; ``apply`` answers :class:`Done` or
-    :class:`Refused`.
+    The state machine of users and roles; ``apply`` answers :class:`AuthResult` or
+    :class:`AuthRejection`.
 
     :ivar index: the auth index: number of changes so far.
     :ivar enabled: true if clients have to authenticate.
@@ -111,15 +111,15 @@ class Auth(BookkeepingMachine):
         """
         The users in the order of their bytes, without those that etcd's store hides.
         """
-        return _shown(self._users)
+        return _visible_names(self._users)
 
     def role_names(self) -> list[str]:
         """The names of roles, as :meth:`user_names`; root is always among them."""
-        return _shown((*self._roles, ROOT))
+        return _visible_names((*self._roles, ROOT))
 
     def check_access(
         self, principal: Principal, path: str, *, write: bool, recursive: bool
-    ) -> Verdict:
+    ) -> AccessDecision:
         """
         Check whether a request for keys is allowed, while authentication is on.
 
@@ -129,24 +129,24 @@ class Auth(BookkeepingMachine):
             # Also recursively a guest is judged by the plain rule, as in etcd.
             role = self.role(GUEST)
             if role is None:
-                return Verdict(False, 0, 1)
+                return AccessDecision(False, 0, 1)
             allowed = role.permissions.allow(path, write=write, recursive=False)
-            return Verdict(allowed, 1, 0)
+            return AccessDecision(allowed, 1, 0)
         user = self.user(principal.user)
         if user is None or user.since > principal.index:
-            return Verdict(False, 0, 0)
+            return AccessDecision(False, 0, 0)
         found = missing = 0
         for name in user.roles or ():
             if name == ROOT:
-                return Verdict(True, found, missing)
+                return AccessDecision(True, found, missing)
             role = self._roles.get(name)
             if role is None:
                 missing += 1
                 continue
             found += 1
             if role.permissions.allow(path, write=write, recursive=recursive):
-                return Verdict(True, found, missing)
-        return Verdict(False, found, missing)
+                return AccessDecision(True, found, missing)
+        return AccessDecision(False, found, missing)
 
     def is_root(self, principal: Principal) -> bool:
         """
@@ -173,10 +173,10 @@ class Auth(BookkeepingMachine):
         del index, time_ns
         try:
             by, change = decode_auth_request(body)
-        except RequestError as refusal:
-            return refusal
+        except RequestError as error:
+            return error
         if not self.is_root(by):
-            return Refused(401, INSUFFICIENT)
+            return AuthRejection(401, INSUFFICIENT)
         if isinstance(change, PutUser):
             return self._put_user(change)
         if isinstance(change, PutRole):
@@ -185,123 +185,125 @@ class Auth(BookkeepingMachine):
             return self._remove_user(change.name)
         if isinstance(change, RemoveRole):
             return self._remove_role(change.name)
-        return self._turn(change)
+        return self._set_enabled(change)
 
-    def _put_user(self, change: PutUser) -> Done | Refused:
+    def _put_user(self, change: PutUser) -> AuthResult | AuthRejection:
         name = change.name
         old = self.user(name)
         updates = bool(change.grant or change.revoke)
         if old is None and updates:
-            return Refused(404, f"auth: User {name} does not exist.")
+            return AuthRejection(404, f"auth: User {name} does not exist.")
         if old is None or (change.roles and not updates):
             return self._create_user(change)
-        new = changed_user(old, change, index=self.index + 1)
-        if isinstance(new, Refused):
+        new = apply_user_change(old, change, index=self.index + 1)
+        if isinstance(new, AuthRejection):
             return new
-        self._count(new, self._users[name])
+        self._adjust_size(new, self._users[name])
         self._users[name] = new
-        self._changed("update", f"/users/{name}")
-        return Done(new)
+        self._record_write("update", f"/users/{name}")
+        return AuthResult(new)
 
-    def _create_user(self, change: PutUser) -> Done | Refused:
+    def _create_user(self, change: PutUser) -> AuthResult | AuthRejection:
         name = change.name
         if not change.password_hash:
-            return Refused(
+            return AuthRejection(
                 400, f"auth: Cannot create user {name} with an empty password"
             )
         if name in self._users:
-            self._failed("create", f"/users/{name}")
-            return Refused(409, f"auth: User {name} already exists.")
+            self._record_failed_write("create", f"/users/{name}")
+            return AuthRejection(409, f"auth: User {name} already exists.")
         user = User(
             name, change.password_hash, change.roles, self.index + 1
         ).with_root()
-        self._count(user, None)
+        self._adjust_size(user, None)
         self._users[name] = user
-        self._changed("create", f"/users/{name}")
-        return Done(user, created=True)
+        self._record_write("create", f"/users/{name}")
+        return AuthResult(user, created=True)
 
-    def _put_role(self, change: PutRole) -> Done | Refused:
+    def _put_role(self, change: PutRole) -> AuthResult | AuthRejection:
         name = change.name
         if name == ROOT:
-            return _root_role()
+            return _root_role_error()
         old = self._roles.get(name)
         if change.creates:
             if old is not None:
-                self._failed("create", f"/roles/{name}")
-                return Refused(409, f"auth: Role {name} already exists.")
+                self._record_failed_write("create", f"/roles/{name}")
+                return AuthRejection(409, f"auth: Role {name} already exists.")
             role = Role(name, change.permissions, change.grant, change.revoke)
             return self._create_role(role)
         if old is None:
-            return Refused(404, f"auth: Role {name} does not exist.")
-        new = changed_role(old, change)
-        if isinstance(new, Refused):
+            return AuthRejection(404, f"auth: Role {name} does not exist.")
+        new = apply_role_change(old, change)
+        if isinstance(new, AuthRejection):
             return new
-        self._count(new, old)
+        self._adjust_size(new, old)
         self._roles[name] = new
-        self._changed("update", f"/roles/{name}")
-        return Done(new)
+        self._record_write("update", f"/roles/{name}")
+        return AuthResult(new)
 
-    def _create_role(self, role: Role) -> Done:
-        self._count(role, None)
+    def _create_role(self, role: Role) -> AuthResult:
+        self._adjust_size(role, None)
         self._roles[role.name] = role
-        self._changed("create", f"/roles/{role.name}")
-        return Done(role, created=True)
+        self._record_write("create", f"/roles/{role.name}")
+        return AuthResult(role, created=True)
 
-    def _remove_user(self, name: str) -> Done | Refused:
+    def _remove_user(self, name: str) -> AuthResult | AuthRejection:
         if self.enabled and name == ROOT:
-            return Refused(403, "auth: Cannot delete root user while auth is enabled.")
+            return AuthRejection(
+                403, "auth: Cannot delete root user while auth is enabled."
+            )
         old = self._users.pop(name, None)
         if old is None:
-            self._failed("delete", f"/users/{name}")
-            return Refused(404, f"auth: User {name} does not exist")
-        self._count(None, old)
-        self._changed("delete", f"/users/{name}")
-        return Done()
+            self._record_failed_write("delete", f"/users/{name}")
+            return AuthRejection(404, f"auth: User {name} does not exist")
+        self._adjust_size(None, old)
+        self._record_write("delete", f"/users/{name}")
+        return AuthResult()
 
-    def _remove_role(self, name: str) -> Done | Refused:
+    def _remove_role(self, name: str) -> AuthResult | AuthRejection:
         if name == ROOT:
-            return _root_role()
+            return _root_role_error()
         old = self._roles.pop(name, None)
         if old is None:
-            self._failed("delete", f"/roles/{name}")
-            return Refused(404, f"auth: Role {name} doesn't exist.")
-        self._count(None, old)
-        self._changed("delete", f"/roles/{name}")
-        return Done()
+            self._record_failed_write("delete", f"/roles/{name}")
+            return AuthRejection(404, f"auth: Role {name} doesn't exist.")
+        self._adjust_size(None, old)
+        self._record_write("delete", f"/roles/{name}")
+        return AuthResult()
 
-    def _turn(self, switch: Switch) -> Done | Refused:
+    def _set_enabled(self, switch: SetAuthEnabled) -> AuthResult | AuthRejection:
         made = False
         if not switch.on:
             if not self.enabled:
-                return Refused(409, "auth: already disabled")
+                return AuthRejection(409, "auth: already disabled")
         elif self.enabled:
-            return Refused(409, "auth: already enabled")
+            return AuthRejection(409, "auth: already enabled")
         elif ROOT not in self._users:
-            return Refused(409, "auth: No root user available, please create one")
+            return AuthRejection(409, "auth: No root user available, please create one")
         elif GUEST not in self._roles:
             self._create_role(GUEST_ROLE)
             made = True
         self.enabled = switch.on
-        self._changed("update", "/enabled")
-        return Done(created=made)
+        self._record_write("update", "/enabled")
+        return AuthResult(created=made)
 
-    def _count(self, new: User | Role | None, old: User | Role | None) -> None:
+    def _adjust_size(self, new: User | Role | None, old: User | Role | None) -> None:
         """Adjust :attr:`size` after ``new`` has taken the place of ``old``."""
         self.size += 0 if new is None else len(encode_account(new))
         self.size -= 0 if old is None else len(encode_account(old))
 
     # -- the writes that etcd would make to its v2 store --
 
-    def _changed(self, action: str, key: str) -> None:
+    def _record_write(self, action: str, key: str) -> None:
         self.index += 1
-        self._prepare()
+        self._ensure_auth_directories()
         self._writes.append(InternalWrite(action, _STORE + key, ""))
 
-    def _failed(self, action: str, key: str) -> None:
-        self._prepare()
+    def _record_failed_write(self, action: str, key: str) -> None:
+        self._ensure_auth_directories()
         self._writes.append(InternalWrite(action, _STORE + key, "", ok=False))
 
-    def _prepare(self) -> None:
+    def _ensure_auth_directories(self) -> None:
         """Create etcd's folders and its switch before the first write of all."""
         if not self.written:
             self.written = True
@@ -317,17 +319,17 @@ class Auth(BookkeepingMachine):
             *(self._users[name] for name in sorted(self._users, key=text_bytes)),
             *(self._roles[name] for name in sorted(self._roles, key=text_bytes)),
         )
-        captured = Captured(self.enabled, self.index, self.written, accounts)
+        captured = AuthSnapshot(self.enabled, self.index, self.written, accounts)
         return Section(self.name, _VERSION, encode_auth(captured))
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """Read a snapshot; version 0 is one from before there was authentication."""
         if version not in {0, _VERSION}:
             raise StorageError(
                 f"the snapshot's v2 auth section has unknown version {version}"
             )
         yield
-        captured = decode_auth(chunks) if version else Captured(False, 0, False, ())
+        captured = decode_auth(chunks) if version else AuthSnapshot(False, 0, False, ())
         size = sum([len(encode_account(account)) for account in captured.accounts])
 
         def replace() -> None:
@@ -347,9 +349,9 @@ class Auth(BookkeepingMachine):
         return replace
 
 
-def _shown(names: Iterable[str]) -> list[str]:
+def _visible_names(names: Iterable[str]) -> list[str]:
     return sorted((name for name in names if name[:1] != "_"), key=text_bytes)
 
 
-def _root_role() -> Refused:
-    return Refused(403, "auth: Cannot modify role root: is root role.")
+def _root_role_error() -> AuthRejection:
+    return AuthRejection(403, "auth: Cannot modify role root: is root role.")

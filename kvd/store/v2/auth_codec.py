@@ -14,7 +14,7 @@ import attrs
 from kvd.errors import ErrorCode, RequestError, StorageError
 from kvd.store.v2.accounts import PutRole, PutUser, Role, User
 from kvd.store.v2.commands import Principal
-from kvd.store.v2.permissions import NOTHING, Permissions, Texts
+from kvd.store.v2.permissions import NOTHING, OptionalStrings, Permissions
 
 _CHUNK_BYTES = 32 << 10
 
@@ -30,13 +30,13 @@ class RemoveRole:
 
 
 @attrs.frozen
-class Switch:
+class SetAuthEnabled:
     """Turns authentication on or off."""
 
     on: bool
 
 
-Change: TypeAlias = PutUser | PutRole | RemoveUser | RemoveRole | Switch
+Change: TypeAlias = PutUser | PutRole | RemoveUser | RemoveRole | SetAuthEnabled
 
 
 class AuthRequest(NamedTuple):
@@ -51,7 +51,7 @@ class AuthRequest(NamedTuple):
 
 
 @attrs.frozen
-class Captured:
+class AuthSnapshot:
     """The whole state of the auth machine for a snapshot."""
 
     enabled: bool
@@ -64,10 +64,10 @@ class Captured:
 
 
 def encode_auth_request(request: AuthRequest) -> bytes:
-    shown: dict[str, object] = {"by": list(request.by)}
+    document: dict[str, object] = {"by": list(request.by)}
     change = request.change
     if isinstance(change, PutUser):
-        shown |= {
+        document |= {
             "op": "put user",
             "name": change.name,
             "hash": change.password_hash,
@@ -76,13 +76,17 @@ def encode_auth_request(request: AuthRequest) -> bytes:
             "revoke": change.revoke,
         }
     elif isinstance(change, PutRole):
-        shown |= {"op": "put role", "name": change.name, **_shown_permissions(change)}
-    elif isinstance(change, Switch):
-        shown |= {"op": "switch", "on": change.on}
+        document |= {
+            "op": "put role",
+            "name": change.name,
+            **_permissions_as_json(change),
+        }
+    elif isinstance(change, SetAuthEnabled):
+        document |= {"op": "switch", "on": change.on}
     else:
         what = "user" if isinstance(change, RemoveUser) else "role"
-        shown |= {"op": f"remove {what}", "name": change.name}
-    return _dump(shown)
+        document |= {"op": f"remove {what}", "name": change.name}
+    return _dump(document)
 
 
 def decode_auth_request(body: bytes) -> AuthRequest:
@@ -92,41 +96,41 @@ def decode_auth_request(body: bytes) -> AuthRequest:
     :raises RequestError: these bytes are no request of this machine.
     """
     try:
-        shown = json.loads(body)
-        match shown:
+        document = json.loads(body)
+        match document:
             case {"by": [str(user), int(index)], "op": str(op)} if index >= 0:
-                return AuthRequest(Principal(user, index), _change(op, shown))
+                return AuthRequest(Principal(user, index), _decode_change(op, document))
     except (ValueError, RecursionError):
         pass
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a v2 auth request")
 
 
 # What JSON holds is anything until it has been matched.
-def _change(op: str, shown: Any) -> Change:  # noqa: ANN401
-    match op, shown:
+def _decode_change(op: str, document: Any) -> Change:  # noqa: ANN401
+    match op, document:
         case "put user", {"name": str(name), "hash": str(hashed)}:
             return PutUser(
                 name,
                 hashed,
-                _texts(shown.get("roles")),
-                _texts(shown.get("grant")) or (),
-                _texts(shown.get("revoke")) or (),
+                _decode_strings(document.get("roles")),
+                _decode_strings(document.get("grant")) or (),
+                _decode_strings(document.get("revoke")) or (),
             )
         case "put role", {"name": str(name)}:
-            return PutRole(name, *_read_permissions(shown))
+            return PutRole(name, *_read_permissions(document))
         case "remove user", {"name": str(name)}:
             return RemoveUser(name)
         case "remove role", {"name": str(name)}:
             return RemoveRole(name)
         case "switch", {"on": bool(on)}:
-            return Switch(on)
+            return SetAuthEnabled(on)
     raise ValueError(op)
 
 
 # -- snapshots --
 
 
-def encode_auth(captured: Captured) -> Iterator[bytes]:
+def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
     """Encode the state in chunks of about 32 KiB, each made when it is asked for."""
     lines = [
         _dump(
@@ -152,7 +156,7 @@ def encode_auth(captured: Captured) -> Iterator[bytes]:
 def encode_account(account: User | Role) -> bytes:
     """Encode a user or a role as the snapshot has it."""
     if isinstance(account, Role):
-        return _dump({"role": account.name, **_shown_permissions(account)})
+        return _dump({"role": account.name, **_permissions_as_json(account)})
     return _dump(
         {
             "user": account.name,
@@ -163,66 +167,70 @@ def encode_account(account: User | Role) -> bytes:
     )
 
 
-def decode_auth(chunks: Iterable[bytes]) -> Captured:
+def decode_auth(chunks: Iterable[bytes]) -> AuthSnapshot:
     """
     Decode a snapshot.
 
     :raises StorageError: not what :func:`encode_auth` writes.
     """
     try:
-        head, *rest = [json.loads(line) for line in b"".join(chunks).splitlines()]
-        match head:
+        header, *rest = [json.loads(line) for line in b"".join(chunks).splitlines()]
+        match header:
             case {"enabled": bool(enabled), "index": int(index), "written": bool(done)}:
-                return Captured(enabled, index, done, tuple(map(_read_account, rest)))
+                return AuthSnapshot(
+                    enabled, index, done, tuple(map(_read_account, rest))
+                )
     except (ValueError, TypeError, RecursionError):
         pass
     raise StorageError("the snapshot's v2 auth section is corrupt")
 
 
-def _read_account(shown: Any) -> User | Role:  # noqa: ANN401
-    match shown:
+def _read_account(document: Any) -> User | Role:  # noqa: ANN401
+    match document:
         case {"user": str(name), "hash": str(hashed), "since": int(since)}:
-            return User(name, hashed, _texts(shown.get("roles")), since)
+            return User(name, hashed, _decode_strings(document.get("roles")), since)
         case {"role": str(name)}:
-            return Role(name, *_read_permissions(shown))
+            return Role(name, *_read_permissions(document))
     raise ValueError
 
 
 # -- parts --
 
 
-def _dump(shown: object) -> bytes:
-    return json.dumps(shown, separators=(",", ":")).encode()
+def _dump(document: object) -> bytes:
+    return json.dumps(document, separators=(",", ":")).encode()
 
 
-def _shown_permissions(of: Role | PutRole) -> dict[str, object]:
+def _permissions_as_json(role: Role | PutRole) -> dict[str, object]:
     return {
-        "permissions": of.permissions,
-        "grant": of.grant,
-        "revoke": of.revoke,
+        "permissions": role.permissions,
+        "grant": role.grant,
+        "revoke": role.revoke,
     }
 
 
 def _read_permissions(
-    shown: Any,  # noqa: ANN401
+    document: Any,  # noqa: ANN401
 ) -> tuple[Permissions, Permissions | None, Permissions | None]:
     names = ("permissions", "grant", "revoke")
-    permissions, grant, revoke = (_permissions(shown.get(name)) for name in names)
+    permissions, grant, revoke = (
+        _decode_permissions(document.get(name)) for name in names
+    )
     return permissions or NOTHING, grant, revoke
 
 
-def _permissions(shown: object) -> Permissions | None:
-    match shown:
+def _decode_permissions(document: object) -> Permissions | None:
+    match document:
         case None:
             return None
         case [read, write]:
-            return Permissions(_texts(read), _texts(write))
+            return Permissions(_decode_strings(read), _decode_strings(write))
     raise ValueError
 
 
-def _texts(shown: object) -> Texts:
-    if shown is None:
+def _decode_strings(document: object) -> OptionalStrings:
+    if document is None:
         return None
-    if isinstance(shown, list) and all(isinstance(text, str) for text in shown):
-        return tuple(shown)
+    if isinstance(document, list) and all(isinstance(text, str) for text in document):
+        return tuple(document)
     raise ValueError

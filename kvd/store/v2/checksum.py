@@ -6,8 +6,8 @@ import struct
 from collections.abc import Iterator
 from zlib import crc32
 
-from kvd.store.state_machine import Checking
-from kvd.store.v2.tree import Directory, Node, opened
+from kvd.store.state_machine import ChecksumSteps
+from kvd.store.v2.tree import Directory, Node, expand_node
 
 # Work of one step, in bytes; each node counts _NODE_BYTES beside its value.
 STEP_BYTES = 1 << 20
@@ -15,7 +15,7 @@ _NODE_BYTES = 512
 _DIRECTORY = struct.Struct(">QQqI")
 
 
-def checking(index: int, root: Directory) -> Checking:
+def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     """
     Compute the checksum of an etcd index and a tree that does not change any more.
 
@@ -25,34 +25,34 @@ def checking(index: int, root: Directory) -> Checking:
     content.
     """
     total = 0
-    room = STEP_BYTES
+    budget = STEP_BYTES
     open_ = [(crc32(b"/"), _children(root))]
     while open_:
         path, children = open_.pop()
         for name, node in children:
-            place = crc32(name.encode("utf-8", "surrogateescape"), path)
+            path_crc = crc32(name.encode("utf-8", "surrogateescape"), path)
             if isinstance(node, Directory):
-                total += (place + 1) * (crc32(_own(node)) + 1)
-                open_.append((crc32(b"/", place), _children(node)))
-                room -= _NODE_BYTES
+                total += (path_crc + 1) * (crc32(_encode_directory(node)) + 1)
+                open_.append((crc32(b"/", path_crc), _children(node)))
+                budget -= _NODE_BYTES
             else:
-                total += (place + 1) * (crc32(node) + 1)
-                room -= _NODE_BYTES + len(node)
-            if room < 0:
-                room = STEP_BYTES
+                total += (path_crc + 1) * (crc32(node) + 1)
+                budget -= _NODE_BYTES + len(node)
+            if budget < 0:
+                budget = STEP_BYTES
                 open_.append((path, children))
                 yield
                 break
-    return b"%x %x %x" % (index, crc32(_own(root)), total)
+    return b"%x %x %x" % (index, crc32(_encode_directory(root)), total)
 
 
 def _children(directory: Directory) -> Iterator[tuple[str, Node]]:
     for part in directory.parts():
         for name, kept in part.items():
-            yield name, opened(kept)
+            yield name, expand_node(kept)
 
 
-def _own(directory: Directory) -> bytes:
+def _encode_directory(directory: Directory) -> bytes:
     """Encode a directory's own fields; a file always has more bytes than that."""
     return _DIRECTORY.pack(
         directory.created,

@@ -22,9 +22,9 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, text_bytes, value_at
 
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct(">BBBQqIIII")
-_CHECKED_VERSION: Final = 2
-_CHECKED_HEAD: Final = struct.Struct(">BBQI")
+_HEADER: Final = struct.Struct(">BBBQqIIII")
+_AUTH_VERSION: Final = 2
+_AUTH_HEADER: Final = struct.Struct(">BBQI")
 _DIR, _REFRESH, _RECURSIVE, _EXPIRES, _PREV_VALUE = 1, 2, 4, 8, 16
 _ALL_FLAGS: Final = 31
 
@@ -120,7 +120,7 @@ class Command(ValueClass):
         self.slash: Final = slash
 
     @property
-    def asked_path(self) -> str:
+    def requested_path(self) -> str:
         """The path as the client sent it, for the check of permissions."""
         path = "" if self.path == "/" else self.path
         return f"{path}/" if self.slash else path
@@ -144,7 +144,7 @@ def encode_command(command: Command) -> bytes:
         | (0 if prev is None else _PREV_VALUE)
     )
     try:
-        head = _HEAD.pack(
+        header = _HEADER.pack(
             _VERSION,
             command.op,
             flags,
@@ -155,13 +155,11 @@ def encode_command(command: Command) -> bytes:
             len(value_bytes),
             len(prev_bytes),
         )
-        parts = (head, path_bytes, value_bytes, prev_bytes)
+        parts = (header, path_bytes, value_bytes, prev_bytes)
         if by is None:
             return b"".join(parts)
         user = text_bytes(by.user)
-        checked = _CHECKED_HEAD.pack(
-            _CHECKED_VERSION, command.slash, by.index, len(user)
-        )
+        checked = _AUTH_HEADER.pack(_AUTH_VERSION, command.slash, by.index, len(user))
     except struct.error:
         raise RequestError(
             ErrorCode.RAFT_INTERNAL_ERROR,
@@ -174,7 +172,7 @@ def is_import(body: bytes) -> bool:
     """Return True if an encoded command is an import, without decoding all of it."""
     at = 1
     if body.startswith(b"\2"):
-        end = _CHECKED_HEAD.size
+        end = _AUTH_HEADER.size
         at += end + int.from_bytes(body[end - 4 : end], "big")
     return at < len(body) and body[at] == _IMPORT
 
@@ -186,7 +184,7 @@ def decode_command(body: bytes) -> Command:
     :raises RequestError: these bytes are no command of a known version.
     """
     if body[:1] == b"\2":
-        return _decode_checked(body)
+        return _decode_authenticated(body)
     try:
         (
             version,
@@ -198,23 +196,23 @@ def decode_command(body: bytes) -> Command:
             path_size,
             value_size,
             prev_size,
-        ) = _HEAD.unpack_from(body)
+        ) = _HEADER.unpack_from(body)
     except struct.error:
-        raise _undecodable("it is truncated") from None
+        raise _decode_error("it is truncated") from None
     op = _OPS.get(number)
     if version != _VERSION or op is None or flags > _ALL_FLAGS:
-        raise _undecodable(
+        raise _decode_error(
             f"its version {version}, operation {number} or flags {flags} are unknown"
         )
-    path_end = _HEAD.size + path_size
+    path_end = _HEADER.size + path_size
     prev_at = path_end + value_size
     if prev_at + prev_size != len(body):
-        raise _undecodable("its length is wrong")
-    path = body[_HEAD.size : path_end].decode("utf-8", "surrogateescape")
+        raise _decode_error("its length is wrong")
+    path = body[_HEADER.size : path_end].decode("utf-8", "surrogateescape")
     if op is not Op.SYNC and (
         path[:1] != "/" or "//" in path or (path[-1] == "/" and path != "/")
     ):
-        raise _undecodable("its path is not normalized")
+        raise _decode_error("its path is not normalized")
     value: Value
     if len(body) < LONG_BYTES:  # as most are
         value = body[path_end:prev_at]
@@ -237,16 +235,16 @@ def decode_command(body: bytes) -> Command:
     )
 
 
-def _decode_checked(body: bytes) -> Command:
+def _decode_authenticated(body: bytes) -> Command:
     try:
-        _, slash, index, size = _CHECKED_HEAD.unpack_from(body)
+        _, slash, index, size = _AUTH_HEADER.unpack_from(body)
     except struct.error:
-        raise _undecodable("it is truncated") from None
-    at = _CHECKED_HEAD.size + size
+        raise _decode_error("it is truncated") from None
+    at = _AUTH_HEADER.size + size
     inner = body[at:]
     if slash > 1 or inner[:1] == b"\2":
-        raise _undecodable("unknown version or trailing-slash flag")
-    user = body[_CHECKED_HEAD.size : at].decode("utf-8", "surrogateescape")
+        raise _decode_error("unknown version or trailing-slash flag")
+    user = body[_AUTH_HEADER.size : at].decode("utf-8", "surrogateescape")
     return decode_command(inner)._replace(by=Principal(user, index), slash=slash == 1)
 
 
@@ -255,7 +253,7 @@ def _expiration(op: Op, instant: int) -> int | None:
     return instant if op is Op.SYNC else instant or None
 
 
-def _undecodable(why: str) -> RequestError:
+def _decode_error(why: str) -> RequestError:
     return RequestError(
         ErrorCode.RAFT_INTERNAL_ERROR, f"cannot decode a v2 command: {why}"
     )

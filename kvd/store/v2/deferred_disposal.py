@@ -6,15 +6,18 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.v2.tree import Chain, Directory, Kept
+from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode
 
 # The objects in the queue, and the containers that they are taken apart into.
 Disposable: TypeAlias = (
-    Directory | dict[str, Kept] | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
+    Directory
+    | dict[str, StoredNode]
+    | SortedMap[Any, None]
+    | Iterator[SortedMap[Any, None]]
 )
 
 # Members freed for each command: a little more than one command can add to the queue.
-FREED_A_STEP = 64
+FREED_PER_STEP = 64
 
 
 class DisposalQueue:
@@ -32,32 +35,32 @@ class DisposalQueue:
         return len(self._waiting)
 
     def add(
-        self, thing: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
+        self, garbage: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
     ) -> None:
         """Add something that is not used any more; or many, one after the other."""
-        self._waiting.append(thing)
+        self._waiting.append(garbage)
 
-    def free(self, count: int = FREED_A_STEP) -> None:
+    def free(self, count: int = FREED_PER_STEP) -> None:
         """Free about ``count`` members, but at least one container."""
         waiting = self._waiting
         while waiting and count > 0:
-            thing = waiting.pop()
+            garbage = waiting.pop()
             count -= 1
-            if isinstance(thing, Directory):
-                waiting.extend(thing.parts())
-            elif isinstance(thing, dict):
+            if isinstance(garbage, Directory):
+                waiting.extend(garbage.parts())
+            elif isinstance(garbage, dict):
                 waiting.extend(
-                    node.last if isinstance(node, Chain) else node
-                    for node in thing.values()
+                    node.last if isinstance(node, DirectoryChain) else node
+                    for node in garbage.values()
                     if not isinstance(node, bytes)
                 )
-                count -= len(thing)
-            elif isinstance(thing, SortedMap):
-                size = len(thing)
-                if thing.free_run():
-                    waiting.append(thing)
-                count -= size - len(thing)
+                count -= len(garbage)
+            elif isinstance(garbage, SortedMap):
+                size = len(garbage)
+                if garbage.free_run():
+                    waiting.append(garbage)
+                count -= size - len(garbage)
             else:
-                part = next(thing, None)
+                part = next(garbage, None)
                 if part is not None:
-                    waiting += (thing, part)
+                    waiting += (garbage, part)

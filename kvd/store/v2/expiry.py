@@ -18,7 +18,7 @@ EARLIEST_NS = 946_684_800 * SECOND_NS
 _LEAST = (-(1 << 64), "")
 
 
-def _signed(number: int) -> int:
+def _to_int64(number: int) -> int:
     """The number as it looks in a signed 64-bit register."""
     return (number + _TWO_63) % _TWO_64 - _TWO_63
 
@@ -36,7 +36,7 @@ def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
     :returns: ns since the epoch, signed 64-bit; None for the instant 0, which etcd
         cannot tell from "no ttl".
     """
-    return _signed(now_ns + _signed(ttl_seconds * SECOND_NS)) or None
+    return _to_int64(now_ns + _to_int64(ttl_seconds * SECOND_NS)) or None
 
 
 def created_expiration(expiration_ns: int | None) -> int | None:
@@ -46,7 +46,7 @@ def created_expiration(expiration_ns: int | None) -> int | None:
     return expiration_ns
 
 
-class Expiries:
+class ExpiryIndex:
     """
     The nodes that are not permanent, grouped by the directory they are in.
 
@@ -76,7 +76,7 @@ class Expiries:
             self._paths.put(directory, None)
         before = group.first()
         group.put((expiration_ns, name), None)
-        self._moved(directory, before, group.first())
+        self._update_soonest(directory, before, group.first())
 
     def discard(self, expiration_ns: int, path: str) -> None:
         """Forget the expiry of a node; nothing changes if it has none."""
@@ -85,7 +85,7 @@ class Expiries:
         if group is not None:
             before = group.first()
             group.pop((expiration_ns, name))
-            self._moved(directory, before, group.first())
+            self._update_soonest(directory, before, group.first())
             if not group:
                 del self._groups[directory]
                 self._paths.pop(directory)
@@ -103,7 +103,7 @@ class Expiries:
             before = group.first()
             group.pop((old, name))
             group.put((new, name), None)
-            self._moved(directory, before, group.first())
+            self._update_soonest(directory, before, group.first())
 
     def first(self) -> tuple[int, str] | None:
         """
@@ -113,19 +113,19 @@ class Expiries:
         soonest = self._soonest.first()
         return soonest and (soonest[0], soonest[1])
 
-    def due(self, time_ns: int, *, most: int) -> int:
-        """Count the nodes that expire up to ``time_ns``, but not beyond ``most``."""
+    def due(self, time_ns: int, *, limit: int) -> int:
+        """Count the nodes that expire up to ``time_ns``, but not beyond ``limit``."""
         found = 0
         for soonest, _, directory in self._soonest.iter_from((*_LEAST, "")):
-            if soonest > time_ns or found >= most:
+            if soonest > time_ns or found >= limit:
                 break
             for expiration, _ in self._groups[directory].iter_from(_LEAST):
-                if expiration > time_ns or found >= most:
+                if expiration > time_ns or found >= limit:
                     break
                 found += 1
         return found
 
-    def forget_below(self, path: str) -> list[SortedMap[tuple[int, str], None]]:
+    def discard_subtree(self, path: str) -> list[SortedMap[tuple[int, str], None]]:
         """
         Forget a removed directory with all it held; returns the objects to dispose of.
         """
@@ -135,22 +135,22 @@ class Expiries:
             if not directory.startswith(below):
                 break
             gone.append(directory)
-        thrown = []
+        discarded = []
         for directory in gone:
             group = self._groups.pop(directory)
             self._paths.pop(directory)
-            self._moved(directory, group.first(), None)
-            thrown.append(group)
-        return thrown
+            self._update_soonest(directory, group.first(), None)
+            discarded.append(group)
+        return discarded
 
-    def emptied(self) -> Iterator[SortedMap[Any, None]]:
+    def drain(self) -> Iterator[SortedMap[Any, None]]:
         """Take everything out for disposal; this object cannot be used afterwards."""
         while self._groups:
             yield self._groups.popitem()[1]
         yield self._paths
         yield self._soonest
 
-    def _moved(
+    def _update_soonest(
         self,
         directory: str,
         before: tuple[int, str] | None,
@@ -159,12 +159,16 @@ class Expiries:
         """Adjust a directory's place after its first member has changed."""
         if before != after:
             if before is not None:
-                self._soonest.pop((*_place(directory, before), directory))
+                self._soonest.pop((*_expiration_and_path(directory, before), directory))
             if after is not None:
-                self._soonest.put((*_place(directory, after), directory), None)
+                self._soonest.put(
+                    (*_expiration_and_path(directory, after), directory), None
+                )
 
 
-def _place(directory: str, member: tuple[int, str] | None) -> tuple[int, str]:
+def _expiration_and_path(
+    directory: str, member: tuple[int, str] | None
+) -> tuple[int, str]:
     """Expiration and path of a group's member."""
     expiration, name = member or _LEAST
     return expiration, f"{directory}/{name}"

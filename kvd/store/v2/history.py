@@ -10,7 +10,7 @@ from typing import Final
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.tree import File, file_parts
+from kvd.store.v2.tree import File, decode_file
 
 BYTES_MAX: Final = 32 << 20
 """Maximum size of a history's events, unless ``events_max`` is very large."""
@@ -19,14 +19,14 @@ _EVENT_BYTES: Final = 1 << 10  # for each event of a very long history
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
 
-class PastEvent(ValueClass):
+class HistoryEvent(ValueClass):
     """
     A change as the history keeps it; its files are those of the tree, not copies.
 
     :ivar node: the encoded node: its indexes, expiration and value; without a value for a
         directory and for the node of a removal.
     :ivar prev: the encoded node that was there before, None if there was none.
-    :ivar weight: see :func:`weight_of`.
+    :ivar weight: see :func:`event_size`.
     """
 
     __slots__ = (
@@ -75,12 +75,12 @@ class PastEvent(ValueClass):
 
     def event(self) -> Event:
         """The event as watchers received it when it happened."""
-        value, created, index, expiration = file_parts(self.node)
+        value, created, index, expiration = decode_file(self.node)
         shown = value if self.has_value else None
         node = NodeView(self.key, shown, self.dir, expiration, None, index, created)
         prev = None
         if self.prev is not None:
-            value, created, modified, expiration = file_parts(self.prev)
+            value, created, modified, expiration = decode_file(self.prev)
             shown = None if self.prev_dir else value
             prev = NodeView(
                 self.key, shown, self.prev_dir, expiration, None, modified, created
@@ -88,7 +88,7 @@ class PastEvent(ValueClass):
         return Event(self.action, node, prev, index, self.refresh, self.time_ns)
 
 
-def weight_of(key: str, node: File, prev: File | None) -> int:
+def event_size(key: str, node: File, prev: File | None) -> int:
     """
     Compute the size of an event in bytes, the same on every member.
 
@@ -112,13 +112,13 @@ class EventHistory:
     def __init__(self, events_max: int) -> None:
         self.events_max = events_max
         self.bytes_max = max(BYTES_MAX, events_max * _EVENT_BYTES)
-        self._events: deque[PastEvent | None] = deque()
+        self._events: deque[HistoryEvent | None] = deque()
         self._bytes = 0
 
     def __len__(self) -> int:
         return len(self._events)
 
-    def append(self, event: PastEvent | None) -> None:
+    def append(self, event: HistoryEvent | None) -> None:
         """Add an event for the etcd index that the caller has just raised."""
         events = self._events
         events.append(event)
@@ -131,10 +131,10 @@ class EventHistory:
             if gone is not None:
                 self._bytes -= gone.weight
 
-    def all(self) -> tuple[PastEvent | None, ...]:
+    def all(self) -> tuple[HistoryEvent | None, ...]:
         return tuple(self._events)
 
-    def since(self, index: int, *, last: int) -> Iterable[PastEvent | None]:
+    def since(self, index: int, *, last: int) -> Iterable[HistoryEvent | None]:
         """
         The events from ``index`` on, ascending; none if it lies in the future.
 

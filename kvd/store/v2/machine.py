@@ -6,7 +6,13 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
 from kvd.errors import RequestError, StorageError
-from kvd.store.state_machine import Checking, InternalWrite, Missed, Restoring, Section
+from kvd.store.state_machine import (
+    ChecksumSteps,
+    InternalWrite,
+    MissedChanges,
+    RestoreSteps,
+    Section,
+)
 from kvd.store.v2 import checksum, mutations, snapshot
 from kvd.store.v2.auth import INSUFFICIENT, Auth
 from kvd.store.v2.commands import (
@@ -18,11 +24,11 @@ from kvd.store.v2.commands import (
     is_import,
 )
 from kvd.store.v2.events import Event
-from kvd.store.v2.history import PastEvent
+from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.store import Store
 from kvd.store.v2.tree import Node
-from kvd.store.v2.watchers import Callback, Watched, Watcher
+from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 
 # Maximum number of nodes that one Sync entry removes, and of Sync entries that are proposed
 # at a time: a million keys that expire together must not stop the reactor.
@@ -30,7 +36,7 @@ EXPIRE_MAX = 500
 SYNCS_MAX = 8
 # Members of removed directories freed after a batch, about a tenth of a millisecond.
 FREED_AT_PUBLISH = 1000
-UNAUTHORISED = 110
+UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
 # The counters of the cluster's own writes, by action.
@@ -99,16 +105,16 @@ class V2:
         del index  # etcd's own index counts steps, not entries
         try:
             command = decode_command(body)
-        except RequestError as refusal:
-            return refusal
+        except RequestError as error:
+            return error
         store = self._store
         if store.disposal:
             store.disposal.free()
-        if self._auth.enabled and not self._allowed(command):
-            return RequestError(UNAUTHORISED, INSUFFICIENT)
+        if self._auth.enabled and not self._is_allowed(command):
+            return RequestError(UNAUTHORIZED, INSUFFICIENT)
         return _OPERATIONS[command.op](store, command, time_ns)
 
-    def _allowed(self, command: Command) -> bool:
+    def _is_allowed(self, command: Command) -> bool:
         """
         Check permissions again at apply, unless the check at the request still holds.
         """
@@ -120,7 +126,7 @@ class V2:
             by.index == auth.index
             or command.op is Op.SYNC
             or auth.check_access(
-                by, command.asked_path, write=True, recursive=command.recursive
+                by, command.requested_path, write=True, recursive=command.recursive
             ).allowed
         )
 
@@ -157,7 +163,7 @@ class V2:
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
         """The Sync commands that expire what is due, within bounds."""
-        due = self._store.expiries.due(time_ns, most=EXPIRE_MAX * SYNCS_MAX)
+        due = self._store.expiries.due(time_ns, limit=EXPIRE_MAX * SYNCS_MAX)
         if not due:
             return ()
         sync = Command(Op.SYNC, "", expiration_ns=time_ns, limit=EXPIRE_MAX)
@@ -167,7 +173,7 @@ class V2:
         captured = snapshot.capture(self._store)
         return Section(self.name, snapshot.VERSION, snapshot.encode(captured))
 
-    def checking(self) -> Checking:
+    def checking(self) -> ChecksumSteps:
         """
         Compute a checksum of the etcd index and the tree.
 
@@ -176,9 +182,9 @@ class V2:
         """
         store = self._store
         store.epoch += 1
-        return checksum.checking(store.index, store.root)
+        return checksum.compute_checksum(store.index, store.root)
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> Restoring:
+    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot that replaces the store.
 
@@ -189,7 +195,7 @@ class V2:
             raise StorageError(
                 f"the snapshot's v2 section has unknown version {version}"
             )
-        replace_store = yield from snapshot.restoring(self._store, chunks)
+        replace_store = yield from snapshot.decode_snapshot(self._store, chunks)
         return partial(self._replace, replace_store)
 
     def _replace(self, replace_store: Callable[[], None]) -> None:
@@ -203,12 +209,14 @@ class V2:
         store.hub.catch_up(store.history.since(since, last=store.index))
         if store.note is not None:
             if since > seen + 1:
-                store.note(Missed(self.name, seen + 1, since - 1))
+                store.note(MissedChanges(self.name, seen + 1, since - 1))
             for past in store.history.since(since, last=store.index):
                 if past is not None:
                     store.note(past)
 
-    def note_changes(self, note: Callable[[PastEvent | Missed], object]) -> None:
+    def observe_changes(
+        self, note: Callable[[HistoryEvent | MissedChanges], object]
+    ) -> None:
         """
         Call ``note`` with each event from now on, also with those that a snapshot brings.
 
@@ -217,9 +225,9 @@ class V2:
         """
         self._store.note = note
 
-    def note_expired(self, note: Callable[[Event], object]) -> None:
+    def on_expired(self, note: Callable[[Event], object]) -> None:
         """Call ``note`` with each event of a node whose time was over, as it is removed."""
-        self._store.note_expired = note
+        self._store.on_expired = note
 
     # -- local reads --
 
@@ -252,7 +260,7 @@ class V2:
         stream: bool,
         since: int,
         callback: Callback,
-    ) -> Watched:
+    ) -> WatchResult:
         """
         Search the history and register a watcher, in one step.
 
@@ -267,12 +275,12 @@ class V2:
         since = since or index + 1
         event = store.history.search(path, recursive=recursive, since=since, last=index)
         if event is not None:
-            return Watched(index, event, _nothing)
+            return WatchResult(index, event, _cancel_noop)
         watcher = Watcher(
             path, recursive=recursive, stream=stream, since=since, callback=callback
         )
-        return Watched(index, None, store.hub.add(watcher))
+        return WatchResult(index, None, store.hub.add(watcher))
 
 
-def _nothing() -> None:
+def _cancel_noop() -> None:
     """Cancel a watch that was answered out of the history: nothing is to be done."""

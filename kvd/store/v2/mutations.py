@@ -8,26 +8,26 @@ from kvd.errors import Cause, ErrorCode, RequestError
 from kvd.store.v2.commands import Command
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import created_expiration
-from kvd.store.v2.history import PastEvent, weight_of
+from kvd.store.v2.history import HistoryEvent, event_size
 from kvd.store.v2.store import Store, expiration_of, file_view, view_of
 from kvd.store.v2.text import Value, as_bytes
 from kvd.store.v2.tree import (
     Directory,
     File,
     Node,
-    file_parts,
+    decode_file,
     has_value,
     make_file,
     value_in,
 )
 
-Answer: TypeAlias = Event | RequestError
+MutationResult: TypeAlias = Event | RequestError
 
 IMPORTED_INDEX_MAX: Final = 1 << 61
 """Highest index that may be imported. Changing it needs a new feature level."""
 
 
-def set_(store: Store, command: Command, time_ns: int) -> Answer:
+def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Replace whatever is at the path by a new node, unless it is a directory."""
     stats = store.stats
     path = command.path
@@ -38,11 +38,11 @@ def set_(store: Store, command: Command, time_ns: int) -> Answer:
     try:
         if command.refresh:
             kept = store.find(path)
-            value = b"" if isinstance(kept, Directory) else file_parts(kept)[0]
-        parent, name = store.own_parent(path)
-    except RequestError as refusal:
+            value = b"" if isinstance(kept, Directory) else decode_file(kept)[0]
+        parent, name = store.writable_parent(path)
+    except RequestError as error:
         stats.sets_fail += 1
-        return refusal
+        return error
     old = parent.get(name)
     if isinstance(old, Directory):
         stats.sets_fail += 1
@@ -51,14 +51,14 @@ def set_(store: Store, command: Command, time_ns: int) -> Answer:
     if old is not None:
         prev = file_view(path, old)
     old_expiration = None if prev is None else prev.expiration_ns
-    node, file = _make(store, parent, name, command, value, old_expiration)
+    node, file = _insert_node(store, parent, name, command, value, old_expiration)
     stats.sets_success += 1
     index = store.index + 1
     event = Event("set", node, prev, index, command.refresh, time_ns)
-    return _changed(store, event, file, old)
+    return _record_event(store, event, file, old)
 
 
-def create(store: Store, command: Command, time_ns: int) -> Answer:
+def create(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Create a node where there is none."""
     if command.path == "/":
         store.stats.creates_fail += 1
@@ -66,33 +66,35 @@ def create(store: Store, command: Command, time_ns: int) -> Answer:
     return _create(store, command, time_ns)
 
 
-def create_in_order(store: Store, command: Command, time_ns: int) -> Answer:
+def create_in_order(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Create a node below ``path``, named after the index that this operation gets."""
     above = "" if command.path == "/" else command.path
     named = command._replace(path=f"{above}/{store.index + 1:020d}")
     return _create(store, named, time_ns)
 
 
-def _create(store: Store, command: Command, time_ns: int) -> Answer:
+def _create(store: Store, command: Command, time_ns: int) -> MutationResult:
     stats = store.stats
     path = command.path
     try:
-        parent, name = store.own_parent(path)
-    except RequestError as refusal:
+        parent, name = store.writable_parent(path)
+    except RequestError as error:
         stats.sets_fail += 1
         stats.creates_fail += 1
         stats.creates_through_file += 1
-        return refusal
+        return error
     if parent.get(name) is not None:
         stats.creates_fail += 1
         return RequestError(ErrorCode.KEY_EXISTS, path, store.index)
-    node, file = _make(store, parent, name, command, as_bytes(command.value), None)
+    node, file = _insert_node(
+        store, parent, name, command, as_bytes(command.value), None
+    )
     stats.creates_success += 1
     event = Event("create", node, None, store.index + 1, False, time_ns)
-    return _changed(store, event, file, None)
+    return _record_event(store, event, file, None)
 
 
-def _make(
+def _insert_node(
     store: Store,
     parent: Directory,
     name: str,
@@ -122,7 +124,7 @@ def _make(
     return view, file
 
 
-def update(store: Store, command: Command, time_ns: int) -> Answer:
+def update(store: Store, command: Command, time_ns: int) -> MutationResult:
     """
     Change value and TTL of a node that exists.
 
@@ -136,18 +138,18 @@ def update(store: Store, command: Command, time_ns: int) -> Answer:
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
     try:
         old = store.find(path)
-    except RequestError as refusal:
+    except RequestError as error:
         stats.updates_fail += 1
-        return refusal
+        return error
     stats.updates_success += 1
     if not isinstance(old, Directory):
-        return _rewrite(store, "update", command, time_ns, old)
+        return _update_file(store, "update", command, time_ns, old)
     if command.value:
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
     index = store.index + 1
     expiration = command.expiration_ns
     prev = view_of(path, old)
-    parent, name = store.own_parent(path)
+    parent, name = store.writable_parent(path)
     directory = old
     if directory.epoch != store.epoch:
         directory = directory.clone(store.epoch)
@@ -156,10 +158,10 @@ def update(store: Store, command: Command, time_ns: int) -> Answer:
     directory.expiration_ns = expiration
     node = NodeView(path, None, True, expiration, None, index, directory.created)
     event = Event("update", node, prev, index, command.refresh, time_ns)
-    return _changed(store, event, None, None)
+    return _record_event(store, event, None, None)
 
 
-def compare_and_swap(store: Store, command: Command, time_ns: int) -> Answer:
+def compare_and_swap(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Change a file's value if the file is as the client expects."""
     stats = store.stats
     path = command.path
@@ -168,21 +170,21 @@ def compare_and_swap(store: Store, command: Command, time_ns: int) -> Answer:
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
     try:
         old = store.find(path)
-    except RequestError as refusal:
+    except RequestError as error:
         stats.compare_and_swaps_fail += 1
-        return refusal
+        return error
     if isinstance(old, Directory):
         stats.compare_and_swaps_fail += 1
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
-    differs = _difference(command, old)
+    differs = _describe_mismatch(command, old)
     if differs:
         stats.compare_and_swaps_fail += 1
         return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
     stats.compare_and_swaps_success += 1
-    return _rewrite(store, "compareAndSwap", command, time_ns, old)
+    return _update_file(store, "compareAndSwap", command, time_ns, old)
 
 
-def delete(store: Store, command: Command, time_ns: int) -> Answer:
+def delete(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Remove a file, an empty directory, or everything below a path."""
     stats = store.stats
     path = command.path
@@ -191,9 +193,9 @@ def delete(store: Store, command: Command, time_ns: int) -> Answer:
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
     try:
         old = store.find(path)
-    except RequestError as refusal:
+    except RequestError as error:
         stats.deletes_fail += 1
-        return refusal
+        return error
     if isinstance(old, Directory) and not command.recursive:
         code = ErrorCode.DIRECTORY_NOT_EMPTY if command.dir else ErrorCode.NOT_A_FILE
         if not command.dir or len(old):
@@ -203,21 +205,21 @@ def delete(store: Store, command: Command, time_ns: int) -> Answer:
     return _remove(store, "delete", path, old, time_ns)
 
 
-def compare_and_delete(store: Store, command: Command, time_ns: int) -> Answer:
+def compare_and_delete(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Remove a file that is as the client expects."""
     stats = store.stats
     path = command.path
     try:
         old = store.find(path)
-    except RequestError as refusal:
+    except RequestError as error:
         stats.compare_and_deletes_fail += 1
-        return refusal
+        return error
     stats.compare_and_deletes_success += 1
     if isinstance(old, Directory):
         return RequestError(
             ErrorCode.NOT_A_FILE, "" if path == "/" else path, store.index
         )
-    differs = _difference(command, old)
+    differs = _describe_mismatch(command, old)
     if differs:
         return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
     return _remove(store, "compareAndDelete", path, old, time_ns)
@@ -239,12 +241,12 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
         store.stats.expirations += 1
         event = _remove(store, "expire", path, store.find(path), time_ns)
         events.append(event)
-        if store.note_expired is not None:
-            store.note_expired(event)
+        if store.on_expired is not None:
+            store.on_expired(event)
     return tuple(events)
 
 
-def import_node(store: Store, command: Command, time_ns: int) -> Answer:
+def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Store a node with given indexes and discard the history. No watcher sees it."""
     path, modified = command.path, command.prev_index
     created = int.from_bytes(as_bytes(command.prev_value or b""), "big")
@@ -254,7 +256,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> Answer:
         cause = "expected 0 < createdIndex <= modifiedIndex <= 2^61"
         return RequestError(ErrorCode.INVALID_FIELD, cause, store.index)
     try:
-        parent, name = store.own_parent(path, created)
+        parent, name = store.writable_parent(path, created)
     except RequestError as error:
         return error
     old = parent.get(name)
@@ -279,16 +281,16 @@ def import_node(store: Store, command: Command, time_ns: int) -> Answer:
     return Event("import", view, None, store.index, False, time_ns)
 
 
-def _rewrite(
+def _update_file(
     store: Store, action: str, command: Command, time_ns: int, old: File
 ) -> Event:
     """Update a file in place: it keeps its created index."""
     path = command.path
     index = store.index + 1
-    old_value, created, modified, old_expiration = file_parts(old)
+    old_value, created, modified, old_expiration = decode_file(old)
     value = old_value if command.refresh else as_bytes(command.value)
     expiration = command.expiration_ns
-    parent, name = store.own_parent(path)
+    parent, name = store.writable_parent(path)
     file = make_file(value, created=created, modified=index, expiration_ns=expiration)
     parent.put(name, file)
     store.expiries.move(path, old_expiration, expiration)
@@ -300,7 +302,7 @@ def _rewrite(
         command.refresh,
         time_ns,
     )
-    return _changed(store, event, file, old)
+    return _record_event(store, event, file, old)
 
 
 def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Event:
@@ -308,11 +310,13 @@ def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Ev
     prev = view_of(path, old)
     node = NodeView(path, None, prev.dir, None, None, index, prev.created_index)
     event = Event(action, node, prev, index, False, time_ns)
-    parent, name = store.own_parent(path)
+    parent, name = store.writable_parent(path)
     parent.remove(name)
     store.hub.notify_removal(event, old)
-    store.forget(path, old)
-    return _changed(store, event, None, None if isinstance(old, Directory) else old)
+    store.dispose_node(path, old)
+    return _record_event(
+        store, event, None, None if isinstance(old, Directory) else old
+    )
 
 
 def _without_value(view: NodeView) -> File:
@@ -325,7 +329,9 @@ def _without_value(view: NodeView) -> File:
     )
 
 
-def _changed(store: Store, event: Event, file: File | None, old: File | None) -> Event:
+def _record_event(
+    store: Store, event: Event, file: File | None, old: File | None
+) -> Event:
     """
     Record an event, and send it to the watchers.
 
@@ -340,8 +346,8 @@ def _changed(store: Store, event: Event, file: File | None, old: File | None) ->
         old = _without_value(prev)
     was_dir = prev is not None and prev.dir
     key = node.key
-    weight = weight_of(key, file, old)
-    past = PastEvent(
+    weight = event_size(key, file, old)
+    past = HistoryEvent(
         event.action,
         key,
         file,
@@ -360,12 +366,12 @@ def _changed(store: Store, event: Event, file: File | None, old: File | None) ->
     return event
 
 
-def _difference(command: Command, old: File) -> Cause:
+def _describe_mismatch(command: Command, old: File) -> Cause:
     """
     Describe the difference from the client's expectation as etcd does; empty if there
     is none.
     """
-    value, _, modified, _ = file_parts(old)
+    value, _, modified, _ = decode_file(old)
     given = as_bytes(command.prev_value or b"")
     differs: Cause = ()
     if given and not has_value(old, given):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple, TypeAlias
 
 # Patterns of keys; None if a client has never given any, which is shown as null.
-Texts: TypeAlias = tuple[str, ...] | None
+OptionalStrings: TypeAlias = tuple[str, ...] | None
 
 
 class Permissions(NamedTuple):
@@ -17,8 +17,8 @@ class Permissions(NamedTuple):
     :ivar write: patterns for all other methods.
     """
 
-    read: Texts = None
-    write: Texts = None
+    read: OptionalStrings = None
+    write: OptionalStrings = None
 
     @property
     def empty(self) -> bool:
@@ -45,38 +45,45 @@ NOTHING = Permissions()
 EVERYTHING = Permissions(("/*",), ("/*",))
 
 
-class DuplicateError(ValueError):
+class DuplicatePermissionError(ValueError):
     """A granted pattern that is there already; the text names it."""
 
 
-def granted(have: Permissions, more: Permissions | None) -> Permissions:
+def grant_permissions(have: Permissions, more: Permissions | None) -> Permissions:
     """
     Join two permissions; sorted, unless there is nothing to grant.
 
-    :raises DuplicateError: a pattern of ``more`` is in ``have`` already.
+    :raises DuplicatePermissionError: a pattern of ``more`` is in ``have`` already.
     """
     if more is None:
         return have
     return Permissions(
-        _with(have.read, more.read, "read"), _with(have.write, more.write, "write")
+        _add_patterns(have.read, more.read, "read"),
+        _add_patterns(have.write, more.write, "write"),
     )
 
 
-def revoked(have: Permissions, less: Permissions | None) -> Permissions:
+def revoke_permissions(have: Permissions, less: Permissions | None) -> Permissions:
     """Remove patterns; one that is not there is no mistake."""
     if less is None:
         return have
-    return Permissions(_without(have.read, less.read), _without(have.write, less.write))
+    return Permissions(
+        _remove_patterns(have.read, less.read), _remove_patterns(have.write, less.write)
+    )
 
 
-def _with(have: Texts, more: Texts, kind: str) -> tuple[str, ...]:
+def _add_patterns(
+    have: OptionalStrings, more: OptionalStrings, kind: str
+) -> tuple[str, ...]:
     patterns = set(have or ())
     for pattern in more or ():
         if pattern in patterns:
-            raise DuplicateError(f"Granting duplicate {kind} permission {pattern}")
+            raise DuplicatePermissionError(
+                f"Granting duplicate {kind} permission {pattern}"
+            )
         patterns.add(pattern)
     return tuple(sorted(patterns))
 
 
-def _without(have: Texts, less: Texts) -> tuple[str, ...]:
+def _remove_patterns(have: OptionalStrings, less: OptionalStrings) -> tuple[str, ...]:
     return tuple(sorted(set(have or ()).difference(less or ())))

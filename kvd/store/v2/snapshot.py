@@ -24,9 +24,9 @@ from itertools import chain
 import attrs
 
 from kvd.errors import StorageError
-from kvd.store.state_machine import ChunkReader, Restoring
-from kvd.store.v2.expiry import Expiries
-from kvd.store.v2.history import EventHistory, PastEvent, weight_of
+from kvd.store.state_machine import ChunkReader, RestoreSteps
+from kvd.store.v2.expiry import ExpiryIndex
+from kvd.store.v2.history import EventHistory, HistoryEvent, event_size
 from kvd.store.v2.stats import REPLICATED
 from kvd.store.v2.store import Store
 from kvd.store.v2.text import text_bytes
@@ -34,16 +34,16 @@ from kvd.store.v2.tree import (
     FILE_BYTES_MIN,
     Directory,
     File,
-    Kept,
     Node,
+    StoredNode,
+    expand_node,
     file_expiration,
     file_index,
-    opened,
 )
 
 VERSION = 1
-_HEAD = struct.Struct(f">{1 + len(REPLICATED)}QI")
-_PLACE = struct.Struct(">BBq")
+_HEADER = struct.Struct(f">{1 + len(REPLICATED)}QI")
+_EVENT = struct.Struct(">BBq")
 _NODE = struct.Struct(">BII")
 _STAMPS = struct.Struct(">QQq")
 _DIRECTORY = struct.Struct(">QQqI")
@@ -69,79 +69,82 @@ _SHARED_BYTES_MIN = 1 << 10
 
 
 @attrs.frozen
-class Captured:
+class StoreSnapshot:
     """The captured state of a store; nothing in it changes any more."""
 
     index: int
     counters: tuple[int, ...]
-    places: tuple[PastEvent | None, ...]
+    events: tuple[HistoryEvent | None, ...]
     root: Directory
 
 
-def capture(store: Store) -> Captured:
+def capture(store: Store) -> StoreSnapshot:
     """Capture the present state, in a time that does not depend on its size."""
-    captured = Captured(
+    captured = StoreSnapshot(
         store.index, store.stats.replicated(), store.history.all(), store.root
     )
     store.freeze()
     return captured
 
 
-def encode(captured: Captured) -> Iterator[bytes]:
+def encode(captured: StoreSnapshot) -> Iterator[bytes]:
     """Encode a store in chunks of at most 32 KiB, each made in a bounded slice of time."""
     # The generators must not refer to ``captured``: the walk frees the directories that it
     # has passed bit by bit, not all at the end.
-    places, root = captured.places, captured.root
-    head = _HEAD.pack(captured.index, *captured.counters, len(places))
-    return chain(_places(places, [head]), _nodes(_Walk(root), [_node("", root)]))
+    events, root = captured.events, captured.root
+    header = _HEADER.pack(captured.index, *captured.counters, len(events))
+    return chain(
+        _encode_history(events, [header]),
+        _encode_tree(_TreeWalker(root), [_encode_node("", root)]),
+    )
 
 
-def _nodes(walk: _Walk, parts: list[bytes]) -> Iterator[bytes]:
-    while walk.more(parts):
-        yield from _cut(parts)
+def _encode_tree(walk: _TreeWalker, parts: list[bytes]) -> Iterator[bytes]:
+    while walk.encode_next(parts):
+        yield from _flush_chunks(parts)
     parts.append(_END)
-    yield from _cut(parts)
+    yield from _flush_chunks(parts)
 
 
-def _places(
-    places: tuple[PastEvent | None, ...], parts: list[bytes]
+def _encode_history(
+    events: tuple[HistoryEvent | None, ...], parts: list[bytes]
 ) -> Iterator[bytes]:
-    room = _CHUNK_BYTES
-    for at, place in enumerate(places, start=1):
-        data = _place(place)
+    free_bytes = _CHUNK_BYTES
+    for at, event in enumerate(events, start=1):
+        data = _encode_event(event)
         parts.append(data)
-        room -= len(data)
-        if room <= 0 or not at % (_NODES_MAX // 2):
-            yield from _cut(parts)
-            room = _CHUNK_BYTES
-    yield from _cut(parts)
+        free_bytes -= len(data)
+        if free_bytes <= 0 or not at % (_NODES_MAX // 2):
+            yield from _flush_chunks(parts)
+            free_bytes = _CHUNK_BYTES
+    yield from _flush_chunks(parts)
 
 
-class _Walk:
+class _TreeWalker:
     """Walks through a tree depth first, freeing each directory once it is passed."""
 
     def __init__(self, root: Directory) -> None:
         # For each directory on the way down: dicts not yet opened, children not seen.
-        self._open: list[tuple[list[dict[str, Kept]], list[tuple[str, Kept]]]] = [
-            (list(root.parts()), [])
-        ]
+        self._open: list[
+            tuple[list[dict[str, StoredNode]], list[tuple[str, StoredNode]]]
+        ] = [(list(root.parts()), [])]
 
-    def more(self, parts: list[bytes]) -> bool:
+    def encode_next(self, parts: list[bytes]) -> bool:
         """Append a bounded number of nodes; False once there are none left."""
         budget = _NODES_MAX
-        room = _CHUNK_BYTES
+        free_bytes = _CHUNK_BYTES
         open_ = self._open
         while open_:
             dicts, children = open_[-1]
             while children:
-                if budget <= 0 or room <= 0:
+                if budget <= 0 or free_bytes <= 0:
                     return True
                 name, kept = children.pop()
-                node = opened(kept)
-                data = _node(name, node)
+                node = expand_node(kept)
+                data = _encode_node(name, node)
                 parts.append(data)
                 budget -= 1
-                room -= len(data)
+                free_bytes -= len(data)
                 if isinstance(node, Directory):
                     open_.append((list(node.parts()), []))
                     break
@@ -154,7 +157,7 @@ class _Walk:
         return False
 
 
-def _node(name: str, node: Node) -> bytes:
+def _encode_node(name: str, node: Node) -> bytes:
     name_bytes = text_bytes(name)
     if isinstance(node, Directory):
         expiration = node.expiration_ns
@@ -169,7 +172,7 @@ def _node(name: str, node: Node) -> bytes:
     return b"".join((_NODE.pack(flags, len(name_bytes), len(body)), name_bytes, body))
 
 
-def _place(event: PastEvent | None) -> bytes:
+def _encode_event(event: HistoryEvent | None) -> bytes:
     if event is None:
         return b"\0"
     node, prev = event.node, event.prev
@@ -178,7 +181,7 @@ def _place(event: PastEvent | None) -> bytes:
     node_flags = (_DIR if event.dir else 0) | (_VALUE if event.has_value else 0)
     parts = [
         b"\1",
-        _PLACE.pack(_ACTIONS.index(event.action), flags, event.time_ns),
+        _EVENT.pack(_ACTIONS.index(event.action), flags, event.time_ns),
         _NODE.pack(node_flags, len(name), len(node)),
         name,
         node,
@@ -189,7 +192,7 @@ def _place(event: PastEvent | None) -> bytes:
     return b"".join(parts)
 
 
-def _cut(parts: list[bytes]) -> Iterator[bytes]:
+def _flush_chunks(parts: list[bytes]) -> Iterator[bytes]:
     """Yield the gathered parts in chunks, and clear the list."""
     data = b"".join(parts)
     parts.clear()
@@ -197,21 +200,21 @@ def _cut(parts: list[bytes]) -> Iterator[bytes]:
         yield data[at : at + _CHUNK_BYTES]
 
 
-def restoring(store: Store, chunks: Iterable[bytes]) -> Restoring:
+def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
     """
     Read a snapshot that is to replace a store, all but its watchers and its count of
     gets.
 
     :raises StorageError: not what :func:`encode` writes.
     """
-    source = _Source(chunks)
+    source = _NodeReader(chunks)
     history = EventHistory(store.history.events_max)
     shared = _SharedFiles()
     try:
-        index, *counters, places = _HEAD.unpack(source.take(_HEAD.size))
+        index, *counters, events = _HEADER.unpack(source.take(_HEADER.size))
         budget = _NODES_MAX
-        for at in range(index - places + 1, index + 1):
-            event = _read_place(source, shared)
+        for at in range(index - events + 1, index + 1):
+            event = _read_event(source, shared)
             history.append(event)
             shared.forget_before(at + 1 - len(history))
             budget -= 1 if event is None else _cost(event.weight)
@@ -229,7 +232,7 @@ def restoring(store: Store, chunks: Iterable[bytes]) -> Restoring:
     def replace() -> None:
         """Replace the store's content; the old one is freed bit by bit."""
         store.disposal.add(store.root)
-        store.disposal.add(store.expiries.emptied())
+        store.disposal.add(store.expiries.drain())
         store.index = index
         store.epoch = max(store.epoch, root.epoch)
         store.root = root
@@ -261,7 +264,7 @@ class _SharedFiles:
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_index(file)] = file
 
-    def one(self, file: File) -> File:
+    def deduplicate(self, file: File) -> File:
         """Find an equal file in the history; else return ``file`` itself."""
         if len(file) < _SHARED_BYTES_MIN:
             return file
@@ -274,7 +277,7 @@ class _SharedFiles:
             self._known.popitem(last=False)
 
 
-class _Source(ChunkReader):
+class _NodeReader(ChunkReader):
     """Reads nodes out of a section."""
 
     def node(self) -> tuple[int, str, bytes]:
@@ -307,16 +310,16 @@ class _Source(ChunkReader):
 
 
 def _read_tree(
-    source: _Source, shared: _SharedFiles, epoch: int
-) -> Generator[None, None, tuple[Directory, Expiries]]:
-    expiries = Expiries()
+    source: _NodeReader, shared: _SharedFiles, epoch: int
+) -> Generator[None, None, tuple[Directory, ExpiryIndex]]:
+    expiries = ExpiryIndex()
     budget = _NODES_MAX
     flags, name, body = source.node()
     if name or not flags & _DIR:
         raise StorageError(
             "corrupt v2 snapshot: the first node is not the root directory"
         )
-    root = directory = _directory(body, epoch)
+    root = directory = _decode_directory(body, epoch)
     # Directories on the way down: the length of their path, the children left to read,
     # all they have, and how many links of a chain they may be the last of.
     above: list[tuple[Directory, int, int, int, int]] = []
@@ -334,7 +337,7 @@ def _read_tree(
             complete, chained = directory, links
             directory, length, left, count, links = above.pop()
             if chained:
-                directory.fold(path[length + 1 :], complete, path, chained)
+                directory.fold_into_chain(path[length + 1 :], complete, path, chained)
             path = path[:length]
         left -= 1
         if budget < 0:
@@ -349,7 +352,7 @@ def _read_tree(
         if flags & _EXPIRES:
             expiries.add(_STAMPS.unpack_from(body)[2], f"{path}/{name}")
         if flags & _DIR:
-            below = _directory(body, epoch)
+            below = _decode_directory(body, epoch)
             directory.put(name, below)
             above.append((directory, len(path), left, count, links))
             left = count = _DIRECTORY.unpack(body)[3]
@@ -361,10 +364,10 @@ def _read_tree(
                 links = 1
             directory, path = below, f"{path}/{name}"
         else:
-            directory.put(name, shared.one(body))
+            directory.put(name, shared.deduplicate(body))
 
 
-def _directory(body: bytes, epoch: int) -> Directory:
+def _decode_directory(body: bytes, epoch: int) -> Directory:
     created, modified, expiration, children = _DIRECTORY.unpack(body)
     directory = Directory(
         created=created,
@@ -372,23 +375,23 @@ def _directory(body: bytes, epoch: int) -> Directory:
         expiration_ns=expiration or None,
         epoch=epoch,
     )
-    directory.expect(children)
+    directory.reserve(children)
     return directory
 
 
-def _read_place(source: _Source, shared: _SharedFiles) -> PastEvent | None:
+def _read_event(source: _NodeReader, shared: _SharedFiles) -> HistoryEvent | None:
     if source.take(1) == b"\0":
         return None
-    action, flags, time_ns = _PLACE.unpack(source.take(_PLACE.size))
+    action, flags, time_ns = _EVENT.unpack(source.take(_EVENT.size))
     if action >= len(_ACTIONS):
         raise StorageError("corrupt v2 snapshot: an event has an unknown action")
     node_flags, key, node = source.file()
     prev_flags, prev = 0, None
     if flags & _PREV:
         prev_flags, _, prev = source.file()
-        prev = shared.one(prev)
+        prev = shared.deduplicate(prev)
     shared.add(node)
-    return PastEvent(
+    return HistoryEvent(
         _ACTIONS[action],
         key,
         node,
@@ -397,5 +400,5 @@ def _read_place(source: _Source, shared: _SharedFiles) -> PastEvent | None:
         prev_flags & _DIR != 0,
         flags & _REFRESH != 0,
         time_ns,
-        weight_of(key, node, prev),
+        event_size(key, node, prev),
     )

@@ -32,13 +32,13 @@ class StoreStats:
         that were refused.
     :ivar creates_through_file: number of creations that failed because there is a file on
         their path; etcd counts them as failed sets, too.
-    :ivar brought: the part of each replicated counter that came with snapshots; this process
+    :ivar from_snapshots: the part of each replicated counter that came with snapshots; this process
         has counted the rest.
     """
 
     __slots__ = (
         *SHOWN,
-        "brought",
+        "from_snapshots",
         "creates_through_file",
         "recursive_gets",
         "watch_requests",
@@ -67,7 +67,7 @@ class StoreStats:
         self.recursive_gets = 0
         self.watch_requests = 0
         self.creates_through_file = 0
-        self.brought = dict.fromkeys(REPLICATED, 0)
+        self.from_snapshots = dict.fromkeys(REPLICATED, 0)
 
     def count_get(self, *, ok: bool) -> None:
         """Count a get, also an internal one such as that of etcd's auth switch."""
@@ -86,10 +86,10 @@ class StoreStats:
 
     def replace_replicated(self, counters: tuple[int, ...]) -> None:
         for name, count in zip(REPLICATED, counters, strict=True):
-            self.brought[name] += count - getattr(self, name)
+            self.from_snapshots[name] += count - getattr(self, name)
             setattr(self, name, count)
 
-    def counted_here(self, name: str) -> int:
+    def local_count(self, name: str) -> int:
         """The part of a replicated counter that this process has counted itself."""
         count: int = getattr(self, name)
-        return count - self.brought[name]
+        return count - self.from_snapshots[name]

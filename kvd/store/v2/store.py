@@ -12,22 +12,22 @@ from itertools import chain, islice
 from typing import Final, cast
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.state_machine import Missed
+from kvd.store.state_machine import MissedChanges
 from kvd.store.v2.deferred_disposal import DisposalQueue
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.expiry import Expiries
-from kvd.store.v2.history import EventHistory, PastEvent
+from kvd.store.v2.expiry import ExpiryIndex
+from kvd.store.v2.history import EventHistory, HistoryEvent
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import text_bytes
 from kvd.store.v2.tree import (
     CHAIN_MIN,
-    PASSING,
+    TRANSIENT_EPOCH,
     Directory,
-    Kept,
     Node,
+    StoredNode,
+    decode_file,
+    expand_node,
     file_expiration,
-    file_parts,
-    opened,
 )
 from kvd.store.v2.watchers import WatcherHub
 
@@ -45,20 +45,20 @@ class Store:
     :ivar expiries: the expiry times of nodes that are not permanent.
     :ivar disposal: removed directories that are still to be freed.
     :ivar note: called with each event that enters the history; must be very quick.
-    :ivar note_expired: called with each event of a node whose time was over.
+    :ivar on_expired: called with each event of a node whose time was over.
     """
 
     def __init__(self, history_max: int) -> None:
         self.index = 0
         self.root = Directory(created=0, modified=0, epoch=0)
         self.epoch = 0
-        self.expiries = Expiries()
+        self.expiries = ExpiryIndex()
         self.disposal = DisposalQueue()
         self.stats = StoreStats()
         self.history = EventHistory(history_max)
         self.hub = WatcherHub(self.stats)
-        self.note: Callable[[PastEvent | Missed], object] | None = None
-        self.note_expired: Callable[[Event], object] | None = None
+        self.note: Callable[[HistoryEvent | MissedChanges], object] | None = None
+        self.on_expired: Callable[[Event], object] | None = None
 
     def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
         """
@@ -78,7 +78,7 @@ class Store:
         key = "" if path == "/" else path
         if isinstance(node, Directory):
             nodes = children(
-                Place(None, key), node, recursive=recursive, ordered=ordered
+                PathNode(None, key), node, recursive=recursive, ordered=ordered
             )
             view = view_of(key, node, nodes)
         else:
@@ -91,7 +91,7 @@ class Store:
         self.history = EventHistory(self.history.events_max)
         self.hub.drop_before(index + 1)
         if self.note is not None:
-            self.note(Missed("v2", first, index))
+            self.note(MissedChanges("v2", first, index))
 
     def freeze(self) -> None:
         """
@@ -129,10 +129,10 @@ class Store:
             # the chain's end.
             if (
                 isinstance(child, Directory)
-                and child.epoch == PASSING
-                and node.epoch != PASSING
+                and child.epoch == TRANSIENT_EPOCH
+                and node.epoch != TRANSIENT_EPOCH
             ):
-                behind = node.behind(names[at:])
+                behind = node.chain_end(names[at:])
                 if behind is not None:
                     child, passed = behind
                     at += passed - 1
@@ -140,7 +140,7 @@ class Store:
             at += 1
         return node
 
-    def own_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
+    def writable_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
         """
         Prepare the directory of a path (not the root) for a change; returns it with the last
         name of the path.
@@ -168,8 +168,8 @@ class Store:
             elif not isinstance(child, Directory):
                 cause = "/".join(names[: at + 1])
                 raise RequestError(ErrorCode.NOT_A_DIRECTORY, cause, self.index)
-            elif child.epoch == PASSING:
-                child, followed = directory.follow(names[at:last])
+            elif child.epoch == TRANSIENT_EPOCH:
+                child, followed = directory.split_chain(names[at:last])
                 at += followed - 1
             elif child.epoch != epoch:
                 child = child.clone(epoch)
@@ -178,13 +178,13 @@ class Store:
             at += 1
         return directory, names[last]
 
-    def forget(self, path: str, node: Node) -> None:
+    def dispose_node(self, path: str, node: Node) -> None:
         """Drop expiries and memory of a removed node, with all that is below it."""
         expiration = expiration_of(node)
         if expiration is not None:
             self.expiries.discard(expiration, path)
         if isinstance(node, Directory):
-            for group in self.expiries.forget_below(path):
+            for group in self.expiries.discard_subtree(path):
                 self.disposal.add(group)
             self.disposal.add(node)
 
@@ -194,7 +194,7 @@ def expiration_of(node: Node) -> int | None:
 
 
 def file_view(key: str, node: bytes) -> NodeView:
-    value, created, modified, expiration = file_parts(node)
+    value, created, modified, expiration = decode_file(node)
     return NodeView(key, value, False, expiration, None, modified, created)
 
 
@@ -213,7 +213,7 @@ def view_of(
     return file_view(key, node)
 
 
-class Place:
+class PathNode:
     """
     The place of a directory in a listing: its name, and the directory above.
 
@@ -226,14 +226,14 @@ class Place:
 
     __slots__ = ("above", "name")
 
-    def __init__(self, above: Place | None, name: str) -> None:
+    def __init__(self, above: PathNode | None, name: str) -> None:
         self.above: Final = above
         self.name: Final = name
 
     def key(self) -> str:
         """The key of the directory."""
         names = []
-        place: Place | None = self
+        place: PathNode | None = self
         while place is not None:
             names.append(place.name)
             place = place.above
@@ -242,7 +242,7 @@ class Place:
 
 
 def children(
-    place: Place, directory: Directory, *, recursive: bool, ordered: bool
+    place: PathNode, directory: Directory, *, recursive: bool, ordered: bool
 ) -> Iterator[NodeView | None]:
     """
     The visible children, each with its own if ``recursive``; see :class:`NodeView`.
@@ -250,17 +250,25 @@ def children(
     Children that were passed are let go at once: the iterator may hold the last reference
     to an old tree, which would take long to free at the end.
     """
-    found = _in_order(directory) if ordered else _as_kept(deque(directory.parts()))
-    return _visible(place, found, recursive=recursive, ordered=ordered)
+    found = (
+        _sorted_children(directory)
+        if ordered
+        else _unsorted_children(deque(directory.parts()))
+    )
+    return _visible_children(place, found, recursive=recursive, ordered=ordered)
 
 
-def _visible(
-    place: Place, found: Iterator[tuple[str, Kept]], *, recursive: bool, ordered: bool
+def _visible_children(
+    place: PathNode,
+    found: Iterator[tuple[str, StoredNode]],
+    *,
+    recursive: bool,
+    ordered: bool,
 ) -> Iterator[NodeView | None]:
     hidden = 0
     prefix = ""
     for name, kept in found:
-        node = opened(kept)
+        node = expand_node(kept)
         if name[:1] == "_":
             hidden += 1
             if not hidden % STEP_NODES:
@@ -268,7 +276,7 @@ def _visible(
         elif recursive and isinstance(node, Directory):
             # Free the prefix, or it would stay in memory while the subdirectory is shown.
             prefix = ""
-            below = Place(place, name)
+            below = PathNode(place, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
             yield view_of(below.key(), node, nodes)
         elif name:
@@ -278,12 +286,14 @@ def _visible(
             yield None
 
 
-def _as_kept(parts: deque[dict[str, Kept]]) -> Iterator[tuple[str, Kept]]:
+def _unsorted_children(
+    parts: deque[dict[str, StoredNode]],
+) -> Iterator[tuple[str, StoredNode]]:
     while parts:
         yield from parts.popleft().items()
 
 
-def _in_order(directory: Directory) -> Iterator[tuple[str, Kept]]:
+def _sorted_children(directory: Directory) -> Iterator[tuple[str, StoredNode]]:
     """Yield children by the bytes of their names; an empty name ends a step of sorting."""
     if len(directory) <= STEP_NODES:
         few = [item for part in directory.parts() for item in part.items()]

@@ -18,7 +18,7 @@ copy, split or growth of a dict ever touches more than one bucket, and the order
 children does not depend on Python's hash seed.
 
 A write creates the directories that are missing on its path. Many of them at once are
-kept as one :class:`Chain` until something else is put among them: a directory costs 270
+kept as one :class:`DirectoryChain` until something else is put among them: a directory costs 270
 bytes, whatever its name, and a key may have thousands.
 """
 
@@ -41,7 +41,7 @@ DEPTH_MAX: Final = 15
 # Least number of directories, created by one write on its path, that are kept as a chain.
 CHAIN_MIN: Final = 8
 # The epoch of a directory that a chain has made for a reader: it is no part of the tree.
-PASSING: Final = -1
+TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
 
@@ -55,7 +55,7 @@ def make_file(
     return _FILE.pack(created, modified, expiration_ns or 0) + value
 
 
-def file_parts(node: File) -> tuple[Value, int, int, int | None]:
+def decode_file(node: File) -> tuple[Value, int, int, int | None]:
     """Decode a file to its value, created index, modified index and expiration."""
     created, modified, expiration = _FILE.unpack_from(node)
     size = len(node)
@@ -66,7 +66,7 @@ def file_parts(node: File) -> tuple[Value, int, int, int | None]:
 
 def value_in(node: File, value: Value) -> Value:
     """Get the value of a new file; for a long one a view of the file, not ``value``."""
-    return value if len(value) < LONG_BYTES else file_parts(node)[0]
+    return value if len(value) < LONG_BYTES else decode_file(node)[0]
 
 
 def has_value(node: File, value: Value) -> bool:
@@ -106,17 +106,17 @@ class Directory:
         self.modified = modified
         self.expiration_ns = expiration_ns
         self.epoch = epoch
-        self.items: dict[str, Kept] | None = {}
-        self.table: _Table | None = None
+        self.items: dict[str, StoredNode] | None = {}
+        self.table: _BucketTable | None = None
 
-    def expect(self, children: int) -> None:
+    def reserve(self, children: int) -> None:
         """Make room at once in a new directory for so many children."""
         if children > BUCKET_MAX:
             depth = _SPLIT_BITS
             while children >> depth > BUCKET_MAX // 2 and depth < DEPTH_MAX:
                 depth += _SPLIT_BITS
             self.items = None
-            self.table = _Table(
+            self.table = _BucketTable(
                 [_Bucket({}, depth, self.epoch) for _ in range(1 << depth)], 0
             )
 
@@ -136,33 +136,35 @@ class Directory:
         return copy
 
     def get(self, name: str) -> Node | None:
-        child = self.kept(name)
-        return child.first() if isinstance(child, Chain) else child
+        child = self.get_stored(name)
+        return child.first() if isinstance(child, DirectoryChain) else child
 
-    def kept(self, name: str) -> Kept | None:
+    def get_stored(self, name: str) -> StoredNode | None:
         """Get a child as it is kept: a chain is not expanded."""
         items = self.items
         if items is not None:
             return items.get(name)
-        return self._large().bucket(name).items.get(name)
+        return self._require_table().bucket(name).items.get(name)
 
-    def put(self, name: str, node: Kept) -> None:
+    def put(self, name: str, node: StoredNode) -> None:
         items = self.items
         if items is not None:
             items[name] = node
             if len(items) > BUCKET_MAX:
                 self.items = None
-                self.table = table = _Table([_Bucket(items, 0, self.epoch)], len(items))
+                self.table = table = _BucketTable(
+                    [_Bucket(items, 0, self.epoch)], len(items)
+                )
                 table.split(0)
             return
-        self._large().put(name, node, self.epoch)
+        self._require_table().put(name, node, self.epoch)
 
     def remove(self, name: str) -> None:
         items = self.items
         if items is not None:
             del items[name]
             return
-        table = self._large()
+        table = self._require_table()
         table.remove(name, self.epoch)
         if table.count < _SHRINK_BELOW:
             self.items = {
@@ -178,10 +180,12 @@ class Directory:
         """
         first, *rest = names
         last = Directory(created=index, modified=index, epoch=self.epoch)
-        self.put(first, Chain("/".join(rest), 0, index, last) if rest else last)
+        self.put(
+            first, DirectoryChain("/".join(rest), 0, index, last) if rest else last
+        )
         return last
 
-    def follow(self, names: list[str]) -> tuple[Directory, int]:
+    def split_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
         Walk along the chain that begins with the first of these names.
 
@@ -204,12 +208,12 @@ class Directory:
             at += len(theirs) + 1
             common += 1
         fork = Directory(created=made, modified=made, epoch=self.epoch)
-        fork.put(rest[common], _linked(path, at + len(rest[common]), made, last))
+        fork.put(rest[common], _chain_child(path, at + len(rest[common]), made, last))
         before = "/".join(rest[:common])
-        self.put(names[0], Chain(before, 0, made, fork) if common else fork)
+        self.put(names[0], DirectoryChain(before, 0, made, fork) if common else fork)
         return fork, common + 1
 
-    def behind(self, names: list[str]) -> tuple[Directory, int] | None:
+    def chain_end(self, names: list[str]) -> tuple[Directory, int] | None:
         """
         Find the last directory of the chain that begins with the first of these names.
 
@@ -221,15 +225,17 @@ class Directory:
             return None
         return chain.last, len(rest) + 1
 
-    def _chain(self, name: str) -> Chain:
-        chain = self.kept(name)
-        if not isinstance(chain, Chain):
+    def _chain(self, name: str) -> DirectoryChain:
+        chain = self.get_stored(name)
+        if not isinstance(chain, DirectoryChain):
             raise InvariantViolated(
                 "expected a chain of nested v2 directories at this node"
             )
         return chain
 
-    def fold(self, name: str, child: Directory, path: str, links: int) -> None:
+    def fold_into_chain(
+        self, name: str, child: Directory, path: str, links: int
+    ) -> None:
         """
         Make a chain of a child that was read from a snapshot, and of its only child.
 
@@ -238,25 +244,27 @@ class Directory:
         """
         ((below, only),) = (item for part in child.parts() for item in part.items())
         made, at = child.created, len(path) + 1
-        if isinstance(only, Chain) and only.made == made:
-            self.put(name, Chain(only.path, at, made, only.last))
+        if isinstance(only, DirectoryChain) and only.made == made:
+            self.put(name, DirectoryChain(only.path, at, made, only.last))
         elif isinstance(only, Directory) and links >= CHAIN_MIN:
-            self.put(name, Chain(f"{path}/{below}", at, made, only))
+            self.put(name, DirectoryChain(f"{path}/{below}", at, made, only))
 
-    def parts(self) -> Iterator[dict[str, Kept]]:
-        """The children, in dicts of bounded size; see :func:`opened`."""
+    def parts(self) -> Iterator[dict[str, StoredNode]]:
+        """The children, in dicts of bounded size; see :func:`expand_node`."""
         if self.items is not None:
             yield self.items
         else:
-            yield from self._large().parts()
+            yield from self._require_table().parts()
 
     def __len__(self) -> int:
-        return len(self.items) if self.items is not None else self._large().count
+        return (
+            len(self.items) if self.items is not None else self._require_table().count
+        )
 
     def __bool__(self) -> bool:
         return True
 
-    def _large(self) -> _Table:
+    def _require_table(self) -> _BucketTable:
         table = self.table
         if table is None:
             raise InvariantViolated(
@@ -268,7 +276,7 @@ class Directory:
 Node: TypeAlias = File | Directory
 
 
-class Chain(NamedTuple):
+class DirectoryChain(NamedTuple):
     """
     Directories made by one write, each with only the next one in it.
 
@@ -294,15 +302,15 @@ class Chain(NamedTuple):
         end = path.find("/", at)
         if end < 0:
             end = len(path)
-        first = Directory(created=made, modified=made, epoch=PASSING)
-        first.items = {path[at:end]: _linked(path, end, made, last)}
+        first = Directory(created=made, modified=made, epoch=TRANSIENT_EPOCH)
+        first.items = {path[at:end]: _chain_child(path, end, made, last)}
         return first
 
 
-Kept: TypeAlias = File | Directory | Chain
+StoredNode: TypeAlias = File | Directory | DirectoryChain
 
 
-class Descent:
+class PathLookup:
     """
     Tells whether there are nodes at some paths below a directory.
 
@@ -315,7 +323,7 @@ class Descent:
         # Each node on the way to the previous path, with the length of the node's own path.
         self._passed: list[tuple[int, File | Directory]] = [(len(path), node)]
 
-    def finds(self, path: str) -> bool:
+    def exists(self, path: str) -> bool:
         """True if there is a node at a path, which must be below the directory."""
         before, passed = self._before, self._passed
         end, node = passed[-1]
@@ -330,10 +338,10 @@ class Descent:
             end = path.find("/", begin)
             if end < 0:
                 end = len(path)
-            child = node.kept(path[begin:end])
+            child = node.get_stored(path[begin:end])
             if child is None:
                 return False
-            if isinstance(child, Chain):
+            if isinstance(child, DirectoryChain):
                 wanted, links = path[end:] + "/", f"/{child.path[child.at :]}/"
                 if not wanted.startswith(links):
                     return links.startswith(wanted)
@@ -344,14 +352,16 @@ class Descent:
         return True
 
 
-def _linked(path: str, end: int, made: int, last: Directory) -> Directory | Chain:
+def _chain_child(
+    path: str, end: int, made: int, last: Directory
+) -> Directory | DirectoryChain:
     """Make the child of the chain's directory whose name ends at ``end``."""
-    return last if end == len(path) else Chain(path, end + 1, made, last)
+    return last if end == len(path) else DirectoryChain(path, end + 1, made, last)
 
 
-def opened(child: Kept) -> Node:
+def expand_node(child: StoredNode) -> Node:
     """Expand a child out of :meth:`Directory.parts`."""
-    return child.first() if isinstance(child, Chain) else child
+    return child.first() if isinstance(child, DirectoryChain) else child
 
 
 class _Bucket:
@@ -359,13 +369,13 @@ class _Bucket:
 
     __slots__ = ("depth", "epoch", "items")
 
-    def __init__(self, items: dict[str, Kept], depth: int, epoch: int) -> None:
+    def __init__(self, items: dict[str, StoredNode], depth: int, epoch: int) -> None:
         self.items = items
         self.depth = depth
         self.epoch = epoch
 
 
-class _Table:
+class _BucketTable:
     """
     The buckets of a large directory.
 
@@ -379,15 +389,15 @@ class _Table:
         self.mask = len(slots) - 1
         self.count = count
 
-    def clone(self) -> _Table:
-        return _Table(self.slots.copy(), self.count)
+    def clone(self) -> _BucketTable:
+        return _BucketTable(self.slots.copy(), self.count)
 
     def bucket(self, name: str) -> _Bucket:
         return self.slots[_checksum(name) & self.mask]
 
-    def put(self, name: str, node: Kept, epoch: int) -> None:
+    def put(self, name: str, node: StoredNode, epoch: int) -> None:
         checksum = _checksum(name)
-        bucket = self._owned(checksum, epoch)
+        bucket = self._writable_bucket(checksum, epoch)
         items = bucket.items
         before = len(items)
         items[name] = node
@@ -397,10 +407,10 @@ class _Table:
                 self.split(checksum)
 
     def remove(self, name: str, epoch: int) -> None:
-        del self._owned(_checksum(name), epoch).items[name]
+        del self._writable_bucket(_checksum(name), epoch).items[name]
         self.count -= 1
 
-    def parts(self) -> Iterator[dict[str, Kept]]:
+    def parts(self) -> Iterator[dict[str, StoredNode]]:
         for at, bucket in enumerate(self.slots):
             if at < 1 << bucket.depth:  # the first of the slots that share it
                 yield bucket.items
@@ -412,23 +422,23 @@ class _Table:
         if 1 << shift > self.mask:
             self.slots *= 1 << _SPLIT_BITS
             self.mask = len(self.slots) - 1
-        pieces: list[dict[str, Kept]] = [{} for _ in range(1 << _SPLIT_BITS)]
+        new_buckets: list[dict[str, StoredNode]] = [{} for _ in range(1 << _SPLIT_BITS)]
         for name, node in bucket.items.items():
-            piece = _checksum(name) >> shift & (1 << _SPLIT_BITS) - 1
-            pieces[piece][name] = node
+            bucket_number = _checksum(name) >> shift & (1 << _SPLIT_BITS) - 1
+            new_buckets[bucket_number][name] = node
         first = checksum & ((1 << shift) - 1)
-        for piece, items in enumerate(pieces):
+        for bucket_number, items in enumerate(new_buckets):
             divided = _Bucket(items, shift + _SPLIT_BITS, bucket.epoch)
-            self._place(divided, piece << shift | first)
+            self._assign_slots(divided, bucket_number << shift | first)
 
-    def _owned(self, checksum: int, epoch: int) -> _Bucket:
+    def _writable_bucket(self, checksum: int, epoch: int) -> _Bucket:
         bucket = self.slots[checksum & self.mask]
         if bucket.epoch != epoch:
             bucket = _Bucket(bucket.items.copy(), bucket.depth, epoch)
-            self._place(bucket, checksum & ((1 << bucket.depth) - 1))
+            self._assign_slots(bucket, checksum & ((1 << bucket.depth) - 1))
         return bucket
 
-    def _place(self, bucket: _Bucket, first: int) -> None:
+    def _assign_slots(self, bucket: _Bucket, first: int) -> None:
         for at in range(first, len(self.slots), 1 << bucket.depth):
             self.slots[at] = bucket
 

@@ -8,9 +8,9 @@ from typing import NamedTuple, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.events import Event
-from kvd.store.v2.history import PastEvent
+from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.stats import StoreStats
-from kvd.store.v2.tree import Descent, Node
+from kvd.store.v2.tree import Node, PathLookup
 
 Callback: TypeAlias = Callable[[Event | None], None]
 
@@ -26,7 +26,7 @@ ALL_PENDING_MAX = 100_000
 CALLBACKS_MAX = 500
 
 
-class Watched(NamedTuple):
+class WatchResult(NamedTuple):
     """
     The answer to an accepted watch.
 
@@ -75,7 +75,7 @@ class WatcherHub:
 
     def __init__(self, stats: StoreStats) -> None:
         self._stats = stats
-        self._at: dict[str, dict[Watcher, None]] = {}
+        self._by_path: dict[str, dict[Watcher, None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
         # Number of watched paths by their length. Ancestors of any other length need not be
         # cut out of a path, which may have thousands of segments.
@@ -85,9 +85,9 @@ class WatcherHub:
     def add(self, watcher: Watcher) -> Callable[[], None]:
         """Register a watcher; returns the function that cancels it."""
         path = watcher.path
-        here = self._at.get(path)
+        here = self._by_path.get(path)
         if here is None:
-            here = self._at[path] = {}
+            here = self._by_path[path] = {}
             self._paths.put(path, None)
             self._lengths[len(path)] = self._lengths.get(len(path), 0) + 1
         here[watcher] = None
@@ -95,17 +95,17 @@ class WatcherHub:
 
         def cancel() -> None:
             watcher.callback = None
-            self._forget(watcher)
+            self._unregister(watcher)
 
         return cancel
 
     def notify(self, event: Event) -> None:
         """Send a change to the watchers of its path and of its ancestors."""
-        if not self._at:
+        if not self._by_path:
             return
         key = event.node.key
         hidden_at = key.rfind("/_")
-        for at in self._above(key):
+        for at in self._ancestor_lengths(key):
             if hidden_at < at:
                 self._queue(key[:at] or "/", event, recursive=True)
         self._queue(key, event)
@@ -119,17 +119,17 @@ class WatcherHub:
 
         :param removed: the node, with all that was below it.
         """
-        if not self._at:
+        if not self._by_path:
             return
         key = event.node.key
         if event.node.dir:
-            descent = Descent(key, removed)
-            for path in list(self._below(key + "/")):
-                if descent.finds(path):
+            descent = PathLookup(key, removed)
+            for path in list(self._watched_paths_under(key + "/")):
+                if descent.exists(path):
                     self._queue(path, event)
         self._queue(key, event)
 
-    def catch_up(self, events: Iterable[PastEvent | None]) -> None:
+    def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
         """
         Send each watcher the events of a restored history that replay would have shown it.
         """
@@ -138,28 +138,30 @@ class WatcherHub:
                 continue
             event = past.event()
             key = past.key
-            for at in self._above(key):
+            for at in self._ancestor_lengths(key):
                 self._queue(key[:at] or "/", event, recursive=True)
             if past.removes_directory:
-                for path in list(self._below(key)):  # the key itself comes first
+                for path in list(
+                    self._watched_paths_under(key)
+                ):  # the key itself comes first
                     self._queue(path, event)
             else:
                 self._queue(key, event)
 
-    def _is_watched(self, past: PastEvent) -> bool:
+    def _is_watched(self, past: HistoryEvent) -> bool:
         """True if there is a watcher to which replay may show the event."""
-        key, at = past.key, self._at
+        key, at = past.key, self._by_path
         return (
             key in at
-            or any((key[:end] or "/") in at for end in self._above(key))
-            or (past.removes_directory and any(self._below(key)))
+            or any((key[:end] or "/") in at for end in self._ancestor_lengths(key))
+            or (past.removes_directory and any(self._watched_paths_under(key)))
         )
 
     def drop_before(self, index: int) -> None:
         """
         Drop watchers that wait for an index below this one: they have missed events.
         """
-        for here in list(self._at.values()):
+        for here in list(self._by_path.values()):
             for watcher in list(here):
                 if watcher.since < index:
                     self._drop(watcher)
@@ -186,7 +188,7 @@ class WatcherHub:
                 callback(event)
         return self.is_publishing
 
-    def _above(self, key: str) -> Iterator[int]:
+    def _ancestor_lengths(self, key: str) -> Iterator[int]:
         """Lengths of the ancestors that may be watched, the root's is 0."""
         yield 0
         at = key.find("/", 1)
@@ -195,7 +197,7 @@ class WatcherHub:
                 yield at
             at = key.find("/", at + 1)
 
-    def _below(self, prefix: str) -> Iterator[str]:
+    def _watched_paths_under(self, prefix: str) -> Iterator[str]:
         for path in self._paths.iter_from(prefix):
             if not path.startswith(prefix):
                 return
@@ -203,7 +205,7 @@ class WatcherHub:
 
     def _queue(self, path: str, event: Event, *, recursive: bool = False) -> None:
         """:param recursive: true if only the recursive watchers of the path get it."""
-        here = self._at.get(path)
+        here = self._by_path.get(path)
         if here is not None:
             for watcher in list(here):
                 if watcher.recursive or not recursive:
@@ -221,21 +223,21 @@ class WatcherHub:
         watcher.pending = pending + 1
         self._deliveries.append((watcher, event))
         if not watcher.stream:
-            self._forget(watcher)
+            self._unregister(watcher)
 
     def _drop(self, watcher: Watcher) -> None:
-        self._forget(watcher)
+        self._unregister(watcher)
         self._deliveries.append((watcher, None))
 
-    def _forget(self, watcher: Watcher) -> None:
+    def _unregister(self, watcher: Watcher) -> None:
         path = watcher.path
-        here = self._at.get(path)
+        here = self._by_path.get(path)
         if here is None or watcher not in here:
             return
         del here[watcher]
         self._stats.watchers -= 1
         if not here:
-            del self._at[path]
+            del self._by_path[path]
             self._paths.pop(path)
             left = self._lengths[len(path)] - 1
             if left:

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, SETTING, frame, window_update
-from kvd.store.mvcc.rpc_errors import COMPACTED, Refused
+from kvd.store.mvcc.rpc_errors import COMPACTED, RequestRejected
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 
@@ -109,7 +109,7 @@ class Game:
             pieces = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))
             waiting[0].callback(pieces if len(waiting) % 2 else b"x" * 70_000)
         elif waiting:
-            waiting[0].errback(Refused(COMPACTED))
+            waiting[0].errback(RequestRejected(COMPACTED))
 
     def do_event(self, size: int) -> None:
         for watch in self.port.watches[-2:]:

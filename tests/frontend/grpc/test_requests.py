@@ -13,7 +13,7 @@ from kvd.frontend.grpc.requests import (
     shape_of,
 )
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Refused
+from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, RequestRejected
 
 TXN = pb.METHODS["/etcdserverpb.KV/Txn"]
 RANGE = pb.METHODS["/etcdserverpb.KV/Range"]
@@ -39,12 +39,12 @@ FILTERS = pb.WatchCreateRequest(filters=[0] * SIZE)
 )
 def test_what_would_take_long_is_not_parsed(method, body):
     # Most of these take 10 to 200 ms.
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRejected):
         RequestParser(method).parse(body)
 
 
 def test_a_transaction_with_too_many_operations_is_told_so():
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         RequestParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
     assert refused.value.refusal is TOO_MANY_OPS
 

@@ -8,7 +8,7 @@ from kvd.frontend.grpc.messages import MISSING_REQUEST, MULTIPLE_REQUESTS
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import NO_LEADER, Refused
+from kvd.store.mvcc.rpc_errors import NO_LEADER, RequestRejected
 from tests.frontend.grpc.calls import (
     OBSERVE,
     PUT,
@@ -120,7 +120,7 @@ def test_a_cancelled_call_is_stopped(client, port):
 
 def test_a_call_may_be_refused_at_once_or_later(client, port):
     def refuse(_outlet):
-        raise Refused(NO_LEADER)
+        raise RequestRejected(NO_LEADER)
 
     port.opening = refuse
     assert refusal(client.answers[client.open(WATCH)]) == (14, NO_LEADER.text)
@@ -199,7 +199,7 @@ def test_a_busy_service_may_refuse(client, port):
     stream = client.open(WATCH)
     port.watches[0].busy = busy = Deferred()
     client.send(stream, REQUEST)
-    busy.errback(Refused(NO_LEADER))
+    busy.errback(RequestRejected(NO_LEADER))
     client.turn()
     assert refusal(client.answers[stream]) == (14, NO_LEADER.text)
     late = client.open(WATCH)
@@ -207,7 +207,7 @@ def test_a_busy_service_may_refuse(client, port):
     client.send(late, REQUEST)
     client.h2.reset_stream(late)
     client.turn()
-    busy.errback(Refused(NO_LEADER))  # nobody listens any more
+    busy.errback(RequestRejected(NO_LEADER))  # nobody listens any more
     assert port.watches[1].told == ["stop"]
 
 

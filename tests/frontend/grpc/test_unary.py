@@ -10,7 +10,7 @@ from kvd.frontend.v3.calls import ChunkedMessage, PendingResponse, Rpc
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import COMPACTED, Refusal, Refused
+from kvd.store.mvcc.rpc_errors import COMPACTED, Rejection, RequestRejected
 from tests.client_port import Port
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, framed, messages, refusal
 from tests.net.http2.wire import read_frames
@@ -101,7 +101,7 @@ def test_a_call_without_a_request_is_refused(client):
 
 
 def test_a_refusal_has_its_text_escaped(client, port):
-    port.put_answer = Refused(Refusal(2, "100 % \n ü"))
+    port.put_answer = RequestRejected(Rejection(2, "100 % \n ü"))
     answer = client.call(PUT, pb.PutRequest())
     assert refusal(answer) == (2, "100 %25 %0A %C3%BC")
     assert not answer.trailers  # it is all in the head
@@ -111,7 +111,7 @@ def test_a_refusal_may_come_later(client, port):
     port.put_answer = Deferred()
     answer = client.call(PUT, pb.PutRequest())
     assert not answer.heads
-    port.put_answer.errback(Refused(COMPACTED))
+    port.put_answer.errback(RequestRejected(COMPACTED))
     client.turn()
     assert refusal(answer) == (COMPACTED.status, COMPACTED.text)
 
@@ -124,7 +124,7 @@ def test_a_pending_response_is_listened_to_as_a_deferred_is(client, port, end):
     if end == "answer":
         answered(b"")
     elif end == "refusal":
-        failed(Failure(Refused(COMPACTED)))
+        failed(Failure(RequestRejected(COMPACTED)))
     elif end == "reset":
         client.h2.reset_stream(1, 8)
         client.turn()

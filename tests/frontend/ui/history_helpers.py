@@ -8,7 +8,7 @@ from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.store.mvcc import machine as v3_machine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.state_machine import Applying, at_once
+from kvd.store.state_machine import IncrementalApply, run_to_completion
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 
@@ -28,8 +28,8 @@ class Stores:
         self.attach()
 
     def attach(self) -> None:
-        self.v2.note_changes(self.memory.feed.append)
-        self.v3.note_changes(self.memory.feed.append)
+        self.v2.observe_changes(self.memory.feed.append)
+        self.v3.observe_changes(self.memory.feed.append)
 
     def _apply(self, machine, body: bytes) -> object:
         self.index += 1
@@ -37,8 +37,8 @@ class Stores:
         value = machine.apply(
             index=self.index, time_ns=self.time_ms * 1_000_000, body=body
         )
-        if isinstance(value, Applying):
-            return v3_machine.at_once(value.steps)
+        if isinstance(value, IncrementalApply):
+            return v3_machine.run_to_completion(value.steps)
         return value
 
     def do(self, op: Op, path: str, **fields: object) -> object:
@@ -60,4 +60,6 @@ class Stores:
         """Take the other one's snapshot, as a member that was away does."""
         for into, of in ((self.v2, other.v2), (self.v3, other.v3)):
             section = of.snapshot()
-            at_once(into.restoring(version=section.version, chunks=section.chunks))()
+            run_to_completion(
+                into.restoring(version=section.version, chunks=section.chunks)
+            )()

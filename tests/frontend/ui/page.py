@@ -13,7 +13,7 @@ from kvd.errors import PeerError
 from kvd.frontend.ui.change_history import ChangeHistory
 from kvd.server.web_ui import WebUi
 from kvd.store.mvcc.messages import PutRequest, Request
-from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.results import ApplyResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from tests.client_port import NOW_NS, Port, Said
@@ -75,7 +75,9 @@ class Page(Port):
             lease=lease,
         )
         body = Request(put=put).SerializeToString()
-        assert isinstance(self.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+        assert isinstance(
+            self.v3.apply(index=1, time_ns=NOW_NS, body=body), ApplyResult
+        )
 
     def put_now(self, path: str, value: str) -> None:
         """Write a key past all requests: there may be thousands."""

@@ -301,7 +301,7 @@ def test_what_was_before_the_start_is_unknown():
 def test_of_a_huge_revision_a_part_is_remembered(stores, monkeypatch):
     for key in (b"a", b"b", b"c"):
         stores.put(key)
-    monkeypatch.setattr("kvd.store.mvcc.transaction.NOTED_MAX", 2)
+    monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
     stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
     past = stores.memory.store_history("v3")
     assert (past.index, past.missed) == (5, 1)

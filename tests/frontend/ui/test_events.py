@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvd.frontend.ui.changes import LONG_BYTES
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
 from tests.frontend.v2.accounts import HASH, basic, change
@@ -120,7 +120,7 @@ def test_a_viewer_hears_what_it_may_read(page):
     change(page, PutUser("root", HASH))
     change(page, PutRole("web", Permissions(("/web/*", "/one"), None)))
     change(page, PutUser("ann", HASH, roles=("web",)))
-    change(page, Switch(True))
+    change(page, SetAuthEnabled(True))
     for path in ("/web/a", "/no/a", "/one", "/one-more", "/web/b"):
         page.put_now(path, "x")
     ann = {"headers": f"{basic('ann')}\r\n"}

@@ -22,9 +22,9 @@ from kvd.store.mvcc.messages import (
     PutRequest,
     Request,
 )
-from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.results import ApplyResult
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS
@@ -47,7 +47,7 @@ def guarded(page):
     change(page, PutRole("reader", Permissions(PATTERNS, ("/web/*",))))
     change(page, PutRole("guest", Permissions(("/one",), None)))
     change(page, PutUser("ann", HASH, roles=("reader", "none")))
-    change(page, Switch(True))
+    change(page, SetAuthEnabled(True))
     return page
 
 
@@ -82,11 +82,11 @@ def test_a_file_on_the_way_to_nothing_is_not_told(guarded):
 
 
 def test_a_directory_on_the_way_does_not_tell_what_it_was_as_a_key(guarded):
-    change(guarded, Switch(False))
+    change(guarded, SetAuthEnabled(False))
     guarded.put_now("/was", "secret")
     guarded.delete_now("/was")
     guarded.put_now("/was/not", "v")
-    change(guarded, Switch(True))
+    change(guarded, SetAuthEnabled(True))
     change(guarded, PutRole("reader", grant=Permissions(("/was/not",), None)))
     assert guarded.api("key", path="/was", **as_user("ann"))["changes"] == []
     assert guarded.api("key", path="/was", **as_user("root"))["changes"] != []
@@ -139,7 +139,7 @@ def test_a_password_that_is_guessed_on_the_page_is_in_the_audit_log(tmp_path):
 
 
 def test_without_authentication_no_password_is_wrong(guarded):
-    change(guarded, Switch(False))
+    change(guarded, SetAuthEnabled(False))
     who = guarded.api("me", headers=f"{basic('a-proxy-knows-me')}\r\n")
     assert (who["user"], who["root"], who["authentication"]) == ("", True, False)
 
@@ -188,7 +188,9 @@ def users(page):
 
     def do(**request):
         body = Request(**request).SerializeToString()
-        assert isinstance(page.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+        assert isinstance(
+            page.v3.apply(index=1, time_ns=NOW_NS, body=body), ApplyResult
+        )
 
     for key in ("a", "b/1", "b/2", "b/x/1", "b/x/2", "c/1", "gone"):
         page.put_v3(key, f"of {key}")
@@ -257,7 +259,9 @@ def test_a_guests_open_page_ends_when_v3_turns_authentication_on(users):
     def do(**request):
         root = Principal("root", users.v3.accounts.revision).entry_field()
         body = Request(**request).SerializeToString() + root
-        assert isinstance(users.v3.apply(index=1, time_ns=NOW_NS, body=body), Done)
+        assert isinstance(
+            users.v3.apply(index=1, time_ns=NOW_NS, body=body), ApplyResult
+        )
         users.clock.pump([0.1] * 3)
 
     do(auth_disable=AuthDisableRequest())
@@ -296,7 +300,7 @@ def test_one_sign_in_is_for_the_users_of_both_apis(users):
     change(users, PutRole("reader", Permissions(("/v2",), None)))
     change(users, PutRole("guest", Permissions(("/one",), None)))
     change(users, PutUser("ann", HASH, roles=("reader",)))
-    change(users, Switch(True))
+    change(users, SetAuthEnabled(True))
     told = {name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")}
     assert [each["roots"] for each in told.values()] == [["v2"], *[["v2", "v3"]] * 2]
     assert [each["read"] for each in told.values()] == [["/v2"], ["/one"], ["/*"]]

@@ -9,7 +9,7 @@ import pytest
 from kvd.frontend.ui.live_changes import BYTES_PER_SECOND
 from kvd.frontend.ui.streams import LiveUpdateStreams
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import Switch
+from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
@@ -335,7 +335,7 @@ def test_a_stream_tells_what_a_get_would(live):
     change(live, PutUser("root", HASH))
     change(live, PutRole("web", Permissions(("/web/*",), None)))
     change(live, PutUser("ann", HASH, roles=("web",)))
-    change(live, Switch(True))
+    change(live, SetAuthEnabled(True))
     ann = Tab(live, "below=/&key=/no/a", "ann")
     root = Tab(live, "below=/&key=/no/a", "root")
     for tab in (ann, root):

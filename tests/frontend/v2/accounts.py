@@ -8,7 +8,12 @@ from base64 import b64encode
 import bcrypt
 
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import AuthRequest, Change, Switch, encode_auth_request
+from kvd.store.v2.auth_codec import (
+    AuthRequest,
+    Change,
+    SetAuthEnabled,
+    encode_auth_request,
+)
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.permissions import Permissions
 
@@ -33,7 +38,7 @@ def guard(port) -> None:
     change(port, PutRole("a", Permissions(("/a",), ("/a/*",))))
     change(port, PutUser("ann", HASH, roles=("a",)))
     change(port, PutRole("guest", Permissions(("/open",), None)))
-    change(port, Switch(True))
+    change(port, SetAuthEnabled(True))
 
 
 def basic(user: str, password: str = "pw") -> str:

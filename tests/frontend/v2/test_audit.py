@@ -135,7 +135,7 @@ def test_keys_that_end_by_their_time_are_written_by_the_member_whose_task_it_is(
     port, lines
 ):
     audit, ours = Audit(lines.log), []
-    audit.note_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
+    audit.on_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
     for key in ("a", "b"):
         port.request("PUT", f"/v2/keys/{key}", "value=1&ttl=1")
         lines.take()

@@ -10,7 +10,12 @@ from twisted.internet.defer import fail
 from kvd.errors import RequestError, Unavailable, UnavailableReason
 from kvd.frontend.v2.auth import ACCOUNTS_BYTES_MAX
 from kvd.store.v2.accounts import PutRole, PutUser
-from kvd.store.v2.auth_codec import RemoveRole, RemoveUser, Switch, decode_auth_request
+from kvd.store.v2.auth_codec import (
+    RemoveRole,
+    RemoveUser,
+    SetAuthEnabled,
+    decode_auth_request,
+)
 from kvd.store.v2.commands import Principal, decode_command
 from kvd.store.v2.permissions import Permissions
 from tests.frontend.v2.accounts import HASH, ask, basic, change, guard, hashed
@@ -315,9 +320,9 @@ def test_a_write_has_its_user_the_auth_index_and_the_path_asked_for(port):
     ((*_, body),) = port.member.proposals
     command = decode_command(body)
     assert command.by == Principal("ann", port.auth.index)
-    assert command.asked_path == "/a/d/"
+    assert command.requested_path == "/a/d/"
     port.settle()
-    change(port, Switch(False))
+    change(port, SetAuthEnabled(False))
     port.connect().send(f"{put}\r\n")
     ((*_, body),) = port.member.proposals
     assert body[0] == 1  # nobody was asked who he is
@@ -412,10 +417,10 @@ def test_the_switch_may_be_turned_off_while_a_password_is_checked(port):
         field = basic(name, password or "pw")
         get = f"GET /v2/keys/zz HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(get)
-        change(port, Switch(False))
+        change(port, SetAuthEnabled(False))
         port.settle()
         assert client.said.split()[1] == status
-        change(port, Switch(True))
+        change(port, SetAuthEnabled(True))
 
 
 # -- passwords --

@@ -7,7 +7,7 @@ from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.messages import Request
-from kvd.store.mvcc.results import Done
+from kvd.store.mvcc.results import ApplyResult
 from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_DENIED
 
 
@@ -37,7 +37,7 @@ class FakeMachine:
             return LEASE_EXIST
         self.leases[grant.ID] = Lease(grant.TTL)
         self._changed(grant.ID)
-        return Done(self.revision, grant.TTL)
+        return ApplyResult(self.revision, grant.TTL)
 
     def lease_revoke(self, revoke):
         lease = self.leases.pop(revoke.ID, None)
@@ -45,13 +45,13 @@ class FakeMachine:
             return LEASE_NOT_FOUND
         self.revision += len(lease.keys) > 0
         self._changed(revoke.ID)
-        return Done(self.revision)
+        return ApplyResult(self.revision)
 
     def lease_checkpoint(self, request):
         for each in request.checkpoints:
             if each.ID in self.leases:
                 self.leases[each.ID].remaining = each.remaining_TTL
-        return Done(self.revision)
+        return ApplyResult(self.revision)
 
 
 class FakeMember:

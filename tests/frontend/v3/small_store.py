@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.v3.calls import Rpc
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, Refused
+from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, RequestRejected
 
 
 class SmallStore:
@@ -82,7 +82,7 @@ class SmallStore:
 
     def _range(self, request):
         if not request.key:
-            raise Refused(EMPTY_KEY)
+            raise RequestRejected(EMPTY_KEY)
         end = request.range_end or request.key + b"\0"
         found = [
             record
@@ -109,7 +109,7 @@ class SmallStore:
             if kind == "request_put":
                 put = operation.request_put
                 if put.lease not in self.leases:
-                    raise Refused(LEASE_NOT_FOUND)
+                    raise RequestRejected(LEASE_NOT_FOUND)
                 self.put(put.key, put.value, put.lease)
                 response.responses.add(response_put=pb.PutResponse())
             elif kind == "request_delete_range":
@@ -122,7 +122,7 @@ class SmallStore:
 
     def _delete_range(self, request):
         if not request.key:
-            raise Refused(EMPTY_KEY)
+            raise RequestRejected(EMPTY_KEY)
         return pb.DeleteRangeResponse(deleted=self.delete(request.key))
 
     def _grant(self, request):

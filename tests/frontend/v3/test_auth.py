@@ -23,7 +23,7 @@ from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.asked import Asked
 
 READ, WRITE, READWRITE = 0, 1, 2
@@ -261,7 +261,7 @@ def test_all_calls_need_a_user_but_for_a_few(cluster):
         if isinstance(waiting, Deferred):
             cluster.member.turn()
             assert isinstance(waiting.result, Failure)
-            waiting.addErrback(lambda failure: failure.trap(Refused))
+            waiting.addErrback(lambda failure: failure.trap(RequestRejected))
     made_of_others = {path for path in answered if path.startswith("/v3")}
     assert len(made_of_others) == 6
     assert {path.rpartition("/")[2] for path in set(answered) - made_of_others} == {

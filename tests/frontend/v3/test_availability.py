@@ -10,7 +10,7 @@ from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     NOT_CAPABLE,
     NOT_SUPPORTED_FOR_LEARNER,
-    Refused,
+    RequestRejected,
 )
 from tests.service_context import service_context
 
@@ -106,7 +106,7 @@ def test_without_a_leader_calls_are_refused_if_they_want_one(world):
         lambda caller: world.rpcs[UNARY].unary(caller, b"a"),
         lambda caller: world.rpcs[STREAM].open(caller, Outlet()),
     ):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             call(WANTS)
         assert refused.value.refusal is NO_LEADER
         call(INDIFFERENT)
@@ -134,11 +134,11 @@ def test_a_stream_ends_after_three_election_timeouts_without_a_leader(world):
 
 def test_a_stream_that_its_service_refuses_is_forgotten(world):
     def refuse(_caller, _outlet):
-        raise Refused(NOT_CAPABLE)
+        raise RequestRejected(NOT_CAPABLE)
 
     opened = world.protect({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
     for _ in range(3):
-        with pytest.raises(Refused, match="not capable"):
+        with pytest.raises(RequestRejected, match="not capable"):
             opened(WANTS, Outlet())
     outlet = Outlet()
     world.rpcs[STREAM].open(WANTS, outlet)
@@ -189,7 +189,7 @@ def test_a_learner_answers_for_itself_alone(world, path):
     if path in OWN:
         assert call(restricted) == path.encode()
         return
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         call(restricted)
     assert refused.value.refusal == NOT_SUPPORTED_FOR_LEARNER
 
@@ -199,5 +199,5 @@ def test_a_learner_answers_ranges_that_may_be_out_of_date(world):
     world.is_learner = True
     assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()
     for other in (RangeRequest(), PutRequest()):
-        with pytest.raises(Refused):
+        with pytest.raises(RequestRejected):
             call(restricted, other)

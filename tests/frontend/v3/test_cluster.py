@@ -7,7 +7,7 @@ from kvd.errors import ReconfigurationRejected
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.raft.messages import ChangeKind, ChangeRefusal, ConfigChange
+from kvd.raft.messages import ChangeKind, ChangeRejection, ConfigChange
 from kvd.store.membership.codec import encode_level, encode_publish, encode_record
 from kvd.store.membership.feature_level import STAYING_LEARNERS
 from kvd.store.membership.members import MemberRecord
@@ -107,7 +107,7 @@ def test_a_change_that_cannot_be_is_refused(asked, method, request_, refusal):
 
 
 def test_a_change_that_the_leader_does_not_take_is_refused(asked):
-    asked.member.refusal = ReconfigurationRejected(ChangeRefusal.UNHEALTHY.value)
+    asked.member.refusal = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
     assert asked.ask("MemberAdd", request) == rpc_errors.UNHEALTHY
 
@@ -124,7 +124,7 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
     second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
     assert asked.ask("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
-    asked.member.refusal = ReconfigurationRejected(ChangeRefusal.NOT_CAUGHT_UP.value)
+    asked.member.refusal = ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value)
     assert asked.ask("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
     asked.member.refusal = None
     assert not any(m.isLearner for m in asked.ask("MemberPromote", promotion).members)

@@ -24,7 +24,7 @@ from kvd.server.v3_api import V3Api
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import METHODS, PutRequest, Request, TxnRequest
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
@@ -196,7 +196,7 @@ def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
     tmp_path, operation
 ):
     def refuse(_caller, _request):
-        raise Refused(rpc_errors.TOO_MANY_OPS)
+        raise RequestRejected(rpc_errors.TOO_MANY_OPS)
 
     lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
     (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, unary=refuse)}).values()
@@ -204,7 +204,7 @@ def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
     txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
 
     def ask():
-        with pytest.raises(Refused):
+        with pytest.raises(RequestRejected):
             rpc.unary(Caller(), txn)
 
     assert lines_of(ask) < TURN_MAX_LINES / 10

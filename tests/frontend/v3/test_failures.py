@@ -10,9 +10,9 @@ from kvd.errors import (
     UnavailableReason,
 )
 from kvd.frontend.v3.failures import translate_error
-from kvd.raft.messages import ChangeRefusal
+from kvd.raft.messages import ChangeRejection
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refused, Status
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 
 
 @pytest.mark.parametrize(
@@ -38,12 +38,12 @@ def test_every_reason_of_a_member_has_its_words():
 
 
 def test_a_membership_change_that_is_refused_for_a_moment_may_be_tried_again():
-    for reason in ChangeRefusal:
+    for reason in ChangeRejection:
         refusal = translate_error(ReconfigurationRejected(reason.value))
         assert refusal.text.startswith("etcdserver: ")
         if reason.value in refusal.text:
             assert refusal.status == Status.UNAVAILABLE
-    unhealthy = ReconfigurationRejected(ChangeRefusal.UNHEALTHY.value)
+    unhealthy = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 
 
@@ -56,7 +56,9 @@ def test_a_request_that_is_too_large_for_the_log_has_etcds_words():
 
 
 def test_a_refusal_that_was_raised_goes_on_as_it_is():
-    assert translate_error(Refused(rpc_errors.EMPTY_KEY)) is rpc_errors.EMPTY_KEY
+    assert (
+        translate_error(RequestRejected(rpc_errors.EMPTY_KEY)) is rpc_errors.EMPTY_KEY
+    )
     assert translate_error(CancelledError()) is rpc_errors.CANCELED
 
 

@@ -20,7 +20,7 @@ from kvd.store.mvcc.rpc_errors import (
     LEASE_EXIST,
     LEASE_NOT_FOUND,
     TIMEOUT,
-    Refused,
+    RequestRejected,
 )
 
 RANGE = "/etcdserverpb.KV/Range"
@@ -94,7 +94,7 @@ class Streams:
 
     def __call__(self, caller, outlet):
         if self.refusal is not None:
-            raise Refused(self.refusal)
+            raise RequestRejected(self.refusal)
         stream = Stream(caller, outlet)
         stream.__dict__.update(self.settings)
         self.opened.append(stream)
@@ -189,9 +189,9 @@ def test_a_refusal_has_three_fields_and_a_status(
 ):
     if later:
         waiting = service.wait()
-        port.clock.callLater(0, waiting.errback, Refused(refusal))
+        port.clock.callLater(0, waiting.errback, RequestRejected(refusal))
     else:
-        service.result = Refused(refusal)
+        service.result = RequestRejected(refusal)
     answer = ask(port, "/v3/kv/put", "{}")
     assert answer.status == status
     text = refusal.text

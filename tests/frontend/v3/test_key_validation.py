@@ -16,7 +16,7 @@ from kvd.frontend.v3.key_validation import (
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains, interval
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.turns import TURN_MAX_LINES, lines_of
 
 
@@ -24,7 +24,7 @@ def refusal(check, request, **more):
     """The reason why a request is refused, if it is."""
     try:
         check(request, **more)
-    except Refused as refused:
+    except RequestRejected as refused:
         return refused.refusal
     return None
 

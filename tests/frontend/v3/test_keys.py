@@ -18,7 +18,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.asked import Asked
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -350,7 +350,7 @@ def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
 
 def test_a_bug_of_ours_is_not_dressed_up(asked):
     failures = []
-    put_ = asked.rpcs["/etcdserverpb.KV/Put"].ask
+    put_ = asked.rpcs["/etcdserverpb.KV/Put"].invoke
     put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
     asked.member.fail(ZeroDivisionError("ours"))
     assert failures[0].check(ZeroDivisionError)
@@ -454,7 +454,7 @@ def test_a_long_transaction_that_is_too_large_leaves_its_turn(asked, greedy):
 
 def test_a_long_transaction_that_fails_leaves_its_turn(asked, greedy):
     lost = greedy("a")
-    lost.addErrback(lambda failure: failure.trap(Refused))
+    lost.addErrback(lambda failure: failure.trap(RequestRejected))
     greedy("b")
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     asked.clock.advance(0)

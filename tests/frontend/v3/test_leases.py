@@ -22,7 +22,7 @@ from kvd.store.mvcc.messages import (
     LeaseTimeToLiveResponse,
 )
 from kvd.store.mvcc.records import varint_size
-from kvd.store.mvcc.rpc_errors import Refused, Status
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.frontend.v3.lease_fakes import FakeMember
 from tests.service_context import service_context
 
@@ -76,12 +76,12 @@ class Service:
 
     def check_lease(self):
         if self.is_full:
-            raise Refused(rpc_errors.NO_SPACE)
+            raise RequestRejected(rpc_errors.NO_SPACE)
 
     def authorize(self, caller, _request):
         if self.refusal is not None:
             assert caller is self.caller
-            raise Refused(self.refusal)
+            raise RequestRejected(self.refusal)
 
     def call(self, method, request):
         """The decoded response; the refusal if it is refused."""
@@ -93,7 +93,7 @@ class Service:
                 break
             self.member.clock.advance(0)
         (response,) = got
-        if isinstance(response, Refused):
+        if isinstance(response, RequestRejected):
             return response.refusal
         if isinstance(response, ChunkedMessage):
             pieces = list(response.chunks)
@@ -389,7 +389,7 @@ def test_leases_are_listed_for_those_who_may_read_all_their_keys(service):
     def check_leases(principal):
         assert principal == ANN
         yield
-        raise Refused(rpc_errors.PERMISSION_DENIED)
+        raise RequestRejected(rpc_errors.PERMISSION_DENIED)
 
     service.caller.principal = ANN
     service.machine.check_leases = check_leases

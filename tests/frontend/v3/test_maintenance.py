@@ -11,7 +11,7 @@ from kvd.frontend.v3.maintenance import Maintenance
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.rpc_errors import Refused, Status
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.frontend.v3.asked import Asked
 
 NOSPACE, CORRUPT = 1, 2
@@ -123,7 +123,7 @@ def test_a_hash_that_nobody_waits_for_leaves_its_turn_to_others(asked):
     last = asked.begin("HashKV", pb.HashKVRequest())
     for given_up in (waiting, first):
         given_up.cancel()
-        given_up.addErrback(lambda failure: failure.trap(Refused))
+        given_up.addErrback(lambda failure: failure.trap(RequestRejected))
     while not last:
         asked.clock.advance(0)
     assert last[0].hash
@@ -172,7 +172,7 @@ def test_a_member_that_answers_is_healthy():
     check = rpcs["/grpc.health.v1.Health/Check"].unary
     serving = pb.HealthCheckResponse(status=1).SerializeToString()
     assert check(Caller(), pb.HealthCheckRequest()) == serving
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(RequestRejected) as caught:
         check(Caller(), pb.HealthCheckRequest(service="x"))
     assert caught.value.refusal.text == "unknown service"
 

@@ -12,7 +12,7 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.frontend.v3.quota import Quota
-from kvd.store.bbolt.export import database_of
+from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -165,7 +165,8 @@ def test_an_unread_snapshot_is_aborted_only_when_it_threatens_the_quota(store):
     outlet = Outlet(outcome)
     outlet.blocked = True
     maintenance = Maintenance(
-        store.context, lambda: database_of(store.v3, ClusterMachine(), index=1, term=1)
+        store.context,
+        lambda: export_database(store.v3, ClusterMachine(), index=1, term=1),
     )
     maintenance.snapshot(Caller(), outlet).received(pb.SnapshotRequest())
     store.overwrite_and_compact(1)

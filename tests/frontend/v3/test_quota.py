@@ -29,7 +29,7 @@ def asked_with(quota_bytes):
 def refused(asked, method, request):
     try:
         return asked.ask(method, request)
-    except rpc_errors.Refused as error:
+    except rpc_errors.RequestRejected as error:
         return error.refusal
 
 
@@ -78,7 +78,7 @@ def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
     asked = asked_with(quota)
     size, live_size = asked.v3.size, asked.v3.live_size
     granted = 0
-    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.RequestRejected, match="space exceeded"):
         while True:
             asked.check_lease()
             granted += 1
@@ -96,7 +96,7 @@ def test_a_lease_finds_no_room_where_keys_have_taken_it():
     asked = asked_with(3000)
     while refused(asked, "Put", pb.PutRequest(key=b"a")) != rpc_errors.NO_SPACE:
         pass
-    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.RequestRejected, match="space exceeded"):
         asked.check_lease()
 
 
@@ -122,7 +122,7 @@ def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
         answer = put(Caller(), PUT).deferred()
         answer.addErrback(lambda failure: failure.trap(CancelledError))
         answer.cancel()
-    with pytest.raises(rpc_errors.Refused, match="space exceeded"):
+    with pytest.raises(rpc_errors.RequestRejected, match="space exceeded"):
         put(Caller(), PUT)
     asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)

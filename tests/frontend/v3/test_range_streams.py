@@ -7,7 +7,7 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.asked import Asked
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -107,7 +107,7 @@ def test_the_chunks_show_one_revision_whatever_is_written_meanwhile(asked):
     ],
 )
 def test_what_cannot_be_streamed_is_refused(asked, request_, refusal):
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         stream(asked, Outlet(), **request_)
     assert refused.value.refusal == refusal
 

@@ -10,7 +10,7 @@ from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.frontend.v3.signed_tokens import SignedTokens
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 
 NOW = 1_700_000_000
 ANN = Principal("ann", 7)
@@ -98,9 +98,9 @@ def test_who_can_only_check_issues_none(keys):
     _, tokens = made("RS256", public=keys["RS"][1])
     outcome = []
     Deferred.fromCoroutine(tokens.issue(ANN)).addErrback(
-        lambda failure: outcome.append(failure.check(Refused))
+        lambda failure: outcome.append(failure.check(RequestRejected))
     )
-    assert outcome == [Refused]
+    assert outcome == [RequestRejected]
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,13 @@ from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.bbolt.bolt_file import BoltFile
-from kvd.store.bbolt.export import database_of
+from kvd.store.bbolt.export import export_database
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.rpc_errors import Refused
+from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.frontend.v3.asked import Asked
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 
@@ -96,7 +96,7 @@ def asked():
     asked.rpcs = coroutine_rpcs(
         "etcdserverpb.Maintenance",
         Maintenance(
-            asked.context, lambda: database_of(asked.v3, cluster, index=7, term=2)
+            asked.context, lambda: export_database(asked.v3, cluster, index=7, term=2)
         ),
     )
     return asked
@@ -105,7 +105,7 @@ def asked():
 def apply(asked, **request):
     body = pb.Request(**request).SerializeToString()
     value = asked.v3.apply(index=1, time_ns=0, body=body)
-    assert not isinstance(value, rpc_errors.Refusal)
+    assert not isinstance(value, rpc_errors.Rejection)
 
 
 def put(asked, key, value=b"", lease=0):
@@ -205,7 +205,7 @@ def test_copies_at_one_time_are_limited(asked):
     for _ in range(9):  # who asks for nothing takes no place
         asked.rpcs[SNAPSHOT].open(Caller(), Outlet())
     calls = [begin(asked)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         begin(asked)
     assert refused.value.refusal == rpc_errors.TOO_MANY_REQUESTS
     calls[0].stop()

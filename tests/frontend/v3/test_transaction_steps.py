@@ -9,7 +9,7 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
-from kvd.store.state_machine import Applying, at_once
+from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.asked import Asked
 from tests.turns import lines_of
 
@@ -21,7 +21,9 @@ PREFIX = {"key": b"a", "range_end": b"b"}
 def apply(asked, **request):
     body = pb.Request(**request).SerializeToString()
     value = asked.v3.apply(index=1, time_ns=0, body=body)
-    return at_once(value.steps) if isinstance(value, Applying) else value
+    return (
+        run_to_completion(value.steps) if isinstance(value, IncrementalApply) else value
+    )
 
 
 @pytest.fixture

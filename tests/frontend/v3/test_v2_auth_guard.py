@@ -13,7 +13,7 @@ from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.v2_auth_guard import V2_ROOT_REQUIRED, V2AuthGuard
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.messages import METHODS
-from kvd.store.mvcc.rpc_errors import Refused, Status
+from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from tests.service_context import service_context
 
 ROOT = b"Basic " + b64encode(b"root:pw")
@@ -50,7 +50,7 @@ class Guarded:
 
 
 def refused(answer):
-    return isinstance(answer, Refused) and answer.refusal == V2_ROOT_REQUIRED
+    return isinstance(answer, RequestRejected) and answer.refusal == V2_ROOT_REQUIRED
 
 
 def test_while_only_v2_has_users_its_root_alone_writes():

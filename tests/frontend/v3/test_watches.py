@@ -16,8 +16,8 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.snapshot import encode_history
-from kvd.store.mvcc.watchers import Round
-from kvd.store.state_machine import Applying, at_once
+from kvd.store.mvcc.watchers import WatcherGroup
+from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.asked import Asked
 
 
@@ -69,8 +69,8 @@ class Watching:
     def apply(self, **request):
         body = pb.Request(**request).SerializeToString()
         value = self.v3.apply(index=1, time_ns=0, body=body)
-        assert not isinstance(value, rpc_errors.Refusal)
-        if isinstance(value, Applying):
+        assert not isinstance(value, rpc_errors.Rejection)
+        if isinstance(value, IncrementalApply):
             for _ in value.steps:
                 pass
 
@@ -88,7 +88,7 @@ class Watching:
     def let_time_pass(self):
         """More than a compaction waits for clients that take nothing."""
         for _ in range(2):
-            self.v3.release_untaken()
+            self.v3.release_undelivered()
 
     def turn(self):
         """The member does all that it can do without more time."""
@@ -294,7 +294,9 @@ def test_t13_a_snapshot_neither_repeats_nor_skips_events(watching, told):
             watching.put(b"a", b"b")
             events += watching.heard()
     section = other.v3.snapshot()
-    at_once(watching.v3.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        watching.v3.restoring(version=section.version, chunks=section.chunks)
+    )()
     events += watching.heard()
     watching.put(b"a")
     events += watching.heard()
@@ -317,7 +319,9 @@ def test_t13_a_snapshot_from_behind_a_compaction_ends_those_who_missed_something
     other.compact(6)
     other.turn()
     section = other.v3.snapshot()
-    at_once(watching.v3.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        watching.v3.restoring(version=section.version, chunks=section.chunks)
+    )()
     watching.put(b"a")
     assert watching.heard() == [(0, "canceled 6"), (1, "+a9")]
 
@@ -334,7 +338,7 @@ def test_a_watcher_finds_its_way_in_a_store_that_was_restored(watching):
     history = encode_history(
         revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
     )
-    at_once(watching.v3.restoring(version=1, chunks=history))()
+    run_to_completion(watching.v3.restoring(version=1, chunks=history))()
     watching.watch(start_revision=9)
     watching.watch(start_revision=10)
     watching.put(b"a")
@@ -663,7 +667,7 @@ def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
     watching.turn()
     watching.watch()
     with monkeypatch.context() as broken:
-        broken.setattr(Round, "_gather", lambda *_: 1 // 0)
+        broken.setattr(WatcherGroup, "_collect_changes", lambda *_: 1 // 0)
         watching.watch(start_revision=2)
         watching.watch(start_revision=2)
         watching.turn()

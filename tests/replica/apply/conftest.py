@@ -10,7 +10,7 @@ from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import encode_publish, encode_record, encode_version
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.auth_codec import AuthRequest, Change, encode_auth_request
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
@@ -77,7 +77,7 @@ class Machines:
 
     def restarted(self) -> Machines:
         other = Machines(self.make)
-        at_once(other.applier.restoring(list(self.applier.snapshot())))()
+        run_to_completion(other.applier.restoring(list(self.applier.snapshot())))()
         return other
 
     def digest(self) -> tuple[object, ...]:

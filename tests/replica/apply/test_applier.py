@@ -12,11 +12,11 @@ from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
 from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import RefusedChange
-from kvd.store.state_machine import at_once
-from kvd.store.v2.accounts import PutRole, PutUser, Refused
-from kvd.store.v2.auth import Done
-from kvd.store.v2.auth_codec import RemoveRole, Switch
+from kvd.store.membership.members import RejectedChange
+from kvd.store.state_machine import run_to_completion
+from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
+from kvd.store.v2.auth import AuthResult
+from kvd.store.v2.auth_codec import RemoveRole, SetAuthEnabled
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.machine import V2
@@ -153,7 +153,7 @@ def apply_is_atomic(make_machines, make) -> None:
             before.deliver(entry, change)
         chunks = list(before.applier.snapshot())
         after = make_machines(make)
-        at_once(after.applier.restoring(chunks))()
+        run_to_completion(after.applier.restoring(chunks))()
         assert after.applier.applied_index == crash
         for entry, change in log[:crash]:  # everything once more: refused
             with pytest.raises(InvariantViolated):
@@ -235,7 +235,7 @@ def some_auth(machines: Machines, turn: int) -> None:
     machines.authorise(PutRole(f"r{turn % 5}", grant=patterns), by=root)
     machines.authorise(PutRole(f"r{turn % 5}", patterns), by=root)
     machines.authorise(RemoveRole(f"r{turn % 3}"), by=root)
-    machines.authorise(Switch(turn % 200 == 99), by=root)
+    machines.authorise(SetAuthEnabled(turn % 200 == 99), by=root)
     # While it is on, a guest may, and a user whom nobody knows may not.
     by = Principal(("", "nobody")[turn % 400 == 99], machines.auth.index - 1)
     machines.set("/d1/by", f"{turn}", by=by)
@@ -316,7 +316,7 @@ def test_a_snapshot_brings_back_all_machines(machines):
     refused = again.change(
         ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id)
     )
-    assert isinstance(refused.value, RefusedChange)
+    assert isinstance(refused.value, RejectedChange)
 
 
 def test_a_snapshot_of_before_authentication_has_no_users_and_the_switch_off(machines):
@@ -325,8 +325,8 @@ def test_a_snapshot_of_before_authentication_has_no_users_and_the_switch_off(mac
     before.applied_index = 1
     again = Machines()
     again.authorise(PutUser("root", "hash"))
-    again.authorise(Switch(True))
-    at_once(again.applier.restoring(list(before.snapshot())))()
+    again.authorise(SetAuthEnabled(True))
+    run_to_completion(again.applier.restoring(list(before.snapshot())))()
     assert again.digest() == machines.digest()
     assert again.auth.user("root") is None
     assert not again.auth.enabled
@@ -343,15 +343,15 @@ def test_the_first_auth_write_costs_five_of_the_stores_steps_and_others_one(mach
         machines.authorise(change, by=by)
         return machines.v2.index - before
 
-    assert cost(Switch(True)) == 0  # no user root
+    assert cost(SetAuthEnabled(True)) == 0  # no user root
     assert cost(PutUser("root", "hash")) == 5
     assert cost(PutUser("ann", "hash")) == 1
     assert cost(PutUser("ann", "hash", roles=("r",))) == 0
-    assert cost(Switch(True)) == 2  # and the guest role
+    assert cost(SetAuthEnabled(True)) == 2  # and the guest role
     assert cost(PutUser("bob", "hash")) == 0
     root = Principal("root", machines.auth.index)
-    assert cost(Switch(False), by=root) == 1
-    assert cost(Switch(True)) == 1
+    assert cost(SetAuthEnabled(False), by=root) == 1
+    assert cost(SetAuthEnabled(True)) == 1
     stats = machines.v2.stats
     assert (stats.creates_success, stats.creates_fail) == (7, 1)
     assert (stats.updates_success, stats.sets_success) == (3, 0)
@@ -359,7 +359,7 @@ def test_the_first_auth_write_costs_five_of_the_stores_steps_and_others_one(mach
 
 def test_a_removal_in_vain_makes_etcds_folders_all_the_same(machines):
     refused = machines.authorise(RemoveRole("r")).value
-    assert refused == Refused(404, "auth: Role r doesn't exist.")
+    assert refused == AuthRejection(404, "auth: Role r doesn't exist.")
     assert machines.v2.index == 4
     assert machines.v2.stats.deletes_fail == 1
     assert (machines.auth.written, machines.auth.index) == (True, 0)
@@ -368,13 +368,13 @@ def test_a_removal_in_vain_makes_etcds_folders_all_the_same(machines):
 def test_auth_decided_at_log_index(make_machines):
     """Behind a revocation in the log no write of the user is carried out."""
     machines = make_machines()
-    assert machines.authorise(PutUser("root", "hash")).value == Done(
+    assert machines.authorise(PutUser("root", "hash")).value == AuthResult(
         machines.auth.user("root"), created=True
     )
     machines.authorise(PutRole("r", Permissions(("/*",), ("/a/*",))))
     machines.authorise(PutRole("guest", Permissions()))
     machines.authorise(PutUser("ann", "hash", roles=("r",)))
-    machines.authorise(Switch(True))
+    machines.authorise(SetAuthEnabled(True))
     index = machines.auth.index
     ann, root = Principal("ann", index), Principal("root", index)
 
@@ -407,11 +407,11 @@ def test_auth_decided_at_log_index(make_machines):
     # Expiry asks nobody; and a root that is none any more cannot turn it off.
     sync = encode_command(Command(Op.SYNC, "", expiration_ns=NOW))
     assert machines.request("v2", sync).value == ()
-    refusal = Refused(401, "Insufficient credentials")
-    assert machines.authorise(Switch(False), by=ann).value == refusal
-    assert machines.authorise(Switch(False)).value == refusal
+    refusal = AuthRejection(401, "Insufficient credentials")
+    assert machines.authorise(SetAuthEnabled(False), by=ann).value == refusal
+    assert machines.authorise(SetAuthEnabled(False)).value == refusal
     machines.authorise(PutUser("root", "new"), by=root)
-    assert machines.authorise(Switch(False), by=root).value == refusal
+    assert machines.authorise(SetAuthEnabled(False), by=root).value == refusal
 
 
 @pytest.mark.parametrize(
@@ -421,7 +421,7 @@ def test_auth_decided_at_log_index(make_machines):
 def test_a_write_is_judged_by_the_path_as_it_was_sent(machines, path, slash, pattern):
     machines.authorise(PutUser("root", "hash"))
     machines.authorise(PutRole("guest", Permissions(None, (pattern,))))
-    machines.authorise(Switch(True))
+    machines.authorise(SetAuthEnabled(True))
 
     def answer(slash: bool) -> object:
         post = Command(Op.CREATE_IN_ORDER, path, by=GUEST, slash=slash)
@@ -445,7 +445,7 @@ def test_a_snapshot_shows_the_moment_of_its_capture(machines):
         kept.append(chunk)
         machines.set("/k/1", f"{len(kept)}")
     again = Machines()
-    at_once(again.applier.restoring(kept))()
+    run_to_completion(again.applier.restoring(kept))()
     assert again.digest() == digest
 
 
@@ -458,12 +458,12 @@ def test_machines_are_replaced_together_or_not_at_all(machines):
     digest = again.digest()
     data = b"".join(chunks)
     with pytest.raises(StorageError):
-        at_once(again.applier.restoring([data[:-1]]))()
+        run_to_completion(again.applier.restoring([data[:-1]]))()
     restoring = again.applier.restoring(chunks)
     for _ in restoring:
         assert again.digest() == digest
     assert again.digest() == digest  # nobody has taken what it returned
-    at_once(again.applier.restoring(chunks))()
+    run_to_completion(again.applier.restoring(chunks))()
     assert again.digest() == machines.digest()
 
 
@@ -473,9 +473,11 @@ def test_a_snapshot_of_other_machines_is_refused(machines):
 
     more = Applier([V2(), Other()], ClusterMachine())
     with pytest.raises(StorageError, match="unknown"):
-        at_once(machines.applier.restoring(list(more.snapshot())))()
+        run_to_completion(machines.applier.restoring(list(more.snapshot())))()
     with pytest.raises(StorageError, match="is missing section"):
-        at_once(more.restoring(list(Applier([V2()], ClusterMachine()).snapshot())))()
+        run_to_completion(
+            more.restoring(list(Applier([V2()], ClusterMachine()).snapshot()))
+        )()
 
 
 def test_a_request_is_encoded_to_the_bytes_that_are_documented():

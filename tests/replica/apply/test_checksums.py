@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.store.membership.codec import encode_version
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import checksum
 from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.commands import Command, Op, encode_command
@@ -224,7 +224,7 @@ def test_a_state_that_is_replaced_was_never_asked_about():
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     sums.doubted = True
-    at_once(machines.applier.restoring(list(filled().applier.snapshot())))()
+    run_to_completion(machines.applier.restoring(list(filled().applier.snapshot())))()
     assert (sums.request_index, sums.checking, sums.doubted) == (0, None, False)
 
 

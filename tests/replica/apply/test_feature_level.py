@@ -11,7 +11,7 @@ from kvd.replica.apply.checksums import CHECK_REQUEST, NAME
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import encode_level, encode_publish
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.state_machine import Section, at_once
+from kvd.store.state_machine import Section, run_to_completion
 
 from .conftest import NOW, Machines
 
@@ -74,7 +74,7 @@ class Release(Machines):
 
     def restarted(self, known=0):
         other = Release(known or self.known)
-        at_once(other.applier.restoring(list(self.applier.snapshot())))()
+        run_to_completion(other.applier.restoring(list(self.applier.snapshot())))()
         return other
 
     def everything(self):
@@ -192,11 +192,11 @@ def test_a_snapshot_from_below_the_raise_is_read_by_old_and_new(old, new):
     new.bootstrap(2)
     new.set("/k", "1")
     chunks = list(new.applier.snapshot())
-    at_once(old.applier.restoring(chunks))()
+    run_to_completion(old.applier.restoring(chunks))()
     assert old.digest() == new.digest()
     level(new, 3, 3)
     new.request("later", b"1")
-    at_once(new.applier.restoring(list(old.applier.snapshot())))()
+    run_to_completion(new.applier.restoring(list(old.applier.snapshot())))()
     assert new.everything() == old.everything()
     assert not new.applier.is_supported("later", b"1")
 
@@ -207,7 +207,7 @@ def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new)
     level(new, 2, 2)
     before = old.digest()
     with pytest.raises(UpgradeRequired):
-        at_once(old.applier.restoring(list(new.applier.snapshot())))()
+        run_to_completion(old.applier.restoring(list(new.applier.snapshot())))()
     assert old.digest() == before
 
 
@@ -219,4 +219,4 @@ def test_another_machine_is_no_matter_of_levels(new):
     other.bootstrap(1)
     level(other, 2, 2)
     with pytest.raises(StorageError, match="unknown"):
-        at_once(new.applier.restoring(list(other.applier.snapshot())))()
+        run_to_completion(new.applier.restoring(list(other.applier.snapshot())))()

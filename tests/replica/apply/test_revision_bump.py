@@ -9,7 +9,7 @@ from kvd.store.membership.codec import encode_level, encode_publish
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from tests.replica.apply.conftest import Machines
 
 
@@ -34,7 +34,7 @@ def test_a_store_moves_to_the_minimum_or_else_by_the_increment(
 ):
     machines, v3 = member()
     outcome = machines.request(NAME, encode_bump(minimum=minimum, increment=100))
-    at_once(outcome.value.steps)
+    run_to_completion(outcome.value.steps)
     assert (machines.v2.index, v3.revision) == (index, revision)
 
 
@@ -46,5 +46,7 @@ def test_a_bump_is_rejected_below_its_feature_level():
 
 def test_a_malformed_bump_changes_nothing():
     machines, v3 = member()
-    assert isinstance(at_once(machines.request(NAME, b"x").value.steps), RequestError)
+    assert isinstance(
+        run_to_completion(machines.request(NAME, b"x").value.steps), RequestError
+    )
     assert (machines.v2.index, v3.revision) == (5, 2)

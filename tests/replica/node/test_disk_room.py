@@ -28,7 +28,7 @@ from kvd.store.v2.auth_codec import (
     Change,
     RemoveRole,
     RemoveUser,
-    Switch,
+    SetAuthEnabled,
     encode_auth_request,
 )
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
@@ -78,7 +78,7 @@ SAMPLES = [
             PutRole("ann"),
             RemoveUser("ann"),
             RemoveRole("ann"),
-            Switch(False),
+            SetAuthEnabled(False),
         )
     ),
     *(

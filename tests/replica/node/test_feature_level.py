@@ -51,7 +51,7 @@ def test_a_raise_that_is_lost_is_proposed_again_and_one_at_a_time():
     last.stop()
     last.feature_level_max = 2
     last.start()
-    world.run_until(lambda: world.leader.cluster.feature_level_due == 2)
+    world.run_until(lambda: world.leader.cluster.supported_feature_level == 2)
     leader = world.leader
     others = {1, 2, 3} - {leader.member_id}
     world.network.cut = {(leader.member_id, other) for other in others}

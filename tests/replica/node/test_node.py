@@ -21,8 +21,8 @@ from kvd.raft.codec import encode_change
 from kvd.raft.messages import (
     AppendEntries,
     ChangeKind,
-    ChangeRefusal,
-    ChangeRefused,
+    ChangeRejected,
+    ChangeRejection,
     ConfigChange,
     EntryKind,
     InstallSnapshot,
@@ -44,7 +44,7 @@ from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
-from kvd.store.state_machine import Applying
+from kvd.store.state_machine import IncrementalApply
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import SYNC_SECONDS, One, World
 from tests.store.v2.states import state_of
@@ -1094,7 +1094,7 @@ def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
     promotion = ConfigChange(ChangeKind.ADD_VOTER, 9)
     # One that never started (T35) could still come back with an empty disk, and vote.
     refusal = world.result(leader.node.reconfigure(promotion))
-    assert str(refusal) == ChangeRefusal.NOT_CAUGHT_UP.value
+    assert str(refusal) == ChangeRejection.NOT_CAUGHT_UP.value
     newcomer = world.network.members[9] = One(world, 9).start()
     world.run_until(lambda: leader.cluster.member(9).client_urls)
     world.run(5.0)
@@ -1206,7 +1206,7 @@ def test_a_repetition_of_a_refused_change_is_refused_for_ever():
 def test_a_refusal_of_nothing_is_the_peers_mistake():
     world = World(1).start()
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
-    refused = ChangeRefused(1, 2, 0, ChangeRefusal.PENDING, change)
+    refused = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
     with pytest.raises(PeerError):
         world[1].node.received(refused)
     # One for somebody else, or for a request that is over, is none of our business.
@@ -1416,7 +1416,7 @@ def test_a_request_that_takes_many_turns_delays_no_heartbeat():
 
     def long_once(*, index, time_ns, body):
         leader.v2.apply = apply
-        return Applying(slow(body))
+        return IncrementalApply(slow(body))
 
     leader.v2.apply = long_once
     answers = [put(leader, "/a", "1"), put(leader, "/a", "2")]

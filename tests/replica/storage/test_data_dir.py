@@ -15,7 +15,7 @@ from kvd.replica.storage.data_dir import (
     refused,
 )
 from kvd.replica.storage.folder import Folder, decode_folder, encode_folder
-from kvd.store.membership.directory_ids import Founders
+from kvd.store.membership.directory_ids import InitialMembers
 from tests.replica.storage.fakes import IDENTITY, FakeDisk, Machine, entries, state
 
 IDS = st.integers(0, 2**64 - 1)
@@ -163,24 +163,24 @@ def test_an_error_of_the_system_names_its_file():
 def test_a_data_folder_keeps_its_id_and_another_has_another():
     machine = Machine().open()
     folder = machine.do(machine.persistence.folder())
-    assert folder.folder_id
-    assert folder.founders == Founders({})
-    founders = Founders({3: folder.folder_id, 9: 0xAB}, 4)
+    assert folder.directory_id
+    assert folder.founders == InitialMembers({})
+    founders = InitialMembers({3: folder.directory_id, 9: 0xAB}, 4)
     machine.do(machine.persistence.keep_founders(founders))
     machine.reopen()
     again = machine.do(machine.persistence.folder())
-    assert again == Folder(folder.folder_id, founders)
+    assert again == Folder(folder.directory_id, founders)
     new = machine.do(machine.persistence.new_folder())
-    assert new.folder_id != folder.folder_id
-    assert machine.do(machine.persistence.folder()) == new == Folder(new.folder_id)
+    assert new.directory_id != folder.directory_id
+    assert machine.do(machine.persistence.folder()) == new == Folder(new.directory_id)
     other = Machine()
     other.random.seed(2)
     other.open()
-    assert other.do(other.persistence.folder()).folder_id != folder.folder_id
+    assert other.do(other.persistence.folder()).directory_id != folder.directory_id
 
 
 def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
-    founders = Founders({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
+    founders = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
     folder = Folder(0x5C0F9D7A1B2E3D4F, founders)
     data = encode_folder(folder)
     assert data == (

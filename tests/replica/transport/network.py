@@ -15,9 +15,9 @@ from kvd.errors import InsufficientDiskSpace, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
-from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.codec import encode_publish, encode_record
-from kvd.store.membership.directory_ids import FolderIds, Founders
+from kvd.store.membership.directory_ids import DirectoryIds, InitialMembers
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 
@@ -357,14 +357,14 @@ class Member:
             persistence=self.disk,
             is_removed=self.removed_ids.__contains__,
             may_go=lambda: self.may_go,
-            folders=FolderIds(
-                founders=Founders(self.founders, FEATURE_LEVEL),
+            folders=DirectoryIds(
+                founders=InitialMembers(self.founders, FEATURE_LEVEL),
                 begun=True,
                 own_id=member_id,
                 cluster=self._cluster,
             ),
             may_lead=lambda other: self.leader in {0, other},
-            facts=lambda: ClusterFacts(
+            facts=lambda: ClusterInfo(
                 cluster_id, VERSION, self.records, self.applied, FEATURE_LEVEL
             ),
             settings=settings or PeerSettings(),

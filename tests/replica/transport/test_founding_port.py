@@ -12,7 +12,7 @@ from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.member_query import ask_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerIdentity
-from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 from tests.replica.transport.network import FEATURE_LEVEL, World, folder_of
 from tests.replica.transport.test_hello import Raw
 
@@ -25,7 +25,9 @@ def url_of(member_id):
 
 def alone(member_id, level=4):
     """The answer of a founder before it has heard of all others."""
-    return FounderState(Founders({member_id: folder_of(member_id)}, level), begun=False)
+    return BootstrapState(
+        InitialMembers({member_id: folder_of(member_id)}, level), begun=False
+    )
 
 
 def founder(world, member_id, *, folder_id=None, cluster_id=0xC1, urls=()):
@@ -66,22 +68,22 @@ def test_two_founders_without_data_tell_each_other_what_they_know():
     one, two = founder(world, 1), founder(world, 2)
     assert said(world, one.ask(2)) == alone(2)
     assert said(world, two.ask(1)) == alone(1)
-    known = Founders({1: 0xF7, 2: UNKNOWN}, 3)
+    known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
     one.tell(known)
-    assert said(world, two.ask(1)) == FounderState(known, begun=False)
+    assert said(world, two.ask(1)) == BootstrapState(known, begun=False)
 
 
 def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     world, _ = begun(founders={1: 0xF7})
     one = founder(world, 1)
     assert isinstance(said(world, one.ask(2)), DataLost)
-    one.tell(Founders({1: 0xF7, 2: folder_of(2)}, 4))
+    one.tell(InitialMembers({1: 0xF7, 2: folder_of(2)}, 4))
     assert said(world, one.ask(2)).begun
 
 
 def test_a_founder_that_has_begun_tells_the_founders():
     world, _ = begun()
-    state = FounderState(Founders(FOUNDERS, FEATURE_LEVEL), begun=True)
+    state = BootstrapState(InitialMembers(FOUNDERS, FEATURE_LEVEL), begun=True)
     assert said(world, founder(world, 1).ask(2)) == state
 
 
@@ -101,7 +103,7 @@ def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
     founder(world, 2)
     assert said(world, founder(world, 1).ask(2)) == alone(2, level=1)
     world, _ = begun()
-    state = FounderState(Founders(FOUNDERS, 1), begun=True)
+    state = BootstrapState(InitialMembers(FOUNDERS, 1), begun=True)
     assert said(world, founder(world, 1).ask(2)) == state
 
 

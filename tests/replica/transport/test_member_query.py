@@ -12,7 +12,7 @@ from kvd.replica.transport.commands import FACTS_BYTES_MAX, PIECE_BYTES_MAX, Mem
 from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
-from kvd.store.membership.cluster_info import ClusterFacts
+from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
 from tests.replica.transport.test_hello import Raw
@@ -65,7 +65,7 @@ def test_any_process_is_told_the_cluster_and_its_members(log_lines):
     world = knowing()
     log_lines.clear()
     asked = Asked(world, "http://m1:2380")
-    assert asked.result == ClusterFacts(0xC1, "3.4.0", RECORDS)
+    assert asked.result == ClusterInfo(0xC1, "3.4.0", RECORDS)
     world.run(10)
     assert log_lines == []
     _, client, server = world.network.connections[-1]

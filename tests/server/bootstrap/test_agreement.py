@@ -17,22 +17,22 @@ from kvd.server.bootstrap.agreement import (
     RETRY_SECONDS,
     BootstrapAgreement,
 )
-from kvd.store.membership.directory_ids import UNKNOWN, Founders, FounderState
+from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 
 SILENT = PeerError("no response within 3 seconds")
 LOST = DataLost("member 1 has already been bootstrapped")
 LEVEL = 4
-ALL = Founders({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
+ALL = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
 ANSWERS_MAX = 100
 
 
 def alone(member_id, folder_id=UNKNOWN, level=LEVEL):
     """The answer of a founder that has not heard of all others, or was started anew."""
-    return FounderState(Founders({member_id: folder_id}, level), begun=False)
+    return BootstrapState(InitialMembers({member_id: folder_id}, level), begun=False)
 
 
 def knows(founders, *, begun=False):
-    return FounderState(founders, begun)
+    return BootstrapState(founders, begun)
 
 
 class Asking:
@@ -81,10 +81,18 @@ class Asking:
 
 
 def test_founders_that_know_the_same_of_each_other_begin():
-    first = Founders({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
+    first = InitialMembers({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
     asking = Asking(
-        [alone(2), knows(Founders({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), knows(ALL)],
-        [alone(3), knows(Founders({1: 0xF1, 2: UNKNOWN, 3: 0xF3}, LEVEL)), knows(ALL)],
+        [
+            alone(2),
+            knows(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)),
+            knows(ALL),
+        ],
+        [
+            alone(3),
+            knows(InitialMembers({1: 0xF1, 2: UNKNOWN, 3: 0xF3}, LEVEL)),
+            knows(ALL),
+        ],
     )
     assert asking.result == ALL
     assert asking.kept == [first, ALL], "written down before others count on it"
@@ -126,7 +134,9 @@ def test_a_founder_that_does_not_know_the_same_is_waited_for():
 
 def test_one_founder_that_reaches_all_is_enough():
     """Here 3 cannot be reached, there it is known."""
-    asking = Asking(knows(Founders({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT)
+    asking = Asking(
+        knows(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
+    )
     assert asking.kept == [ALL]
     asking.run(60)
     assert asking.result is None, "it has not heard all itself"
@@ -136,7 +146,7 @@ def test_one_founder_that_reaches_all_is_enough():
 
 
 def test_a_founder_that_was_there_when_others_began_needs_only_one_of_them():
-    known = Founders({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
+    known = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
     asking = Asking(knows(known, begun=True), SILENT)
     assert asking.result == known
     assert asking.kept == [known]
@@ -148,7 +158,7 @@ def test_a_member_that_took_part_before_does_not_begin_whatever_others_say():
 
 
 def test_a_founder_that_lost_its_disk_meanwhile_has_another_folder():
-    other = Founders(ALL.folder_ids | {3: 0xF4}, LEVEL)
+    other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
     asking = Asking(
         [knows(ALL), knows(ALL), knows(other)], [alone(3, 0xF4), knows(other)]
     )
@@ -209,8 +219,8 @@ class Founder:
         self.lose_disk()
 
     def lose_disk(self):
-        self.folder_id = self.world.random.randrange(1, 1 << 64)
-        self.kept = Founders({})
+        self.directory_id = self.world.random.randrange(1, 1 << 64)
+        self.kept = InitialMembers({})
         self.life = None
         self.met = set()
 
@@ -218,20 +228,20 @@ class Founder:
         self.up = True
         if self.life is not None:
             return
-        if len(self.kept.folder_ids) < 2:
-            self.image = self.folder_id, self.kept
-        is_known = self.kept.folder_ids.get(self.member_id) == self.folder_id
+        if len(self.kept.directory_ids) < 2:
+            self.image = self.directory_id, self.kept
+        is_known = self.kept.directory_ids.get(self.member_id) == self.directory_id
         if not is_known:
-            self.folder_id = self.world.random.randrange(1, 1 << 64)
+            self.directory_id = self.world.random.randrange(1, 1 << 64)
         others = {each: str(each) for each in self.world.founders}
         del others[self.member_id]
-        self.told = Founders(
-            {self.member_id: self.folder_id if is_known else UNKNOWN},
+        self.told = InitialMembers(
+            {self.member_id: self.directory_id if is_known else UNKNOWN},
             self.world.random.randint(1, 3),
         )
         asking = BootstrapAgreement(
             founders=self.told,
-            folder_id=self.folder_id,
+            folder_id=self.directory_id,
             others=others,
             ask=self.ask,
             keep=self.keep,
@@ -247,7 +257,7 @@ class Founder:
             self.question.cancel()
 
     def set_back(self):
-        self.folder_id, self.kept = self.image
+        self.directory_id, self.kept = self.image
         self.life = None
         self.met = set()
 
@@ -256,7 +266,7 @@ class Founder:
         return succeed(None)
 
     def ask(self, member_id):
-        folder_id = self.told.folder_ids[self.member_id]
+        folder_id = self.told.directory_ids[self.member_id]
         return self.world.answer(self.member_id, folder_id, member_id)
 
     def refused(self, failure):
@@ -295,7 +305,7 @@ class World:
             other = self.founders[member_id]
             if not other.up:
                 answer = SILENT
-            elif other.life and other.kept.folder_ids.get(asker) != folder_id:
+            elif other.life and other.kept.directory_ids.get(asker) != folder_id:
                 answer = LOST
             elif other.life:
                 answer = knows(other.kept, begun=True)
@@ -380,8 +390,8 @@ def test_a_folder_whose_id_is_known_before_all_are_there_would_be_noticed(monkey
     start = Founder.start
 
     def keeps_its_id(self):
-        if not self.kept.folder_ids:
-            self.kept = Founders({self.member_id: self.folder_id})
+        if not self.kept.directory_ids:
+            self.kept = InitialMembers({self.member_id: self.directory_id})
         start(self)
 
     monkeypatch.setattr(Founder, "start", keeps_its_id)
@@ -403,7 +413,7 @@ def test_a_founder_that_does_not_ask_what_others_know_would_be_noticed(monkeypat
         if (
             not silent
             and heard == self._bootstrap_list
-            and UNKNOWN not in heard.folder_ids.values()
+            and UNKNOWN not in heard.directory_ids.values()
         ):
             return {
                 each: state if state.begun else knows(heard)

@@ -39,7 +39,7 @@ from kvd.replica.transport.commands import Purpose, Refusal
 from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
-from kvd.store.membership.cluster_info import decode_facts
+from kvd.store.membership.cluster_info import decode_cluster_info
 from kvd.store.membership.codec import encode_level, encode_publish, encode_record
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
@@ -213,7 +213,9 @@ def test_the_list_of_members_is_empty_until_all_known_commits_are_applied(house)
         house.one_call()
         if service._parts is not None:
             applied = service._parts.node.applied_index
-            told = decode_facts(service._parts.transport._listener.facts()).members
+            told = decode_cluster_info(
+                service._parts.transport._listener.facts()
+            ).members
             assert len(told) == (3 if applied == 5 else 0)
             seen.add(applied)
     assert seen == {3, 5}

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated
 from kvd.raft.codec import encode_change
-from kvd.raft.membership import changed
+from kvd.raft.membership import configuration_after
 from kvd.raft.messages import (
     ChangeKind,
     ConfigChange,
@@ -139,7 +139,7 @@ def test_of_any_members_only_this_one_is_left_and_can_vote(kinds, shared, me):
     changes = forced_changes(cluster, record(me, HERE, name="own"))
     configuration = before
     for change in changes:
-        configuration = changed(configuration, change)
+        configuration = configuration_after(configuration, change)
         assert configuration.voters, "somebody can vote at every moment"
     assert configuration == Configuration(frozenset({me}))
     assert configuration_of(cluster) == configuration

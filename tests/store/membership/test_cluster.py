@@ -19,12 +19,12 @@ from kvd.store.membership.codec import (
 from kvd.store.membership.machine import FORMER_MAX, ClusterMachine
 from kvd.store.membership.members import (
     MemberRecord,
-    RefusalReason,
-    RefusedChange,
+    RejectedChange,
+    RejectionReason,
     cluster_id_of,
     member_id_of,
 )
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 
 
 def record(n: int, **fields: object) -> MemberRecord:
@@ -69,8 +69,8 @@ def only_writes(cluster):
     return [write for write in cluster.take_writes() if write.action != "get"]
 
 
-def refused(value: object) -> RefusalReason:
-    assert isinstance(value, RefusedChange)
+def refused(value: object) -> RejectionReason:
+    assert isinstance(value, RejectedChange)
     return value.reason
 
 
@@ -107,9 +107,9 @@ def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
 
 
 def test_an_id_or_a_peer_url_is_not_used_twice(cluster):
-    assert refused(add(cluster, record(1))) is RefusalReason.ID_EXISTS
+    assert refused(add(cluster, record(1))) is RejectionReason.ID_EXISTS
     taken = record(4, peer_urls=("http://new:1", "http://h1:2380"))
-    assert refused(add(cluster, taken)) is RefusalReason.PEER_URL_EXISTS
+    assert refused(add(cluster, taken)) is RejectionReason.PEER_URL_EXISTS
     assert len(cluster.members()) == 3
     assert writes(cluster) == []
 
@@ -124,8 +124,8 @@ def test_the_last_removed_members_are_remembered(cluster):
 
 
 def test_removal_is_for_ever(cluster):
-    assert cluster.change(ConfigChange(ChangeKind.REMOVE, 0xAB)) == RefusedChange(
-        RefusalReason.NOT_FOUND, 0xAB
+    assert cluster.change(ConfigChange(ChangeKind.REMOVE, 0xAB)) == RejectedChange(
+        RejectionReason.NOT_FOUND, 0xAB
     )
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 3)) == record(3)
     assert writes(cluster) == [
@@ -135,9 +135,9 @@ def test_removal_is_for_ever(cluster):
     assert cluster.removed == {3}
     for kind in ChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
-        assert refused(cluster.change(change)) is RefusalReason.REMOVED
+        assert refused(cluster.change(change)) is RejectionReason.REMOVED
     told = tell(cluster, encode_publish(3, "again", ()))
-    assert refused(told) is RefusalReason.REMOVED
+    assert refused(told) is RejectionReason.REMOVED
     assert writes(cluster) == []
 
 
@@ -146,7 +146,7 @@ def test_the_last_voter_stays(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     add(cluster, record(4), ChangeKind.ADD_LEARNER)
     last = cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
-    assert refused(last) is RefusalReason.LAST_VOTER
+    assert refused(last) is RejectionReason.LAST_VOTER
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 4)).learner
 
 
@@ -165,10 +165,10 @@ def test_new_peer_urls_replace_the_old_ones_and_nothing_else(cluster):
     assert own == updated  # its own present URL is fine, and costs an index
     assert len(writes(cluster)) == 1
     missing = add(cluster, record(9), ChangeKind.UPDATE)
-    assert refused(missing) is RefusalReason.NOT_FOUND
+    assert refused(missing) is RejectionReason.NOT_FOUND
     taken = record(1, peer_urls=("http://h2:2380",))
     assert refused(add(cluster, taken, ChangeKind.UPDATE)) is (
-        RefusalReason.PEER_URL_EXISTS
+        RejectionReason.PEER_URL_EXISTS
     )
 
 
@@ -178,7 +178,7 @@ def test_a_learner_is_promoted_by_adding_it_as_a_voter(cluster):
     (write,) = only_writes(cluster)
     assert write.value == '{"peerURLs": ["http://h4:2380"]}'
     again = add(cluster, record(4), ChangeKind.ADD_LEARNER)
-    assert refused(again) is RefusalReason.ID_EXISTS
+    assert refused(again) is RejectionReason.ID_EXISTS
     promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
     assert cluster.member(4) == promoted
@@ -194,12 +194,12 @@ def test_one_member_may_stay_a_learner_until_it_is_promoted(cluster):
     assert (learner.learner, learner.stays_learner) == (True, True)
     assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]
     second = add(cluster, staying(5), ChangeKind.ADD_LEARNER)
-    assert refused(second) is RefusalReason.TOO_MANY_LEARNERS
+    assert refused(second) is RejectionReason.TOO_MANY_LEARNERS
     again = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
-    assert refused(again) is RefusalReason.ID_EXISTS
+    assert refused(again) is RejectionReason.ID_EXISTS
     same_url = attrs.evolve(staying(5), peer_urls=learner.peer_urls)
     outcome = add(cluster, same_url, ChangeKind.ADD_LEARNER)
-    assert refused(outcome) is RefusalReason.PEER_URL_EXISTS
+    assert refused(outcome) is RejectionReason.PEER_URL_EXISTS
     assert add(cluster, record(5), ChangeKind.ADD_LEARNER).learner
     promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
@@ -233,7 +233,7 @@ def test_a_learner_that_moves_stays_a_learner(cluster):
 )
 def test_a_record_that_cannot_be_read_changes_nothing(cluster, context):
     change = ConfigChange(ChangeKind.ADD_VOTER, 4, context)
-    assert refused(cluster.change(change)) is RefusalReason.UNDECODABLE
+    assert refused(cluster.change(change)) is RejectionReason.UNDECODABLE
     assert len(cluster.members()) == 3
 
 
@@ -247,7 +247,7 @@ def test_a_request_that_cannot_be_read_is_a_refusal(cluster, body):
 
 def test_a_stranger_cannot_publish_itself(cluster):
     told = tell(cluster, encode_publish(9, "nine", ()))
-    assert refused(told) is RefusalReason.NOT_FOUND
+    assert refused(told) is RejectionReason.NOT_FOUND
 
 
 def test_the_version_only_rises_and_is_counted_when_it_does(cluster):
@@ -290,7 +290,7 @@ def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
     section = cluster.snapshot()
     again = ClusterMachine()
     add(again, record(8))
-    at_once(again.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(again.restoring(version=section.version, chunks=section.chunks))()
     assert again.members() == cluster.members()
     assert again.removed == {3}
     assert again.version == "3.4.0"
@@ -310,13 +310,15 @@ def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
 )
 def test_a_snapshot_that_cannot_be_read_is_refused(cluster, data):
     with pytest.raises(StorageError):
-        at_once(cluster.restoring(version=1, chunks=[data]))()
+        run_to_completion(cluster.restoring(version=1, chunks=[data]))()
     assert len(cluster.members()) == 3
 
 
 def test_a_snapshot_of_an_unknown_version_is_refused(cluster):
     with pytest.raises(StorageError):
-        at_once(cluster.restoring(version=2, chunks=cluster.snapshot().chunks))()
+        run_to_completion(
+            cluster.restoring(version=2, chunks=cluster.snapshot().chunks)
+        )()
 
 
 def test_it_watches_and_expires_nothing(cluster):

@@ -6,11 +6,15 @@ import attrs
 import pytest
 
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.store.membership.cluster_info import ClusterFacts, decode_facts, encode_facts
+from kvd.store.membership.cluster_info import (
+    ClusterInfo,
+    decode_cluster_info,
+    encode_cluster_info,
+)
 from kvd.store.membership.codec import encode_publish
-from kvd.store.membership.directory_ids import UNKNOWN, FolderIds, Founders
+from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds, InitialMembers
 from kvd.store.membership.members import MemberRecord
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from tests.store.membership.test_cluster import cluster, record, tell
 
 __all__ = ["cluster"]  # a fixture
@@ -19,8 +23,8 @@ FOUNDERS = {1: 0xF1, 2: 0xF2}
 
 
 def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
-    return FolderIds(
-        founders=Founders(founders),
+    return DirectoryIds(
+        founders=InitialMembers(founders),
         begun=begun,
         own_id=own_id,
         cluster=machine,
@@ -62,27 +66,29 @@ def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster
 )
 def test_founders_that_may_begin(cluster, founders, begun, member_id, folder_id, may):
     known = folders(cluster, founders=founders, begun=begun)
-    assert known.may_begin(member_id, folder_id) is may
+    assert known.may_bootstrap(member_id, folder_id) is may
 
 
 def test_a_member_that_has_published_itself_has_begun(cluster):
     known = folders(cluster)
     tell(cluster, encode_publish(1, "one", ("http://c1:2379",), 0xF1))
-    assert not known.may_begin(1, 0xF1)
+    assert not known.may_bootstrap(1, 0xF1)
 
 
 def test_a_snapshot_has_the_folders_and_strangers_are_not_told(cluster):
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()
-    at_once(other.restoring(version=section.version, chunks=section.chunks))()
-    assert other.member(2).folder_id == 0xF2
-    told = encode_facts(ClusterFacts(1, "3.4.0", cluster.members()))
+    run_to_completion(other.restoring(version=section.version, chunks=section.chunks))()
+    assert other.member(2).directory_id == 0xF2
+    told = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
     assert b"folder" not in told
-    assert decode_facts(told).members[1] == attrs.evolve(cluster.member(2), folder_id=0)
+    assert decode_cluster_info(told).members[1] == attrs.evolve(
+        cluster.member(2), directory_id=0
+    )
 
 
 def test_a_record_of_an_older_release_has_no_folder(cluster):
     assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
     tell(cluster, encode_publish(1, "one", ("http://c1:2379",)))
-    assert cluster.member(1).folder_id == UNKNOWN
+    assert cluster.member(1).directory_id == UNKNOWN

@@ -6,7 +6,11 @@ import pytest
 
 from kvd.errors import UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.store.membership.cluster_info import ClusterFacts, decode_facts, encode_facts
+from kvd.store.membership.cluster_info import (
+    ClusterInfo,
+    decode_cluster_info,
+    encode_cluster_info,
+)
 from kvd.store.membership.codec import (
     encode_level,
     encode_publish,
@@ -15,7 +19,7 @@ from kvd.store.membership.codec import (
 )
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 
 
 def add(cluster, member_id, kind=ChangeKind.ADD_VOTER):
@@ -48,7 +52,7 @@ def content(cluster):
 
 def restored(data, known=9):
     cluster = ClusterMachine(feature_level_max=known)
-    at_once(cluster.restoring(version=1, chunks=[data]))()
+    run_to_completion(cluster.restoring(version=1, chunks=[data]))()
     return cluster
 
 
@@ -57,7 +61,7 @@ def restored(data, known=9):
     [((), 1), ((0,), 1), ((3, 2, 4), 2), ((3, 0, 4), 1), ((1, 1), 1), ((5,), 5)],
 )
 def test_the_lowest_of_all_members_is_due(levels, due):
-    assert cluster_of(*levels).feature_level_due == due
+    assert cluster_of(*levels).supported_feature_level == due
 
 
 def test_it_rises_as_far_as_all_can_and_never_falls():
@@ -66,7 +70,7 @@ def test_it_rises_as_far_as_all_can_and_never_falls():
     assert raised(cluster, 2) == cluster.feature_level == 2
     assert raised(cluster, 1) == raised(cluster, 3) == 2
     assert publish(cluster, 1, 1).feature_level == 1
-    assert (cluster.feature_level, cluster.feature_level_due) == (2, 2)
+    assert (cluster.feature_level, cluster.supported_feature_level) == (2, 2)
     publish(cluster, 1, 3)
     publish(cluster, 2, 4)
     assert raised(cluster, 3) == 3
@@ -136,5 +140,5 @@ def test_what_is_no_level_is_the_first(shown):
 
 def test_a_clusters_facts_include_its_level():
     for level in (1, 4):
-        facts = ClusterFacts(1, "3.4.0", (), 7, level)
-        assert decode_facts(encode_facts(facts)) == facts
+        facts = ClusterInfo(1, "3.4.0", (), 7, level)
+        assert decode_cluster_info(encode_cluster_info(facts)) == facts

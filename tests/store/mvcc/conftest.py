@@ -8,10 +8,10 @@ import pytest
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.results import Done
-from kvd.store.mvcc.rpc_errors import Refusal
+from kvd.store.mvcc.results import ApplyResult
+from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.watchers import MATCHES_MAX
-from kvd.store.state_machine import Applying, at_once
+from kvd.store.state_machine import IncrementalApply, run_to_completion
 
 
 def finished(steps):
@@ -40,9 +40,9 @@ class Subject:
         self.bodies.append(body)
         index = len(self.bodies)
         value = self.v3.apply(index=index, time_ns=0, body=body)
-        if isinstance(value, Applying):
+        if isinstance(value, IncrementalApply):
             value = finished(value.steps)
-        assert isinstance(value, Done | Refusal)
+        assert isinstance(value, ApplyResult | Rejection)
         return value
 
     def ask(self, **request):
@@ -72,14 +72,14 @@ class Subject:
         """Records, count and more, by the long way; the short one must agree."""
         request = pb.RangeRequest(key=key, range_end=range_end, **more)
         found = finished(self.v3.find(request))
-        at_once = self.v3.find_now(request)
-        assert at_once is None or at_once == found
+        run_to_completion = self.v3.find_now(request)
+        assert run_to_completion is None or run_to_completion == found
         return [pb.KeyValue.FromString(each) for each in found.records], found
 
     def tidy(self):
         """Free all garbage; clients of watchers have had the time that they get."""
         for _ in range(2):
-            self.v3.release_untaken()
+            self.v3.release_undelivered()
         while self.v3.has_garbage:
             self.v3.forget(7)
 
@@ -89,7 +89,7 @@ class Subject:
         section = self.v3.snapshot()
         chunks = list(section.chunks)
         assert all(len(each) <= 64 << 10 for each in chunks)
-        at_once(other.v3.restoring(version=section.version, chunks=chunks))()
+        run_to_completion(other.v3.restoring(version=section.version, chunks=chunks))()
         other.bodies = list(self.bodies)
         return other
 

@@ -13,9 +13,9 @@ from kvd.store.mvcc import accounts, permissions, rpc_errors
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Principal, member_request
 from kvd.store.mvcc.intervals import contains
-from kvd.store.mvcc.permissions import Ranges
-from kvd.store.mvcc.rpc_errors import Refused
-from kvd.store.state_machine import Applying, at_once
+from kvd.store.mvcc.permissions import KeyRanges
+from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.state_machine import IncrementalApply, run_to_completion
 
 from .conftest import Subject, finished
 
@@ -97,7 +97,7 @@ def reach(given_, key):
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
 def test_several_intervals_count_as_one_set_of_keys(given_, least, end):
     end_of_all = reach(given_, least)
-    assert Ranges(given_).contain((least, end)) == (
+    assert KeyRanges(given_).contain((least, end)) == (
         end_of_all is None
         or (end is not None and least < end_of_all and end <= end_of_all)
     )
@@ -112,13 +112,13 @@ def key_set(members):
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
 def test_they_contain_a_set_of_keys_or_not(given_, asked):
-    found = Ranges(given_).contain_all(key_set(asked))
+    found = KeyRanges(given_).contain_all(key_set(asked))
     assert found == all(any(contains(each, key) for each in given_) for key in asked)
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
 def test_they_cut_an_interval_into_the_parts_that_they_have(given_, least, end, asked):
-    parts = list(Ranges(given_).parts_of((least, end)))
+    parts = list(KeyRanges(given_).parts_of((least, end)))
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
     for key in asked:
@@ -139,8 +139,8 @@ def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
         return bisect(*arguments)
 
     monkeypatch.setattr(permissions, "bisect_right", count)
-    assert Ranges([(b"0", b"025"), (b"025", b"1")]).contain_all(attached)
-    assert not Ranges([(b"0", b"025"), (b"026", b"1")]).contain_all(attached)
+    assert KeyRanges([(b"0", b"025"), (b"025", b"1")]).contain_all(attached)
+    assert not KeyRanges([(b"0", b"025"), (b"026", b"1")]).contain_all(attached)
     assert len(looks) < 10
 
 
@@ -239,7 +239,7 @@ def test_a_role_of_many_users_is_deleted_in_steps(guarded):
     body = pb.Request(role_delete=pb.AuthRoleDeleteRequest(role="web"))
     data = body.SerializeToString() + guarded.by.entry_field()
     value = guarded.v3.apply(index=9, time_ns=0, body=data)
-    assert isinstance(value, Applying)
+    assert isinstance(value, IncrementalApply)
     assert finished(value.steps).revision
 
 
@@ -397,13 +397,13 @@ def test_a_lease_is_looked_at_once_for_each_request(guarded, monkeypatch):
         guarded.grant_permission("web", b"/s/%d" % number, b"", WRITE)
         guarded.put(b"/s/%d" % number, lease=7)
     looks = []
-    contain_all = permissions.Ranges.contain_all
+    contain_all = permissions.KeyRanges.contain_all
 
     def count(*arguments):
         looks.append(1)
         return contain_all(*arguments)
 
-    monkeypatch.setattr(permissions.Ranges, "contain_all", count)
+    monkeypatch.setattr(permissions.KeyRanges, "contain_all", count)
     guarded.become("ann")
     puts = [operation(put(key=b"/w/%d" % number, lease=7)) for number in range(99)]
     assert guarded.txn(success=puts).revision
@@ -459,7 +459,7 @@ def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
 
 
 def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
-    monkeypatch.setattr(accounts, "_RIGHTS_MAX", 1)
+    monkeypatch.setattr(accounts, "_CACHED_PERMISSIONS_MAX", 1)
     for name in ("ann", "bob", "ann"):
         guarded.become(name)
         found = guarded.v3.refusal_of(guarded.by, put(key=b"/w/1"))
@@ -476,7 +476,7 @@ def test_the_keys_of_all_leases_are_looked_at_in_steps(guarded):
     next(steps)
     finished(steps)
     guarded.become("bob")
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRejected):
         finished(guarded.v3.check_leases(guarded.by))
 
 
@@ -529,7 +529,7 @@ def test_damaged_accounts_are_refused(subject, kind):
     end = data[-5:]
     damaged = data[:-5] + bytes([kind]) + (3).to_bytes(4, "big") + b"\xff\xff\xff" + end
     with pytest.raises(StorageError):
-        at_once(subject.v3.restoring(version=1, chunks=[damaged]))()
+        run_to_completion(subject.v3.restoring(version=1, chunks=[damaged]))()
 
 
 def test_only_requests_for_users_need_the_newer_feature_level(subject):

@@ -7,12 +7,12 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import is_deletion, value_of
-from kvd.store.state_machine import Missed, at_once
+from kvd.store.state_machine import MissedChanges, run_to_completion
 
 
 def restore(into, subject):
     section = subject.v3.snapshot()
-    at_once(into.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(into.restoring(version=section.version, chunks=section.chunks))()
 
 
 def told(past):
@@ -31,7 +31,7 @@ def told(past):
 def test_each_revision_is_noted_with_what_was_there_before(subject):
     noted = []
     subject.put(b"a", b"1")
-    subject.v3.note_changes(noted.append)
+    subject.v3.observe_changes(noted.append)
     subject.put(b"a", b"2")
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"b", value=b"3"))
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
@@ -75,7 +75,7 @@ def test_leases_that_a_leader_ends_are_noted_by_themselves(subject):
 
 def test_a_revision_has_the_time_of_its_request():
     v3, noted = V3(), []
-    v3.note_changes(noted.append)
+    v3.observe_changes(noted.append)
     request = pb.Request(put=pb.PutRequest(key=b"a"))
     v3.apply(index=1, time_ns=123, body=request.SerializeToString())
     assert [past.time_ns for past in noted] == [123]
@@ -85,17 +85,17 @@ def test_of_many_changes_the_first_are_noted(subject, monkeypatch):
     noted = []
     for key in (b"a", b"b", b"c"):
         subject.put(key)
-    subject.v3.note_changes(noted.append)
-    monkeypatch.setattr("kvd.store.mvcc.transaction.NOTED_MAX", 2)
+    subject.v3.observe_changes(noted.append)
+    monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
     subject.delete(b"\0", range_end=b"\0")
     assert [told(past)[:2] for past in noted] == [(5, 3)]
     assert [key for key, _, _ in told(noted[0])[2]] == [b"a", b"b"]
 
 
 def test_a_snapshot_brings_its_last_changes_without_their_times(subject, monkeypatch):
-    monkeypatch.setattr(machine, "NOTED_MAX", 3)
+    monkeypatch.setattr(machine, "OBSERVED_CHANGES_MAX", 3)
     behind, noted = V3(), []
-    behind.note_changes(noted.append)
+    behind.observe_changes(noted.append)
     for value in (b"1", b"2"):
         subject.put(b"a", value)
     restore(behind, subject)
@@ -110,9 +110,9 @@ def test_a_snapshot_brings_its_last_changes_without_their_times(subject, monkeyp
     subject.delete(b"\0", range_end=b"\0")
     restore(behind, subject)
     missed, past = noted
-    assert missed == Missed("v3", 4, 5)
+    assert missed == MissedChanges("v3", 4, 5)
     assert told(past)[:2] == (6, 3)
-    assert change_log.NOTED_MAX > 3
+    assert change_log.OBSERVED_CHANGES_MAX > 3
 
 
 def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):

@@ -12,7 +12,7 @@ from kvd.store.mvcc import machine, store, transaction
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import mod_revision_of
-from kvd.store.state_machine import Applying
+from kvd.store.state_machine import IncrementalApply
 
 from .conftest import Model, Subject, finished
 
@@ -31,7 +31,7 @@ histories = st.lists(
 @pytest.fixture(autouse=True)
 def _no_haste(monkeypatch):
     """Nothing is forgotten but by the test."""
-    monkeypatch.setattr(machine, "FORGOTTEN_MAX", 0)
+    monkeypatch.setattr(machine, "GC_STEP_CHANGES", 0)
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_changes_are_forgotten_while_others_are_made(before, point, at_first):
     deletion = pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
     body = pb.Request(delete_range=deletion).SerializeToString()
     applying = subject.v3.apply(index=1, time_ns=0, body=body)
-    for _ in applying.steps if isinstance(applying, Applying) else ():
+    for _ in applying.steps if isinstance(applying, IncrementalApply) else ():
         subject.v3.forget(1)
     publish(subject)
     subject.tidy()
@@ -265,7 +265,7 @@ class Reader:
 
 def test_a_compaction_leaves_watchers_what_their_clients_are_about_to_take():
     reader = Reader()
-    reader.v3.release_untaken()
+    reader.v3.release_undelivered()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     reader.subject.tidy()
     assert reader.v3.size == reader.v3.live_size
@@ -284,7 +284,7 @@ def test_it_leaves_them_the_records_before_these_changes_too(compacted):
 def test_it_does_not_wait_long_for_them():
     reader = Reader()
     for _ in range(2):
-        reader.v3.release_untaken()
+        reader.v3.release_undelivered()
     assert reader.take_the_rest() == [2, "compacted"]
 
 
@@ -296,7 +296,7 @@ def test_it_leaves_them_a_limited_number_of_bytes(limit, heard):
 
 
 def test_it_leaves_them_a_limited_number_of_revisions(monkeypatch):
-    monkeypatch.setattr(store, "UNTAKEN_REVISIONS_MAX", 3)
+    monkeypatch.setattr(store, "UNDELIVERED_REVISIONS_MAX", 3)
     assert Reader().take_the_rest() == [2, "compacted"]
 
 
@@ -305,7 +305,7 @@ def test_who_still_reads_records_before_changes_keeps_them_from_a_compaction():
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     change = subject.v3._store.log.at(3)
-    hold = subject.v3.hold_before(change)
+    hold = subject.v3.pin_before(change)
     subject.compact(4)
     subject.v3.publish()
     subject.tidy()

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.change_log import PastRevision
+from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.importing import (
     BAD_KEY_COUNT,
     BAD_REVISIONS,
@@ -78,7 +78,7 @@ def test_every_import_raises_the_revision(subject):
 def test_older_revisions_are_compacted(subject):
     subject.put(b"a")
     import_keys(subject, kv(b"b"))
-    with pytest.raises(rpc_errors.Refused) as raised:
+    with pytest.raises(rpc_errors.RequestRejected) as raised:
         everything(subject, revision=6)
     assert raised.value.refusal == rpc_errors.COMPACTED
     assert subject.v3.first_watched_revision == 8
@@ -227,9 +227,9 @@ def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes
     original, noted = subject, []
     if from_snapshot:
         section, subject = original.v3.snapshot(), Subject()
-        subject.v3.note_changes(noted.append)
+        subject.v3.observe_changes(noted.append)
         finished(subject.v3.restoring(version=section.version, chunks=section.chunks))()
-    assert all(past.changes for past in noted if isinstance(past, PastRevision))
+    assert all(past.changes for past in noted if isinstance(past, RevisionSummary))
     assert finished(subject.v3.checking()) == finished(original.v3.checking())
     assert subject.v3.first_watched_revision == subject.v3.compacted_revision == 900
     received = watch(subject, 900)

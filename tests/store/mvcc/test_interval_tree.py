@@ -25,7 +25,7 @@ def test_it_finds_the_intervals_with_a_key(given_, asked):
             subject.add(within)
             model.add(within)
         for key in asked:
-            found = subject.with_key(key)
+            found = subject.containing(key)
             assert len(found) == len(set(found))
             assert set(found) == {each for each in model if contains(each, key)}
 
@@ -39,7 +39,7 @@ def test_many_intervals_are_removed_one_by_one():
         subject.remove(left.pop(len(left) // 2))
         for key in (b"100", b"150", b"200"):
             found = [each for each in left if contains(each, key)]
-            assert sorted(subject.with_key(key)) == found
+            assert sorted(subject.containing(key)) == found
 
 
 def test_it_does_not_look_at_the_others(monkeypatch):
@@ -54,8 +54,8 @@ def test_it_does_not_look_at_the_others(monkeypatch):
         find(*arguments)
 
     monkeypatch.setattr(interval_tree, "_find", count)
-    assert subject.with_key(b"0") == subject.with_key(b"c") == []
-    assert len(subject.with_key(b"a00003")) == 4
+    assert subject.containing(b"0") == subject.containing(b"c") == []
+    assert len(subject.containing(b"a00003")) == 4
     assert len(looks) < 200
 
 
@@ -63,4 +63,4 @@ def test_an_interval_that_is_not_there_can_be_removed():
     subject = IntervalTree()
     subject.add((b"a", b"b"))
     subject.remove((b"a", b"c"))
-    assert subject.with_key(b"a") == [(b"a", b"b")]
+    assert subject.containing(b"a") == [(b"a", b"b")]

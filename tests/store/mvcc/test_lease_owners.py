@@ -9,8 +9,8 @@ from kvd.store.membership.feature_level import LEASE_OWNERS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.results import Done
-from kvd.store.state_machine import at_once
+from kvd.store.mvcc.results import ApplyResult
+from kvd.store.state_machine import run_to_completion
 
 from .conftest import finished
 from .test_accounts import READ, READWRITE, Guarded
@@ -36,14 +36,14 @@ def cluster(feature_level=LEASE_OWNERS, owner="ann"):
     subject.add_user("colleague", "ann")
     subject.enable()
     subject.become(owner)
-    assert isinstance(subject.grant(LEASE), Done)
+    assert isinstance(subject.grant(LEASE), ApplyResult)
     return subject
 
 
 def hijacked(feature_level=LEASE_OWNERS):
     subject = cluster(feature_level)
     subject.become("bob")
-    assert isinstance(subject.put(b"/bob/x", lease=LEASE), Done)
+    assert isinstance(subject.put(b"/bob/x", lease=LEASE), ApplyResult)
     subject.become("ann")
     return subject
 
@@ -61,8 +61,8 @@ def test_the_owner_uses_a_lease_with_another_users_key(request_):
 
 def test_the_owners_put_and_revocation_are_applied():
     subject = hijacked()
-    assert isinstance(subject.ask(put=ANNS_PUT), Done)
-    assert isinstance(subject.revoke(LEASE), Done)
+    assert isinstance(subject.ask(put=ANNS_PUT), ApplyResult)
+    assert isinstance(subject.revoke(LEASE), ApplyResult)
     assert subject.range(b"\0", b"\0")[0] == []
 
 
@@ -91,7 +91,7 @@ def test_a_user_with_other_permissions_cannot_revoke_the_lease():
 def test_others_still_revoke_a_lease_where_no_owner_needs_protection(owner, user):
     subject = cluster(owner=owner)
     subject.become(user)
-    assert isinstance(subject.revoke(LEASE), Done)
+    assert isinstance(subject.revoke(LEASE), ApplyResult)
     assert subject.revoke(LEASE) == rpc_errors.LEASE_NOT_FOUND
 
 
@@ -105,7 +105,7 @@ def test_ownership_ends_with_the_user(is_added_again):
         subject.become("ann")
         assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
     subject.become("bob")
-    assert isinstance(subject.revoke(LEASE), Done)
+    assert isinstance(subject.revoke(LEASE), ApplyResult)
 
 
 def test_a_lease_granted_without_authentication_has_no_owner():
@@ -143,6 +143,6 @@ def test_a_corrupt_owner_in_a_snapshot_is_rejected():
     data = snapshot_of(cluster())
     assert data.count(b"ann\x09") == 1  # the name, followed by the first user item
     with pytest.raises(StorageError):
-        at_once(
+        run_to_completion(
             V3().restoring(version=1, chunks=[data.replace(b"ann\x09", b"an\xff\x09")])
         )

@@ -7,9 +7,9 @@ import pytest
 from kvd.errors import StorageError
 from kvd.store.mvcc import machine, rpc_errors, snapshot
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.records import deletion, encode_record
-from kvd.store.mvcc.rpc_errors import Refused
-from kvd.store.state_machine import at_once
+from kvd.store.mvcc.records import encode_deletion, encode_record
+from kvd.store.mvcc.rpc_errors import RequestRejected
+from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject, finished
 
@@ -44,16 +44,16 @@ def test_no_space_forbids_what_puts_and_nothing_else(subject):
     subject.put(b"a")
     assert raised(subject, NOSPACE) == [(5, NOSPACE)]
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
-    deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
+    encode_deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put]))
     for refused in (
         subject.put(b"a"),
         subject.grant(8),
-        subject.txn(failure=[deletion, put]),
-        subject.txn(success=[deletion, inner]),
+        subject.txn(failure=[encode_deletion, put]),
+        subject.txn(success=[encode_deletion, inner]),
     ):
         assert refused is rpc_errors.NO_SPACE
-    assert subject.txn(success=[deletion]).revision == 2
+    assert subject.txn(success=[encode_deletion]).revision == 2
     assert subject.delete(b"a").revision == 3
     assert subject.revoke(7).revision == 3
     assert subject.compact(2).revision == 3
@@ -101,25 +101,25 @@ def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
 
 def test_a_snapshot_without_v3_leaves_an_empty_store(subject):
     subject.put(b"a")
-    at_once(subject.v3.restoring(version=0, chunks=[]))()
+    run_to_completion(subject.v3.restoring(version=0, chunks=[]))()
     assert (subject.v3.revision, subject.range(**EVERYTHING)[0]) == (1, [])
 
 
 def test_a_snapshot_of_another_version_is_refused(subject):
     with pytest.raises(StorageError, match="unknown version 99"):
-        at_once(subject.v3.restoring(version=99, chunks=[]))()
+        run_to_completion(subject.v3.restoring(version=99, chunks=[]))()
 
 
 def _item(kind, content=b""):
-    return snapshot._item(kind, content)
+    return snapshot._encode_item(kind, content)
 
 
 def _head(revision, compacted, first):
-    return _item(1, snapshot._HEAD.pack(revision, compacted, first))
+    return _item(1, snapshot._HEADER.pack(revision, compacted, first))
 
 
 def _record(key, revision, version=1):
-    return snapshot._item(
+    return snapshot._encode_item(
         4,
         bytes(4)
         + pb.KeyValue(
@@ -163,7 +163,7 @@ END = _item(7)
 )
 def test_a_damaged_snapshot_is_refused(subject, data, reason):
     with pytest.raises(StorageError, match=reason):
-        at_once(subject.v3.restoring(version=1, chunks=[data]))()
+        run_to_completion(subject.v3.restoring(version=1, chunks=[data]))()
 
 
 def test_a_replaced_store_is_freed_bit_by_bit(subject):
@@ -172,7 +172,7 @@ def test_a_replaced_store_is_freed_bit_by_bit(subject):
     puts = [pb.PutRequest(key=b"%d" % number) for number in range(3000)]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
     chunks = list(subject.v3.snapshot().chunks)
-    at_once(subject.v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(subject.v3.restoring(version=1, chunks=chunks))()
     steps = 0
     while subject.v3.has_garbage:
         subject.v3.forget(100)
@@ -209,7 +209,7 @@ def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
     for _ in range(10):
         tell()
     chunks = list(subject.v3.snapshot().chunks)
-    at_once(subject.v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(subject.v3.restoring(version=1, chunks=chunks))()
     while tell():
         subject.v3.forget(1)
     assert heard == [keys]
@@ -220,7 +220,7 @@ def test_checksums_of_revisions_that_are_not_there_are_refused(subject):
         subject.put(b"a")
     subject.compact(3)
     for revision, refusal in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             subject.v3.hash_kv(revision)
         assert refused.value.refusal is refusal
 
@@ -283,12 +283,12 @@ def test_a_store_is_made_of_a_history(subject):
         revision=4,
         compacted=3,
         records=[(0, record)],
-        changes=[[deletion(b"a", 4)]],
+        changes=[[encode_deletion(b"a", 4)]],
         leases={7: 60},
         accounts=subject.v3.accounts,
     )
     other = Subject()
-    at_once(other.v3.restoring(version=1, chunks=history))()
+    run_to_completion(other.v3.restoring(version=1, chunks=history))()
     assert other.v3.revision == 4
     assert other.v3.leases.keys() == {7}
     assert other.v3.accounts.users.keys() == {"ann"}
@@ -347,7 +347,7 @@ def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monke
     subject.tidy()
     right = names(subject.v3)
     assert names(subject.restored().v3) == right
-    monkeypatch.setattr(snapshot, "_place", lambda store, record: 0)
+    monkeypatch.setattr(snapshot, "_sub_revision_of", lambda store, record: 0)
     assert names(subject.restored().v3) != right
 
 

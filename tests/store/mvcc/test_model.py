@@ -21,7 +21,7 @@ from kvd.store.mvcc import (
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 
 from .conftest import Model, Subject, finished
 
@@ -57,7 +57,7 @@ def _steps(request):
             patch.setattr(ranges, "STEP_KEYS", 2)
             patch.setattr(transaction, "STEP_KEYS", 2)
             patch.setattr(machine, "STEP_KEYS", 2)
-            patch.setattr(machine, "FORGOTTEN_MAX", 1)
+            patch.setattr(machine, "GC_STEP_CHANGES", 1)
             patch.setattr(sorted_map, "_RUN_MAX", 3)
             patch.setattr(Subject, "matches_max", 2)
             patch.setattr(watchers, "CALLBACKS_MAX", 1)
@@ -231,7 +231,7 @@ def test_a_reader_goes_on_while_a_snapshot_replaces_the_store():
     expected = finished(subject.v3.find(everything))
     reading = subject.v3.find(everything)
     next(reading)
-    at_once(subject.v3.restoring(version=0, chunks=()))()
+    run_to_completion(subject.v3.restoring(version=0, chunks=()))()
     for _ in range(1000):
         subject.v3.forget(100)
     assert finished(reading) == expected

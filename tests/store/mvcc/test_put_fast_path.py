@@ -14,8 +14,8 @@ from kvd.store.mvcc.put_fast_path import (
     PUTS_MAX,
     Comparison,
     PlainPuts,
-    plain_puts,
-    puts_of_entry,
+    parse_put_entry,
+    parse_put_txn,
 )
 from kvd.store.mvcc.records import varint
 
@@ -101,7 +101,7 @@ def test_what_is_read_is_what_protobuf_reads(txn, data):
         at = data.draw(st.integers(0, len(encoded) - 1))
         encoded[at] = data.draw(st.integers(0, 255))
         del encoded[data.draw(st.integers(at, len(encoded))) :]
-    found = plain_puts(bytes(encoded))
+    found = parse_put_txn(bytes(encoded))
     if found is None:
         return
     read = pb.TxnRequest.FromString(bytes(encoded))
@@ -139,7 +139,9 @@ def test_a_comparison_holds_where_its_comparison_does(target, result):
             key=key, target=target, result=result, **{FIELDS[target]: number}
         )
         body = body_of(pb.TxnRequest(compare=[compare], success=[put], failure=[GET]))
-        assert puts_of_entry(body).comparison == Comparison(key, result, target, number)
+        assert parse_put_entry(body).comparison == Comparison(
+            key, result, target, number
+        )
         done = short.apply(body)
         assert done == long.apply(body + UNKNOWN)
         outcomes.add(done.value.succeeded)
@@ -172,7 +174,7 @@ ONE_PUT = [pb.RequestOp(request_put=pb.PutRequest(key=b"a"))]
 )
 def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
     txn = pb.TxnRequest(success=ONE_PUT, **more)
-    assert plain_puts(txn.SerializeToString()) is None
+    assert parse_put_txn(txn.SerializeToString()) is None
 
 
 @pytest.mark.parametrize(
@@ -195,7 +197,7 @@ def test_numbers_that_protobuf_may_refuse_are_left_to_it(compare):
             return super().__getitem__(at)
 
     txn = compare + pb.TxnRequest(success=ONE_PUT).SerializeToString()
-    assert plain_puts(Compiled(txn)) is None
+    assert parse_put_txn(Compiled(txn)) is None
 
 
 def test_puts_are_plain_up_to_a_number():
@@ -204,14 +206,14 @@ def test_puts_are_plain_up_to_a_number():
         txn = pb.TxnRequest(success=[operation] * count)
         is_plain = 0 < count <= PUTS_MAX
         found = PlainPuts([(b"a", b"b", 3)] * count, None) if is_plain else None
-        assert plain_puts(txn.SerializeToString()) == found
-        assert puts_of_entry(body_of(txn)) == found
-        assert puts_of_entry(body_of(txn) + UNKNOWN) is None
+        assert parse_put_txn(txn.SerializeToString()) == found
+        assert parse_put_entry(body_of(txn)) == found
+        assert parse_put_entry(body_of(txn) + UNKNOWN) is None
 
 
 def test_what_no_short_way_is_for_is_left_to_protobuf():
     put = pb.PutRequest(key=b"a", value=b"b")
-    assert puts_of_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
+    assert parse_put_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
     deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))
     for body in (
         b"",
@@ -221,4 +223,4 @@ def test_what_no_short_way_is_for_is_left_to_protobuf():
         body_of(pb.PutRequest(key=b"a", prev_kv=True)),
         deletion.SerializeToString(),
     ):
-        assert puts_of_entry(body) is None
+        assert parse_put_entry(body) is None

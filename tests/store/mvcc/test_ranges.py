@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, transaction
-from kvd.store.mvcc.results import View
-from kvd.store.mvcc.rpc_errors import COMPACTED, FUTURE_REV, Refused
+from kvd.store.mvcc.results import ReadView
+from kvd.store.mvcc.rpc_errors import COMPACTED, FUTURE_REV, RequestRejected
 
 from .conftest import Subject, finished
 
@@ -141,7 +141,7 @@ def test_a_revision_must_be_there(subject):
         subject.put(b"a")
     subject.compact(3)
     for revision, refusal in ((2, COMPACTED), (6, FUTURE_REV)):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             subject.range(b"a", revision=revision)
         assert refused.value.refusal is refusal
     assert subject.range(b"a", revision=3)[0][0].version == 2
@@ -195,7 +195,7 @@ def test_a_range_amid_a_transaction_sees_what_was_done_before_it(subject, monkey
 
 def test_a_view_holds_its_revision(subject):
     subject.put(b"a", b"1")
-    finding = subject.v3.find(pb.RangeRequest(key=b"a"), View(2))
+    finding = subject.v3.find(pb.RangeRequest(key=b"a"), ReadView(2))
     subject.put(b"a", b"2")
     subject.put(b"a", b"3")
     subject.compact(4)

@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import (
-    deletion,
+    encode_deletion,
     encode_record,
     is_deletion,
     key_of,
     lease_of,
     mod_revision_of,
-    stamps,
+    revisions_and_version,
     value_of,
     value_view,
     varint,
@@ -50,7 +50,7 @@ def test_a_record_is_a_canonical_key_value_message(
     assert record == message.SerializeToString()
     assert not is_deletion(record)
     assert key_of(record) == key
-    assert stamps(record) == (created, modified, version)
+    assert revisions_and_version(record) == (created, modified, version)
     assert mod_revision_of(record) == modified
     assert value_of(record) == value_view(record) == value
     assert lease_of(record) == lease
@@ -60,7 +60,7 @@ def test_a_record_is_a_canonical_key_value_message(
 
 @given(keys, numbers)
 def test_a_deletion_is_an_event_message(key, revision):
-    change = deletion(key, revision)
+    change = encode_deletion(key, revision)
     kv = pb.KeyValue(key=key, mod_revision=revision)
     assert pb.Event.FromString(change) == pb.Event(type="DELETE", kv=kv)
     assert is_deletion(change)

@@ -14,7 +14,7 @@ import pytest
 from kvd.frontend.v3.key_responses import delete_response
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from tests.turns import TURN_MAX_MS, longest_turn_ms
 
 from .conftest import Subject, finished
@@ -55,7 +55,7 @@ def chunks(many):
 
 def copied(chunks):
     v3 = V3()
-    at_once(v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(v3.restoring(version=1, chunks=chunks))()
     return v3
 
 

@@ -16,7 +16,7 @@ from kvd.store.mvcc import (
 )
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.results import View
+from kvd.store.mvcc.results import ReadView
 from tests.turns import TURN_MAX_MS, longest_turn_ms
 
 from .conftest import Subject, finished
@@ -179,7 +179,7 @@ def test_long_values_are_sorted_some_at_a_time(subject, limit):
     request = pb.RangeRequest(
         **EVERYTHING, sort_target=pb.RangeRequest.VALUE, limit=limit
     )
-    assert steps_of(subject.v3.find(request, View(subject.v3.revision))) >= 10
+    assert steps_of(subject.v3.find(request, ReadView(subject.v3.revision))) >= 10
 
 
 def test_long_values_are_compared_some_at_a_time(subject):

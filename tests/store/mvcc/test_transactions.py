@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from kvd.store.mvcc import machine, rpc_errors, transaction
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.results import Deleted, Put
-from kvd.store.state_machine import Applying
+from kvd.store.mvcc.results import DeleteResult, PutResult
+from kvd.store.state_machine import IncrementalApply
 
 from .conftest import Subject, finished
 
@@ -118,10 +118,10 @@ def test_a_transaction_is_one_revision_with_its_changes_in_order(subject):
     )
     assert done.revision == 3
     first, second, _, nested = done.value.results
-    assert first == Put(None)
-    assert isinstance(second, Deleted)
+    assert first == PutResult(None)
+    assert isinstance(second, DeleteResult)
     assert (second.count, len(second.records)) == (1, 1)
-    assert nested.results == [Put(None)]
+    assert nested.results == [PutResult(None)]
     assert (done.value.unchanged, nested.unchanged) == (0, 0)
     heard = []
     subject.v3.watch(
@@ -233,7 +233,7 @@ def test_nobody_sees_a_part_of_a_request_that_takes_several_turns(subject):
         applying = subject.v3.apply(
             index=1, time_ns=0, body=request.SerializeToString()
         )
-        if not isinstance(applying, Applying):
+        if not isinstance(applying, IncrementalApply):
             continue
         for _ in applying.steps:
             if subject.v3.revision == revision:
@@ -280,7 +280,7 @@ def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
     subject.put(b"a")
     assert subject.txn(success=[delete]).value.has_changes
     assert not subject.txn(success=[delete]).value.has_changes
-    assert rpc_errors.after_write(0, rpc_errors.COMPACTED) is rpc_errors.COMPACTED
-    error = rpc_errors.after_write(3, rpc_errors.COMPACTED)
+    assert rpc_errors.error_after_write(0, rpc_errors.COMPACTED) is rpc_errors.COMPACTED
+    error = rpc_errors.error_after_write(3, rpc_errors.COMPACTED)
     assert error.status == rpc_errors.Status.UNKNOWN
     assert "applied at revision 3" in error.text

@@ -9,8 +9,8 @@ from kvd.store.mvcc import machine, watchers
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
-from kvd.store.mvcc.watchers import after_prefix
-from kvd.store.state_machine import at_once
+from kvd.store.mvcc.watchers import prefix_range_end
+from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject
 
@@ -54,7 +54,7 @@ def tell(subject):
     [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None), (b"a\0", b"a\x01")],
 )
 def test_a_prefix_ends_behind_all_that_begin_with_it(prefix, end):
-    assert after_prefix(prefix) == end
+    assert prefix_range_end(prefix) == end
 
 
 def test_watchers_of_keys_prefixes_and_other_intervals_hear_their_own(subject):
@@ -122,11 +122,11 @@ def test_a_watcher_that_does_not_take_its_changes_gets_them_again(subject):
     tell(subject)
     put(subject, b"a")
     tell(subject)
-    assert not subject.v3.has_told(slow.watcher)
+    assert not subject.v3.is_synced(slow.watcher)
     slow.takes = True
     subject.v3.resume(slow.watcher)
     tell(subject)
-    assert subject.v3.has_told(slow.watcher)
+    assert subject.v3.is_synced(slow.watcher)
     assert slow.told == other.told == ["+a2", "+a3", "+a4"]
 
 
@@ -158,7 +158,9 @@ def test_a_restored_history_ends_watchers_that_missed_a_part_of_it(subject):
     tell(other)
     other.tidy()
     section = other.v3.snapshot()
-    at_once(subject.v3.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        subject.v3.restoring(version=section.version, chunks=section.chunks)
+    )()
     put(subject, b"a")
     put(subject, b"a")
     tell(subject)
@@ -222,7 +224,7 @@ def test_many_watchers_are_told_in_several_turns_and_nobody_twice(subject, monke
 def test_a_turn_tells_many_watchers_only_so_many_changes_and_bytes(
     subject, monkeypatch, count, size
 ):
-    monkeypatch.setattr(watchers, "TOLD_MAX", 190)
+    monkeypatch.setattr(watchers, "DELIVERY_BUDGET", 190)
     heard = [Heard(subject, b"a", b"b") for _ in range(5)]
     puts = [pb.PutRequest(key=b"a%d" % at, value=b"x" * size) for at in range(count)]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])

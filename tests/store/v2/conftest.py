@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.machine import V2
@@ -117,7 +117,7 @@ class Seen(list):
 def restore(into: V2, of: V2, chunks: Iterable[bytes] | None = None) -> None:
     section = of.snapshot()
     chunks = section.chunks if chunks is None else chunks
-    at_once(into.restoring(version=section.version, chunks=chunks))()
+    run_to_completion(into.restoring(version=section.version, chunks=chunks))()
 
 
 @pytest.fixture

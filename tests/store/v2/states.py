@@ -4,7 +4,7 @@ import hashlib
 
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.text import text_bytes
-from kvd.store.v2.tree import Directory, opened
+from kvd.store.v2.tree import Directory, expand_node
 
 
 def state_of(machine):
@@ -22,7 +22,7 @@ def state_of(machine):
     waiting = [("", store.root)]
     while waiting:
         path, kept = waiting.pop()
-        node = shown = opened(kept)
+        node = shown = expand_node(kept)
         if isinstance(node, Directory):
             shown = (node.created, node.modified, node.expiration_ns, len(node))
             children = [item for part in node.parts() for item in part.items()]

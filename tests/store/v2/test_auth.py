@@ -8,14 +8,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import RequestError, StorageError
-from kvd.store.state_machine import at_once
-from kvd.store.v2.accounts import PutRole, PutUser, Refused, Role, User
-from kvd.store.v2.auth import Auth, Done, Verdict
+from kvd.store.state_machine import run_to_completion
+from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser, Role, User
+from kvd.store.v2.auth import AccessDecision, Auth, AuthResult
 from kvd.store.v2.auth_codec import (
     AuthRequest,
     RemoveRole,
     RemoveUser,
-    Switch,
+    SetAuthEnabled,
     decode_auth_request,
     encode_auth_request,
 )
@@ -45,15 +45,17 @@ class Subject:
         return self.do(PutRole(name, Permissions(*permissions), **fields))
 
     def turn(self, on: bool):
-        return self.do(Switch(on))
+        return self.do(SetAuthEnabled(on))
 
     def refused(self, value, status: int, message: str) -> None:
-        assert value == Refused(status, message)
+        assert value == AuthRejection(status, message)
 
     def restarted(self) -> Auth:
         section = self.auth.snapshot()
         again = Auth()
-        at_once(again.restoring(version=section.version, chunks=list(section.chunks)))()
+        run_to_completion(
+            again.restoring(version=section.version, chunks=list(section.chunks))
+        )()
         return again
 
 
@@ -67,16 +69,16 @@ def subject() -> Subject:
 
 def test_a_user_is_created_then_changed_and_what_is_stored_is_shown(subject):
     created = subject.user("ann", "h1")
-    assert created == Done(User("ann", "h1", None, 1), created=True)
+    assert created == AuthResult(User("ann", "h1", None, 1), created=True)
     # Nothing asked for, but null becomes [], which etcd takes for a change.
-    assert subject.user("ann") == Done(User("ann", "h1", (), 1))
+    assert subject.user("ann") == AuthResult(User("ann", "h1", (), 1))
     nothing = "auth: User not updated. Use grant/revoke/password to update the user."
     subject.refused(subject.user("ann"), 400, nothing)
-    assert subject.user("ann", "h2") == Done(User("ann", "h2", (), 3))
+    assert subject.user("ann", "h2") == AuthResult(User("ann", "h2", (), 3))
     granted = subject.user("ann", grant=("b", "a"))
-    assert granted == Done(User("ann", "h2", ("a", "b"), 3))
+    assert granted == AuthResult(User("ann", "h2", ("a", "b"), 3))
     both = subject.user("ann", "h3", grant=("c",), revoke=("a", "c"))
-    assert both == Done(User("ann", "h3", ("b",), 5))
+    assert both == AuthResult(User("ann", "h3", ("b",), 5))
     assert subject.auth.user("ann") == both.account
     assert subject.auth.index == 5
     assert subject.auth.password_hash("ann") == "h3"
@@ -103,13 +105,15 @@ def test_grants_come_before_revokes_and_each_is_checked(subject):
     never = "auth: Revoking ungranted role b for user ann"
     subject.refused(subject.user("ann", revoke=("b",)), 409, never)
     again = subject.user("ann", grant=("b",), revoke=("b",))
-    assert isinstance(again, Refused)  # and nothing has changed
+    assert isinstance(again, AuthRejection)  # and nothing has changed
     assert subject.auth.index == 1
 
 
 def test_user_root_has_role_root_whatever_is_stored(subject):
     assert subject.user("root", "h").account.roles == ("root",)
-    assert subject.user("root", revoke=("root",)) == Done(User("root", "h", (), 1))
+    assert subject.user("root", revoke=("root",)) == AuthResult(
+        User("root", "h", (), 1)
+    )
     assert subject.auth.user("root").roles == ("root",)
     subject.refused(
         subject.user("root", grant=("root",)),
@@ -128,11 +132,11 @@ def test_a_user_is_removed_but_root_only_while_the_switch_is_off(subject):
         403,
         "auth: Cannot delete root user while auth is enabled.",
     )
-    assert subject.do(RemoveUser("ann")) == Done()
+    assert subject.do(RemoveUser("ann")) == AuthResult()
     # Without a full stop, unlike elsewhere.
     subject.refused(subject.do(RemoveUser("ann")), 404, "auth: User ann does not exist")
     subject.turn(False)
-    assert subject.do(RemoveUser("root")) == Done()
+    assert subject.do(RemoveUser("root")) == AuthResult()
     assert subject.auth.user("root") is None
 
 
@@ -153,7 +157,7 @@ def test_a_role_is_stored_as_it_was_posted(subject):
     empty = Permissions((), None)
     posted = subject.role("r", ("/b", "/a", "/b"), None, grant=empty, revoke=empty)
     role = Role("r", Permissions(("/b", "/a", "/b"), None), empty, empty)
-    assert posted == Done(role, created=True)
+    assert posted == AuthResult(role, created=True)
     assert subject.auth.role("r") == role
     subject.refused(subject.role("r"), 409, "auth: Role r already exists.")
 
@@ -163,7 +167,7 @@ def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
     subject.refused(subject.role("r", grant=more), 404, "auth: Role r does not exist.")
     subject.role("r", ("/z", "/a", "/a"))
     granted = subject.role("r", grant=more)
-    assert granted == Done(Role("r", Permissions(("/a", "/b", "/z"), ("/w",))))
+    assert granted == AuthResult(Role("r", Permissions(("/a", "/b", "/z"), ("/w",))))
     for kind, pattern, permissions in (
         ("read", "/b", Permissions(("/c", "/b"), None)),
         ("write", "/w", Permissions(None, ("/w",))),
@@ -175,7 +179,7 @@ def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
     absent = Permissions(("/never",), None)
     subject.refused(subject.role("r", revoke=absent), 400, nothing)
     left = subject.role("r", revoke=Permissions(("/b", "/z"), ("/w",)))
-    assert left == Done(Role("r", Permissions(("/a",), ())))
+    assert left == AuthResult(Role("r", Permissions(("/a",), ())))
     assert subject.auth.role("r") == left.account
 
 
@@ -183,7 +187,7 @@ def test_a_grant_or_revoke_in_vain_still_tidies_the_lists_once(subject):
     subject.role("r")
     absent = Permissions(("/never",), None)
     assert subject.role("r", revoke=absent).account.permissions == Permissions((), ())
-    assert isinstance(subject.role("r", revoke=absent), Refused)
+    assert isinstance(subject.role("r", revoke=absent), AuthRejection)
 
 
 def test_role_root_is_built_in_and_cannot_be_touched(subject):
@@ -199,7 +203,7 @@ def test_role_root_is_built_in_and_cannot_be_touched(subject):
 def test_a_role_is_removed_and_users_keep_its_name(subject):
     subject.role("r")
     subject.user("ann", "h", roles=("r",))
-    assert subject.do(RemoveRole("r")) == Done()
+    assert subject.do(RemoveRole("r")) == AuthResult()
     subject.refused(subject.do(RemoveRole("r")), 404, "auth: Role r doesn't exist.")
     assert subject.auth.user("ann").roles == ("r",)
 
@@ -213,13 +217,13 @@ def test_the_switch_needs_a_root_user_and_makes_a_guest_role_once(subject):
     )
     subject.refused(subject.turn(False), 409, "auth: already disabled")
     subject.user("root", "h")
-    assert subject.turn(True) == Done(created=True)
+    assert subject.turn(True) == AuthResult(created=True)
     assert subject.auth.enabled
     assert subject.auth.role("guest").permissions == Permissions(("/*",), ("/*",))
     subject.refused(subject.turn(True), 409, "auth: already enabled")
-    assert subject.turn(False) == Done()
-    assert subject.turn(True) == Done()
-    assert subject.do(RemoveRole("guest")) == Done()
+    assert subject.turn(False) == AuthResult()
+    assert subject.turn(True) == AuthResult()
+    assert subject.do(RemoveRole("guest")) == AuthResult()
 
 
 def test_while_it_is_on_only_root_changes_anything(subject):
@@ -233,7 +237,7 @@ def test_while_it_is_on_only_root_changes_anything(subject):
         PutRole("x"),
         RemoveUser("ann"),
         RemoveRole("guest"),
-        Switch(False),
+        SetAuthEnabled(False),
     )
     for by in (
         GUEST,
@@ -244,7 +248,7 @@ def test_while_it_is_on_only_root_changes_anything(subject):
         for change in changes:
             subject.refused(subject.do(change, by), 401, "Insufficient credentials")
     assert subject.auth.index == now
-    assert isinstance(subject.do(PutUser("x", "h"), Principal("ops", now)), Done)
+    assert isinstance(subject.do(PutUser("x", "h"), Principal("ops", now)), AuthResult)
 
 
 # -- permissions --
@@ -291,19 +295,19 @@ def test_any_role_of_a_user_may_allow_and_each_look_is_counted(subject):
         by = Principal(user, auth.index)
         return auth.check_access(by, path, write=write, recursive=recursive)
 
-    assert judge("ann", "/a/k") == Verdict(True, 1, 1)
-    assert judge("ann", "/b") == Verdict(True, 2, 1)
-    assert judge("ann", "/b", write=True) == Verdict(True, 2, 1)
-    assert judge("ann", "/b", recursive=True) == Verdict(False, 2, 2)
-    assert judge("ops", "/z", write=True, recursive=True) == Verdict(True, 0, 1)
-    assert judge("nobody", "/open") == Verdict(False, 0, 0)
+    assert judge("ann", "/a/k") == AccessDecision(True, 1, 1)
+    assert judge("ann", "/b") == AccessDecision(True, 2, 1)
+    assert judge("ann", "/b", write=True) == AccessDecision(True, 2, 1)
+    assert judge("ann", "/b", recursive=True) == AccessDecision(False, 2, 2)
+    assert judge("ops", "/z", write=True, recursive=True) == AccessDecision(True, 0, 1)
+    assert judge("nobody", "/open") == AccessDecision(False, 0, 0)
     # A guest's recursive request is judged by the plain rule, as in etcd.
-    assert judge("", "/open", recursive=True) == Verdict(True, 1, 0)
-    assert judge("", "/open", write=True) == Verdict(False, 1, 0)
+    assert judge("", "/open", recursive=True) == AccessDecision(True, 1, 0)
+    assert judge("", "/open", write=True) == AccessDecision(False, 1, 0)
     subject.do(RemoveRole("guest"))
-    assert judge("", "/open") == Verdict(False, 0, 1)
+    assert judge("", "/open") == AccessDecision(False, 0, 1)
     subject.user("none", "h")
-    assert judge("none", "/open") == Verdict(False, 0, 0)
+    assert judge("none", "/open") == AccessDecision(False, 0, 0)
 
 
 # -- bytes --
@@ -318,7 +322,7 @@ changes = (
     | st.builds(PutRole, texts, patterns, st.none() | patterns, st.none() | patterns)
     | st.builds(RemoveUser, texts)
     | st.builds(RemoveRole, texts)
-    | st.builds(Switch, st.booleans())
+    | st.builds(SetAuthEnabled, st.booleans())
 )
 
 
@@ -406,9 +410,9 @@ def test_the_size_is_that_of_what_is_there(subject):
 )
 def test_a_snapshot_that_cannot_be_read_is_refused(subject, data):
     with pytest.raises(StorageError):
-        at_once(subject.auth.restoring(version=1, chunks=[data]))()
+        run_to_completion(subject.auth.restoring(version=1, chunks=[data]))()
     with pytest.raises(StorageError):
-        at_once(subject.auth.restoring(version=2, chunks=[]))()
+        run_to_completion(subject.auth.restoring(version=2, chunks=[]))()
 
 
 class StampsTheTime(Auth):
@@ -416,7 +420,7 @@ class StampsTheTime(Auth):
 
     def apply(self, *, index, time_ns, body):
         done = super().apply(index=index, time_ns=time_ns, body=body)
-        if isinstance(done, Done) and isinstance(done.account, User):
+        if isinstance(done, AuthResult) and isinstance(done.account, User):
             user = attrs.evolve(done.account, since=time_ns)
             self._users[user.name] = user
         return done

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.store.state_machine import InternalWrite, Missed
+from kvd.store.state_machine import InternalWrite, MissedChanges
 from kvd.store.v2.machine import V2
 
 from .conftest import Subject, restore
@@ -15,7 +15,7 @@ def steps(noted):
 def test_each_event_is_noted_also_one_that_watchers_do_not_hear_of(subject):
     noted = []
     subject.set("/before", "1")
-    subject.v2.note_changes(noted.append)
+    subject.v2.observe_changes(noted.append)
     subject.set("/a", "1")
     subject.update("/a", refresh=True)
     subject.delete("/a")
@@ -29,13 +29,13 @@ def test_nodes_that_end_by_their_time_are_noted_by_themselves(subject):
     for name in ("/a", "/b"):
         subject.set(name, "1", expiration_ns=subject.now + 1)
         subject.sync(subject.now + 2)
-        subject.v2.note_expired(noted.append)
+        subject.v2.on_expired(noted.append)
     assert [(event.node.key, event.etcd_index) for event in noted] == [("/b", 4)]
 
 
 def test_what_a_snapshot_has_more_of_is_noted_once(subject):
     behind, noted = V2(), []
-    behind.note_changes(noted.append)
+    behind.observe_changes(noted.append)
     subject.set("/a", "1")
     restore(behind, subject.v2)
     subject.set("/a", "2")
@@ -47,10 +47,10 @@ def test_what_a_snapshot_has_more_of_is_noted_once(subject):
 def test_what_a_snapshot_does_not_have_is_told_as_missed():
     subject = Subject(lambda: V2(history_max=2))
     behind, noted = V2(history_max=2), []
-    behind.note_changes(noted.append)
+    behind.observe_changes(noted.append)
     for value in "12345":
         subject.set("/a", value)
     subject.v2.internal_writes([InternalWrite("set", "/0/version", "3.4")])
     restore(behind, subject.v2)
-    assert noted[0] == Missed("v2", 1, 4)
+    assert noted[0] == MissedChanges("v2", 1, 4)
     assert steps(noted[1:]) == [("set", "/a", 5)]

@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 
 from kvd.errors import RequestError
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import watchers
 from kvd.store.v2.history import BYTES_MAX
 from kvd.store.v2.machine import V2
@@ -47,7 +47,9 @@ def restored(written, size, make_subject, before=0):
     for number in range(before):
         other.set("/mine", str(number))
     section = written.v2.snapshot()
-    at_once(other.v2.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        other.v2.restoring(version=section.version, chunks=section.chunks)
+    )()
     other.v2.publish()
     return other
 
@@ -92,7 +94,9 @@ def test_a_watcher_that_missed_more_than_it_can_be_told_asks_the_history(
     other = make_subject(of_size(EVENTS))
     told = other.watch("/", recursive=True, stream=True, since=1)
     section = written.v2.snapshot()
-    at_once(other.v2.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        other.v2.restoring(version=section.version, chunks=section.chunks)
+    )()
     while other.v2.is_publishing:
         other.v2.publish()
     assert told[-1] is None  # its body ends, and its client asks again
@@ -180,7 +184,9 @@ def test_a_snapshot_of_before_the_limit_is_loaded_and_cut(make_subject):
     section = before.v2.snapshot()
     tracemalloc.start()
     try:
-        at_once(after.v2.restoring(version=section.version, chunks=section.chunks))()
+        run_to_completion(
+            after.v2.restoring(version=section.version, chunks=section.chunks)
+        )()
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

@@ -4,12 +4,12 @@ import pytest
 
 from kvd.errors import RequestError
 from kvd.store.membership.feature_level import IMPORTS
-from kvd.store.state_machine import Missed, at_once
+from kvd.store.state_machine import MissedChanges, run_to_completion
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth import Auth
-from kvd.store.v2.auth_codec import AuthRequest, Switch, encode_auth_request
+from kvd.store.v2.auth_codec import AuthRequest, SetAuthEnabled, encode_auth_request
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
-from kvd.store.v2.machine import UNAUTHORISED, V2
+from kvd.store.v2.machine import UNAUTHORIZED, V2
 from kvd.store.v2.permissions import Permissions
 from tests.store.v2.conftest import NOW, SECOND, Subject
 
@@ -39,11 +39,11 @@ def test_every_import_raises_the_index(subject):
 def test_watchers_cannot_miss_an_import_silently(subject):
     subject.set("/a")
     noted = []
-    subject.v2.note_changes(noted.append)
+    subject.v2.observe_changes(noted.append)
     waiting = [subject.watch("/a", since=since) for since in (2, 7, 8)]
     import_node(subject, "/a")
     assert waiting == [[None], [None], []]
-    assert noted == [Missed("v2", 2, 7)]
+    assert noted == [MissedChanges("v2", 2, 7)]
     for since in (1, 7):
         with pytest.raises(RequestError) as raised:
             subject.watch("/a", since=since)
@@ -56,11 +56,13 @@ def test_watchers_cannot_miss_an_import_silently(subject):
 def test_a_directory_keeps_its_children_and_snapshots_are_unaffected(subject, depth):
     key = "/d" * 12 + "/key"
     subject.set(key, "1")
-    before, checking = at_once(subject.v2.checking()), subject.v2.checking()
+    before, checking = run_to_completion(subject.v2.checking()), subject.v2.checking()
     import_node(subject, "/d" * depth, 40, 40, dir=True)
-    assert at_once(checking) == before
+    assert run_to_completion(checking) == before
     restarted = subject.restarted()
-    assert at_once(restarted.v2.checking()) == at_once(subject.v2.checking())
+    assert run_to_completion(restarted.v2.checking()) == run_to_completion(
+        subject.v2.checking()
+    )
     assert indexes(restarted, "/d" * depth) == (40, 40)
     assert restarted.get(key).node.value == "1"
 
@@ -94,12 +96,12 @@ def test_only_root_may_import():
     auth = Auth()
     everything = PutRole("all", Permissions(("/*",), ("/*",)))
     ann = PutUser("ann", "h", roles=("all",))
-    for change in (PutUser("root", "h"), everything, ann, Switch(True)):
+    for change in (PutUser("root", "h"), everything, ann, SetAuthEnabled(True)):
         body = encode_auth_request(AuthRequest(Principal(), change))
         auth.apply(index=1, time_ns=0, body=body)
     subject = Subject(lambda: V2(auth=auth))
     for by in (None, Principal("ann", auth.index)):
-        assert import_node(subject, "/a", by=by).code == UNAUTHORISED
+        assert import_node(subject, "/a", by=by).code == UNAUTHORIZED
     assert import_node(subject, "/a", by=Principal("root", auth.index)).etcd_index == 7
 
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import RequestError
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import store, tree
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
@@ -301,7 +301,9 @@ def test_the_same_holds_when_every_directory_is_large(steps):
         check_tree(model, subject)
         for digest, section in old:  # each still shows its own moment
             then = V2()
-            at_once(then.restoring(version=section.version, chunks=section.chunks))()
+            run_to_completion(
+                then.restoring(version=section.version, chunks=section.chunks)
+            )()
             assert state_of(then) == digest
     finally:
         tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX = bounds
@@ -329,7 +331,9 @@ def test_the_same_holds_when_every_way_is_a_chain(steps):
         check_tree(model, subject)
         for digest, section in old:
             then = V2()
-            at_once(then.restoring(version=section.version, chunks=section.chunks))()
+            run_to_completion(
+                then.restoring(version=section.version, chunks=section.chunks)
+            )()
             assert state_of(then) == digest
     finally:
         store.CHAIN_MIN, tree.CHAIN_MIN = bounds

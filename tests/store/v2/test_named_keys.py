@@ -11,7 +11,7 @@ from kvd.errors import KvdError, RequestError
 from kvd.store.v2 import mutations, snapshot
 from kvd.store.v2.commands import Command, Op, decode_command, encode_command
 from kvd.store.v2.events import Event
-from kvd.store.v2.expiry import Expiries
+from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.machine import V2
 from tests.store.v2.states import state_of
 
@@ -74,7 +74,7 @@ def ttl_once(make_subject, make) -> None:
 class ForgetsExpiriesAtRestart(V2):
     def _replace(self, replace_store):
         super()._replace(replace_store)
-        self._store.expiries = Expiries()
+        self._store.expiries = ExpiryIndex()
 
 
 def test_ttl_once_not_early_not_never(make_subject):
@@ -329,10 +329,10 @@ def compare_is_atomic(make_subject, make) -> None:
 
 def test_cas_cad_atomic(make_subject, monkeypatch):
     compare_is_atomic(make_subject, V2)
-    right = mutations._difference
+    right = mutations._describe_mismatch
     monkeypatch.setattr(
         mutations,
-        "_difference",
+        "_describe_mismatch",
         lambda command, old: right(command._replace(prev_index=0), old),
     )
     with pytest.raises(AssertionError):

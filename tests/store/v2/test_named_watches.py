@@ -12,7 +12,7 @@ from kvd.store.v2 import watchers
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.history import EventHistory
 from kvd.store.v2.machine import V2
-from kvd.store.v2.watchers import Watched, Watcher
+from kvd.store.v2.watchers import Watcher, WatchResult
 
 from .conftest import NOW, SECOND, restore
 
@@ -49,7 +49,7 @@ class RegistersWithoutScanning(V2):
         watcher = Watcher(
             path, recursive=recursive, stream=stream, since=since, callback=callback
         )
-        return Watched(store.index, None, store.hub.add(watcher))
+        return WatchResult(store.index, None, store.hub.add(watcher))
 
 
 def test_watch_register_and_history_scan_atomic(make_subject):
@@ -393,7 +393,7 @@ def test_10k_watchers_memory_and_release(subject):
         tracemalloc.stop()
     assert subject.v2.stats.watchers == 0
     hub = subject.v2._store.hub
-    assert not hub._at
+    assert not hub._by_path
     assert not hub._lengths
     assert len(hub._paths) == 0
 

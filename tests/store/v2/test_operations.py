@@ -7,7 +7,7 @@ from operator import attrgetter
 import pytest
 
 from kvd.errors import RequestError
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Op
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.machine import V2
@@ -235,7 +235,7 @@ def test_update_of_a_directory_after_a_snapshot_leaves_the_snapshot_alone(subjec
     section = subject.v2.snapshot()
     subject.update("/d", expiration_ns=FAR)
     other = type(subject.v2)()
-    at_once(other.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(other.restoring(version=section.version, chunks=section.chunks))()
     assert state_of(other) == before
 
 
@@ -433,8 +433,8 @@ def test_what_a_snapshot_brought_was_not_counted_here(subject):
     other = subject.restarted()
     other.set("/f", "3")
     assert other.v2.stats.sets_success == 3
-    assert other.v2.stats.counted_here("sets_success") == 1
-    assert subject.v2.stats.counted_here("sets_success") == 2
+    assert other.v2.stats.local_count("sets_success") == 1
+    assert subject.v2.stats.local_count("sets_success") == 2
 
 
 def test_the_history_knows_its_first_index(make_subject):

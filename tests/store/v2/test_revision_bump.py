@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 
@@ -22,7 +22,7 @@ def test_a_bump_keeps_nodes_and_ends_watches_from_before_it():
     v2 = V2()
     put(v2, "/a")
     waiting = watch(v2, 22)
-    at_once(v2.bump_revision(900))
+    run_to_completion(v2.bump_revision(900))
     for since in (1, 22, 900):
         with pytest.raises(RequestError) as raised:
             watch(v2, since)

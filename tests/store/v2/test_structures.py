@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated, StorageError
-from kvd.store.state_machine import at_once
+from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import tree
-from kvd.store.v2.expiry import Expiries
+from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import Directory, make_file
 from tests.store.v2.states import state_of
@@ -98,7 +98,7 @@ def test_names_chosen_to_share_bits_make_one_dict_grow_and_no_more():
 def test_room_made_beforehand_holds_the_same():
     for children in (10, 1_025, 100_000):
         d = directory()
-        d.expect(children)
+        d.reserve(children)
         for n in range(2_000):
             d.put(f"{n}", file())
         assert len(d) == 2_000
@@ -176,7 +176,7 @@ def test_a_snapshot_shows_its_moment_whatever_is_written_meanwhile():
         if turn == 1:
             subject.delete("/_hidden", recursive=True)
     again = V2()
-    at_once(again.restoring(version=section.version, chunks=chunks))()
+    run_to_completion(again.restoring(version=section.version, chunks=chunks))()
     assert state_of(again) == digest
     assert state_of(subject.v2) != digest
 
@@ -213,7 +213,7 @@ def test_a_restore_is_many_short_steps_and_changes_nothing_before_the_last():
     section, digest = other.v2.snapshot(), state_of(other.v2)
     other.set("/more/1", "2")
     again = V2()
-    at_once(again.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(again.restoring(version=section.version, chunks=section.chunks))()
     assert state_of(again) == digest
 
 
@@ -364,7 +364,7 @@ def test_an_event_without_its_indexes_is_refused():
 
 def test_an_unknown_version_is_refused():
     with pytest.raises(StorageError):
-        at_once(V2().restoring(version=2, chunks=[]))()
+        run_to_completion(V2().restoring(version=2, chunks=[]))()
 
 
 @pytest.mark.slow
@@ -427,7 +427,7 @@ def test_a_chain_is_cut_where_something_else_is_put(other):
     subject = Subject()
     subject.set("/a/b/c/d/e/f/g/h/i", "1")
     before = subject.v2.snapshot(), state_of(subject.v2)
-    assert isinstance(subject.v2._store.root.items["a"], tree.Chain)
+    assert isinstance(subject.v2._store.root.items["a"], tree.DirectoryChain)
     below_a_file = other.endswith("/j")
     answer = subject.set(other, "2")
     assert getattr(answer, "code", None) == (104 if below_a_file else None)
@@ -435,7 +435,9 @@ def test_a_chain_is_cut_where_something_else_is_put(other):
         assert subject.get(path).node.key == path
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
     then = V2()
-    at_once(then.restoring(version=before[0].version, chunks=before[0].chunks))()
+    run_to_completion(
+        then.restoring(version=before[0].version, chunks=before[0].chunks)
+    )()
     assert state_of(then) == before[1]
 
 
@@ -444,7 +446,7 @@ def test_the_end_of_a_chain_takes_more_without_being_copied():
     files = [f"/a/b/c/d/e/f/g/h/{name}" for name in "ij"]
     for path in files:
         subject.set(path, "1")
-    assert isinstance(subject.v2._store.root.items["a"], tree.Chain)
+    assert isinstance(subject.v2._store.root.items["a"], tree.DirectoryChain)
     assert [subject.get(path).node.key for path in files] == files
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
@@ -454,9 +456,9 @@ def test_a_path_into_a_chain_is_compared_with_it_once(monkeypatch):
     subject = Subject()
     subject.set("/a" * 100 + "/x", "1")
     compared = []
-    rest = tree.Chain.rest
+    rest = tree.DirectoryChain.rest
     monkeypatch.setattr(
-        tree.Chain, "rest", lambda chain: compared.append(chain) or rest(chain)
+        tree.DirectoryChain, "rest", lambda chain: compared.append(chain) or rest(chain)
     )
     assert subject.get("/a" * 90).node.key == "/a" * 90
     assert len(compared) == 1
@@ -511,7 +513,7 @@ expiring = st.tuples(
 
 
 def test_an_expiry_that_is_not_there_can_be_discarded():
-    subject = Expiries()
+    subject = ExpiryIndex()
     subject.discard(1, "/a/b")
     assert subject.first() is None
 
@@ -520,7 +522,7 @@ def test_an_expiry_that_is_not_there_can_be_discarded():
 @settings(max_examples=150, deadline=None)
 def test_expiries_are_a_sorted_list_of_instants_and_paths(initial, steps, gone):
     model = {path: instant for _, instant, path in initial}
-    subject = Expiries()
+    subject = ExpiryIndex()
     for path, instant in model.items():
         subject.add(instant, path)
     for adding, instant, path in steps:
@@ -536,7 +538,7 @@ def test_expiries_are_a_sorted_list_of_instants_and_paths(initial, steps, gone):
                 subject.move(path, instant, None)
             subject.discard(instant, path)
         check_expiries(subject, model)
-    thrown = subject.forget_below(gone)
+    thrown = subject.discard_subtree(gone)
     lost = [path for path in model if path.startswith(gone + "/")]
     assert sum(len(group) for group in thrown) == len(lost)
     for path in lost:
@@ -555,8 +557,8 @@ def check_expiries(subject, model):
     assert len(subject) == len(model)
     for time_ns in range(6):
         due = sum(1 for instant, _ in ordered_model if instant <= time_ns)
-        assert subject.due(time_ns, most=99) == due
-        assert subject.due(time_ns, most=2) == min(due, 2)
+        assert subject.due(time_ns, limit=99) == due
+        assert subject.due(time_ns, limit=2) == min(due, 2)
 
 
 def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
@@ -573,7 +575,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     monkeypatch.setattr("kvd.store.v2.machine.FREED_AT_PUBLISH", 0)
     below = Noted(created=1, modified=1, expiration_ns=None, epoch=0)
     seen = weakref.ref(below)
-    subject.v2._store.own_parent("/d/sub/below")[0].put("below", below)
+    subject.v2._store.writable_parent("/d/sub/below")[0].put("below", below)
     del below
     subject.delete("/d", recursive=True)
     assert len(disposal) > 0
