@@ -46,7 +46,7 @@ class Asked:
         (path,) = [each for each in self.rpcs if each.endswith(f"/{method}")]
         outcome = []
         kind = self.rpcs[path].method.response
-        self.rpcs[path].ask(self.caller, request).addCallbacks(
+        self.rpcs[path].invoke(self.caller, request).addCallbacks(
             lambda data: outcome.append(kind.FromString(join_chunks(data))),
             lambda failure: outcome.append(translate_error(failure.value)),
         )
