@@ -19,7 +19,12 @@ from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
 from kvd.errors import CorruptionError, StorageError
-from kvd.replica.storage.backup import UNFINISHED, BackedUp, ContentsReader, back_up
+from kvd.replica.storage.backup import (
+    UNFINISHED,
+    BackupSummary,
+    ContentsReader,
+    back_up,
+)
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import Disk, RealDisk
 
@@ -86,16 +91,14 @@ def write_backup(
     *,
     disk: Disk | None = None,
     read: ContentsReader | None = None,
-) -> BackedUp:
+) -> BackupSummary:
     """
     Write a backup, showing progress; see :func:`kvd.replica.storage.backup.back_up`.
 
     :raises Failed: no backup was made.
     """
     member, backup = (
-        StorageSettings(
-            data_folder=directories[data], wal_folder=directories.get(wal, "")
-        )
+        StorageSettings(data_dir=directories[data], wal_dir=directories.get(wal, ""))
         for data, wal in (("data-dir", "wal-dir"), ("backup-dir", "backup-wal-dir"))
     )
     steps = back_up(
@@ -113,7 +116,7 @@ def write_backup(
         while True:
             context.warn(f"kvd: {next(steps)}")
     except StopIteration as end:
-        done: BackedUp = end.value
+        done: BackupSummary = end.value
     except StorageError as error:
         raise _command_error(describe_error(error, directories)) from None
     except KeyboardInterrupt:
@@ -207,7 +210,7 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     return line
 
 
-def format_report(done: BackedUp, directory: str) -> str:
+def format_report(done: BackupSummary, directory: str) -> str:
     """Lines about a finished backup, one fact each."""
     source = f"{done.member.member_id:x} of cluster {done.member.cluster_id:x}"
     snapshot = f"snapshot at index {done.snapshot_index}, {done.snapshot_bytes} bytes"

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.apply.applier import Applier
-from kvd.replica.storage.backup import make_folder
+from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
@@ -105,11 +105,11 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
     applier.applied_index = 1
     # Random ids of no other cluster: --force-new-cluster makes this member the only one.
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
-    make_folder(
+    create_data_dir_from_snapshot(
         RealDisk(),
-        StorageSettings(data_folder=data_dir),
+        StorageSettings(data_dir=data_dir),
         meta=SnapshotMeta(1, 1, Configuration()),
-        pieces=applier.snapshot(),
+        chunks=applier.snapshot(),
         identity=identity,
         random_bytes=secrets.token_bytes,
     )

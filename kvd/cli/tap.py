@@ -28,7 +28,7 @@ from kvd.base.process.logs import Logs
 from kvd.base.process.systemd import EXIT_NO_RESTART, notify
 from kvd.errors import ConfigError, StorageError
 from kvd.replica.storage.disk import RealDisk
-from kvd.replica.storage.etcd_files import refuse_etcd_files
+from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.server.options.config_file import BYTES_MAX
 from kvd.server.options.load import (
     FILE_FLAGS,
@@ -248,7 +248,7 @@ def _is_new_member(data_dir: str) -> bool:
     if os.path.exists(os.path.join(data_dir, IDENTITY_FILE)):
         return False
     try:
-        refuse_etcd_files(RealDisk(), os.path.abspath(data_dir))
+        reject_etcd_files(RealDisk(), os.path.abspath(data_dir))
     except StorageError:
         return False  # the operator learns it when the folder is opened
     except OSError:

@@ -31,7 +31,7 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.folder import Folder
+from kvd.replica.storage.folder import DirectoryIdentity
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
@@ -157,7 +157,7 @@ class Components:
 
     config: Config
     identity: Identity
-    folder: Folder
+    folder: DirectoryIdentity
     log: InitialLog
     storage: Storage
     process: Process
@@ -359,7 +359,7 @@ class Components:
             diagnostics=ProcessDiagnostics(
                 metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- made when it is read
                 set_log_level=self.process.set_log_level,
-                busyness=self.storage.busyness,
+                load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
                 pauses=self.process.gc_pauses,
             ),

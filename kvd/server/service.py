@@ -37,7 +37,7 @@ from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.disk import Disk, RealDisk
-from kvd.replica.storage.open import Opened, open_storage
+from kvd.replica.storage.open import OpenedStorage, open_storage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.bootstrap.directories import describe_storage_error, storage_settings
@@ -101,7 +101,7 @@ class KvdService(PortService):
         self._disk = disk if disk is not None else RealDisk()
         self._worker = worker
         self._become_proxy = become_proxy
-        self._opened: Opened | None = None
+        self._opened: OpenedStorage | None = None
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         tls = self._tls
@@ -206,7 +206,7 @@ class KvdService(PortService):
         # A thread of its own: its disk may hang while that of the data does not.
         audit_log = AuditLog(
             self.config.audit_log,
-            worker=ThreadWorker(self.reactor, name="kvd-audit", may_be_left=True),
+            worker=ThreadWorker(self.reactor, name="kvd-audit", daemon=True),
             clock=self.reactor,
             wall_time_ns=time.time_ns,
         )
@@ -266,10 +266,8 @@ class KvdService(PortService):
         settings = storage_settings(config)
         self._log.info(
             "using data directory {data}{log}",
-            data=settings.data_folder,
-            log=f" and WAL directory {settings.wal_folder}"
-            if settings.wal_folder
-            else "",
+            data=settings.data_dir,
+            log=f" and WAL directory {settings.wal_dir}" if settings.wal_dir else "",
         )
         self._log.info(
             "listening for peers on {listen}, advertising {advertise}",
@@ -347,7 +345,7 @@ class KvdService(PortService):
             "{data} aside before adding the member again, and keep it until you are "
             "sure that no data is missing (docs/recovery.rst, Split brain)",
             reason=reason,
-            data=storage_settings(self.config).data_folder,
+            data=storage_settings(self.config).data_dir,
         )
         self._end(EXIT_NO_RESTART)
 

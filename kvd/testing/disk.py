@@ -32,7 +32,7 @@ class SimulatedDisk:
     Provides :class:`kvd.replica.storage.disk.Disk`, in memory.
 
     What is appended is seen at once and kept by :meth:`power_cut` only after ``sync``;
-    what is created, renamed or removed only after ``sync_folder``. Of the rest a power
+    what is created, renamed or removed only after ``sync_directory``. Of the rest a power
     cut keeps some beginning: bytes up to anywhere, steps of a folder up to anywhere.
     Unless the file ends there, a write is torn only at a sector boundary.
 
@@ -125,7 +125,7 @@ class SimulatedDisk:
             if path == old or path.startswith(old + "/"):
                 self._folders[new + path.removeprefix(old)] = self._folders.pop(path)
 
-    def remove_folder(self, path: str) -> None:
+    def remove_directory(self, path: str) -> None:
         self._change()
         self._check_empty(path)
         del self._folders[path]
@@ -159,13 +159,13 @@ class SimulatedDisk:
         ]
         return sorted(files + inner)
 
-    def make_folder(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- no users here
+    def make_directory(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- no users here
         self._change()
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
             self._folders.setdefault("/" + "/".join(parts[:depth]), Folder())
 
-    def sync_folder(self, path: str) -> None:
+    def sync_directory(self, path: str) -> None:
         self._alive()
         folder = self._folder(path, path)
         self._change()

@@ -49,7 +49,7 @@ class SimulatedFile:
 
 @attrs.define(eq=False, repr=False)
 class SimulatedHeldFile:
-    """Provides :class:`kvd.replica.storage.disk.HeldFile`."""
+    """Provides :class:`kvd.replica.storage.disk.OpenFile`."""
 
     _disk: SimulatedDisk
     _inode: Inode

@@ -40,10 +40,12 @@ class SimulatedWorker:
 
     def call(self, job: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
-        self.call_for(done.callback, job)
+        self.call_with_callback(done.callback, job)
         return done
 
-    def call_for(self, told: Callable[[Any], None], job: Callable[[], object]) -> None:
+    def call_with_callback(
+        self, told: Callable[[Any], None], job: Callable[[], object]
+    ) -> None:
         if self._stopped is not None:
             refusal = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # as below
             told(refusal)

@@ -85,14 +85,12 @@ def test_a_running_member_is_backed_up(shell, running):
     assert sorted(os.listdir(shell.folder)) == ["b", "d"]
     # Each has ids of its own, and all hold the same.
     ids = {
-        DataDir(RealDisk(), StorageSettings(data_folder=folder)).identity_there(),
+        DataDir(RealDisk(), StorageSettings(data_dir=folder)).peek_identity(),
     }
     assert shell.backup(to="c") == 0
     assert shell.out.splitlines()[1:4] == lines[1:4]
     ids.add(
-        DataDir(
-            RealDisk(), StorageSettings(data_folder=shell.path("c"))
-        ).identity_there()
+        DataDir(RealDisk(), StorageSettings(data_dir=shell.path("c"))).peek_identity()
     )
     assert len({each.member_id for each in ids}) == 2
     assert len({each.cluster_id for each in ids}) == 2
@@ -259,9 +257,9 @@ def test_sigterm_removes_what_is_unfinished(shell, running):
 
     def terminated(path):
         os.kill(os.getpid(), signal.SIGTERM)
-        RealDisk.sync_folder(disk, path)
+        RealDisk.sync_directory(disk, path)
 
-    disk.sync_folder = terminated
+    disk.sync_directory = terminated
     status = shell.run(
         "--data-dir", shell.path("d"), "--backup-dir", shell.path("b"), disk=disk
     )

@@ -317,7 +317,7 @@ def test_a_folder_is_made_with_which_a_member_starts(shell):
         "revision 127, 34 keys, 1 leases, 2 users\n"
         f"start it with: kvd --force-new-cluster --data-dir {target}\n"
     )
-    settings_ = StorageSettings(data_folder=str(target))
+    settings_ = StorageSettings(data_dir=str(target))
     contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
     assert contents.backup_of is not None
     assert contents.snapshot.meta.index == 1

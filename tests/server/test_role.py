@@ -24,7 +24,7 @@ def disk_with(*paths):
     disk = SimulatedDisk(Random(1))
     for path in paths:
         folder, _, name = path.rpartition("/")
-        disk.make_folder(folder)
+        disk.make_directory(folder)
         if name:
             disk.create(path).close()
     return disk

@@ -39,10 +39,10 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.folder import (
-    FOLDER_BYTES_MAX,
-    Folder,
-    decode_folder,
-    encode_folder,
+    DIRECTORY_IDENTITY_BYTES_MAX,
+    DirectoryIdentity,
+    decode_directory_identity,
+    encode_directory_identity,
 )
 from kvd.replica.transport.settings import PeerSettings
 from kvd.server.bootstrap.directories import describe_storage_error
@@ -127,10 +127,10 @@ class Worker:
 
     def call(self, job):
         done = Deferred()
-        self.call_for(done.callback, job)
+        self.call_with_callback(done.callback, job)
         return done
 
-    def call_for(self, told, job):
+    def call_with_callback(self, told, job):
         self.jobs.append((job, told))
         self.clock.callLater(0, self._next)
 
@@ -732,7 +732,7 @@ def test_ports_in_use_are_each_one_line_and_nothing_is_touched(house):
 
 
 def test_a_folder_in_use_is_one_line(house):
-    house.disk.make_folder("/data")
+    house.disk.make_directory("/data")
     taken = house.disk.lock("/data/lock")
     house.start()
     house.run(0.1)
@@ -781,7 +781,7 @@ def test_a_folder_that_may_not_be_made_is_one_line(house):
     def make_folder(path):
         raise PermissionError(errno.EACCES, "Permission denied", path)
 
-    house.disk.make_folder = make_folder
+    house.disk.make_directory = make_folder
     house.start(attrs.evolve(CONFIG, wal_dir="/log"))
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
@@ -837,15 +837,19 @@ def test_a_folder_without_data_has_another_id_after_each_start(house):
         house.start(THREE)
         house.run(0.1)
         house.stop()
-        content = house.disk.read("/data/member/folder", 0, FOLDER_BYTES_MAX)
-        assert not decode_folder(content).founders.directory_ids
-        ids.append(decode_folder(content).directory_id)
+        content = house.disk.read(
+            "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
+        )
+        assert not decode_directory_identity(content).founders.directory_ids
+        ids.append(decode_directory_identity(content).directory_id)
     assert ids[0] != ids[1]
 
 
 def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
     own = initial_member_records(THREE)[0].member_id
-    known = Folder(0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
+    known = DirectoryIdentity(
+        0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
+    )
     for folder, is_kept in (
         (known, True),
         (attrs.evolve(known, directory_id=0xF2), False),  # of another founder's machine
@@ -855,12 +859,16 @@ def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
         house.run(0.1)
         house.stop()
         house.disk.remove("/data/member/folder")
-        house.disk.create("/data/member/folder").append(encode_folder(folder))
+        house.disk.create("/data/member/folder").append(
+            encode_directory_identity(folder)
+        )
         house.start(THREE)
         house.run(0.1)
         house.stop()
-        content = house.disk.read("/data/member/folder", 0, FOLDER_BYTES_MAX)
-        assert (decode_folder(content) == folder) is is_kept
+        content = house.disk.read(
+            "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
+        )
+        assert (decode_directory_identity(content) == folder) is is_kept
 
 
 def test_a_stop_ends_the_question_and_nothing_was_begun(house):
@@ -966,7 +974,7 @@ FACTS = ClusterInfo(
 
 def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -981,7 +989,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.stop()
     # Joining again in the middle of it is safe, also while nobody answers.
     house.lines.clear()
-    monkeypatch.setattr("kvd.server.bootstrap.join.ask_members", joining())
+    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining())
     house.start(EXISTING)
     house.run(0.5)
     house.line(level="info", text="starting member default (ID 1) of cluster c1")
@@ -990,7 +998,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
 
 def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1000,7 +1008,7 @@ def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
     house.run(5)
     house.stop()
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1015,7 +1023,7 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
 ):
     """Its folder says who it is, also before the first snapshot has come."""
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.ask_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1041,7 +1049,7 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
 def test_a_joiner_that_is_no_member_begins_nothing(house, monkeypatch):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     answers = succeed(facts), succeed(facts)
-    monkeypatch.setattr("kvd.server.bootstrap.join.ask_members", joining(*answers))
+    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining(*answers))
     house.start(EXISTING)
     house.run(0.5)
     assert house.process.said == ["prepare", 1]
@@ -1067,7 +1075,7 @@ def test_a_stop_while_the_disk_is_read_waits_for_it(house):
 
 def test_an_error_of_ours_at_the_start_is_logged_whole(house, logged_failures):
     house.start()
-    house.disk.make_folder = None
+    house.disk.make_directory = None
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
     (failure,) = logged_failures

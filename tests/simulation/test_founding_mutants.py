@@ -2,7 +2,7 @@
 
 import attrs
 
-from kvd.replica.storage.folder import Folder
+from kvd.replica.storage.folder import DirectoryIdentity
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import JoinRequest
 from kvd.store.membership.directory_ids import InitialMembers
@@ -59,11 +59,11 @@ class _CopiedFolder:
             if folder.founders.directory_ids:
                 return folder
             own = dict.fromkeys((1, 2, 3), folder.directory_id)
-            return Folder(folder.directory_id, InitialMembers(own))
+            return DirectoryIdentity(folder.directory_id, InitialMembers(own))
 
         return self._inner.folder().addCallback(known)
 
-    new_folder = folder
+    reset_directory_identity = folder
 
 
 def test_founders_with_the_folder_id_of_one_image():

@@ -253,7 +253,7 @@ def test_s07_a_full_disk_that_is_not_noticed():
 
 def test_s09_a_folder_that_is_never_synced():
     class Careless(FaultyDisk):
-        def sync_folder(self, path):
+        def sync_directory(self, path):
             self.syncs += 1
 
     expect(
@@ -278,7 +278,7 @@ def test_a_start_that_reads_from_memory_what_no_sync_wrote():
 def test_s01_a_torn_tail_that_is_taken_as_valid(monkeypatch):
     monkeypatch.setattr(
         segments.SegmentReader,
-        "_whole_body",
+        "_read_valid_body",
         lambda self, offset, header: self.window.take(
             offset + segments.RECORD_HEADER_BYTES, header.length
         ).ljust(header.length, b"\0"),
@@ -646,7 +646,7 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
     monkeypatch.setattr(DirectoryIds, "may_bootstrap", may_begin)
     monkeypatch.setattr(DirectoryIds, "of", lambda self, member_id: UNKNOWN)
-    monkeypatch.setattr(PeerListener, "_is_recognised", lambda self, hello: True)
+    monkeypatch.setattr(PeerListener, "_is_recognized", lambda self, hello: True)
     expect(
         "leader completeness|others committed|have been lost|liveness",
         faults=("lost_disk", "kill"),
@@ -1047,7 +1047,7 @@ def test_r24_a_read_that_does_not_wait_for_apply(monkeypatch):
 
 
 def test_s10_a_snapshot_that_is_renamed_before_it_is_synced(monkeypatch):
-    true = snapshots.Draft.finish
+    true = snapshots.SnapshotDraft.finish
 
     def finish(self):
         file = self._open()
@@ -1055,7 +1055,7 @@ def test_s10_a_snapshot_that_is_renamed_before_it_is_synced(monkeypatch):
         true(self)
         inode.synced = synced
 
-    monkeypatch.setattr(snapshots.Draft, "finish", finish)
+    monkeypatch.setattr(snapshots.SnapshotDraft, "finish", finish)
     expect(
         "forgot the snapshot|StorageError|forgot entry",
         faults=("power_cut", "power_cut_all"),

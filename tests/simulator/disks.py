@@ -113,11 +113,11 @@ class FaultyDisk(SimulatedDisk):
             raise OSError(errno.EIO, "input/output error")
         super().sync(inode)
 
-    def sync_folder(self, path: str) -> None:
+    def sync_directory(self, path: str) -> None:
         self._alive()
         if self.crash_in_folder and self._folder(path, path).steps:
             self.crash_after = 0
-        super().sync_folder(path)
+        super().sync_directory(path)
 
 
 def take_over(disk: SimulatedDisk, other: SimulatedDisk) -> None:

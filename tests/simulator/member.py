@@ -20,9 +20,9 @@ from kvd.raft.state import State
 from kvd.replica.node.interfaces import Persistence
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.open import Opened
+from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.transport.accepted_connection import HelloFields
-from kvd.replica.transport.commands import Purpose, Refusal
+from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
@@ -117,11 +117,11 @@ class OperatedMachine(Machine):
     def restore_backup(self, other: FaultyDisk) -> None:
         """Restore a backup of another disk, for a member of a new cluster."""
         take_over(self.disk, other)
-        self.data_folder = BACKUP_FOLDER
+        self.data_dir = BACKUP_FOLDER
         steps = back_up(
             self.disk,
-            member=StorageSettings(data_folder=DATA_FOLDER),
-            backup=StorageSettings(data_folder=BACKUP_FOLDER),
+            member=StorageSettings(data_dir=DATA_FOLDER),
+            backup=StorageSettings(data_dir=BACKUP_FOLDER),
             identity=Identity(self.member_id, self.member_id),
             random_bytes=self.random.randbytes,
             pause=lambda _: None,
@@ -196,7 +196,7 @@ class JudgedRun(Run):
 
     # -- beginning ------------------------------------------------------------
 
-    def opened(self, opened: Opened) -> Opened:
+    def opened(self, opened: OpenedStorage) -> OpenedStorage:
         found = opened.recovered
         self.has_joined = found.identity is not None
         self.invariants.logs[self.member_id].recovered(
@@ -208,7 +208,7 @@ class JudgedRun(Run):
             opened, persistence=ObservedPersistence(opened.persistence, self)
         )
 
-    async def begin(self, opened: Opened) -> tuple[Identity, InitialLog]:
+    async def begin(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
         """Begin as the service does, with questions to other members."""
         self._beginning = Bootstrap(
             config=self.config,
@@ -326,9 +326,9 @@ class JudgedRun(Run):
             cluster_id=own.cluster_id,
             member_id=own.member_id,
             expected=member_id,
-            purpose=Purpose.MESSAGES,
+            purpose=ConnectionPurpose.MESSAGES,
             directory_id=own.directory_id,
-            expected_folder_id=self._folders.of(member_id),
+            expected_directory_id=self._folders.of(member_id),
         )
 
     def admits(self, hello: HelloFields) -> bool:
@@ -336,15 +336,15 @@ class JudgedRun(Run):
         True if the peer port would take such a connection; a removed member's is taken,
         so that it learns of its removal.
         """
-        if hello.expected_folder_id not in {UNKNOWN, self._identity.directory_id}:
+        if hello.expected_directory_id not in {UNKNOWN, self._identity.directory_id}:
             return False
         problem = self._listener.check_hello(hello)
-        return problem is None or problem.refusal is Refusal.REMOVED
+        return problem is None or problem.refusal is RejectionCode.REMOVED
 
     def disowns(self, hello: HelloFields) -> str:
         """The reason to refuse a member that took part before with another folder."""
         problem = self._listener.check_hello(hello)
-        if problem is None or problem.refusal is not Refusal.BOOTSTRAPPED:
+        if problem is None or problem.refusal is not RejectionCode.BOOTSTRAPPED:
             return ""
         return problem.reason
 

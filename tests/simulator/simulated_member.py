@@ -23,7 +23,7 @@ from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.open import Opened, open_storage
+from kvd.replica.storage.open import OpenedStorage, open_storage
 from kvd.server.bootstrap.identity import (
     InitialLog,
     bootstrap_log,
@@ -90,7 +90,7 @@ class Parts:
     worker: Callable[[SimulatedProcess, FaultyDisk, Random], SimulatedWorker] = (
         SimulatedWorker
     )
-    open_storage: Callable[..., Deferred[Opened]] = open_storage
+    open_storage: Callable[..., Deferred[OpenedStorage]] = open_storage
     persistence: Callable[[Persistence], Persistence] = lambda real: real
 
 
@@ -104,7 +104,7 @@ class Machine:
     def __init__(self, member_id: int, cluster: SimulatedCluster) -> None:
         seed = cluster.seed
         self.member_id = member_id
-        self.data_folder = DATA_FOLDER
+        self.data_dir = DATA_FOLDER
         self.disk = cluster.parts.disk(Random(f"{seed} disk 1 of {member_id}"))
         self.random = Random(f"{seed} member {member_id}")
         self.clock = DriftingClock(cluster.timeline, epoch_ns=EPOCH_NS)
@@ -203,7 +203,7 @@ class Run:
             disk=machine.disk,
             worker=parts.worker(self.process, machine.disk, machine.random),
             settings=StorageSettings(
-                data_folder=machine.data_folder,
+                data_dir=machine.data_dir,
                 segment_bytes=sizes.segment_bytes,
                 ahead_bytes=sizes.ahead_bytes,
                 snapshots_keep=2,
@@ -223,7 +223,7 @@ class Run:
         self._network.endpoints[self.member_id] = self
         self.owner.ready(self)
 
-    def opened(self, opened: Opened) -> Opened:
+    def opened(self, opened: OpenedStorage) -> OpenedStorage:
         """Take the opened storage, and return it as the member is to have it."""
         self._close = opened.persistence.close
         # Any: it stands for the real one, whose results are narrower than the protocol's.
@@ -231,7 +231,7 @@ class Run:
         self.persistence = planted
         return attrs.evolve(opened, persistence=planted)
 
-    async def begin(self, opened: Opened) -> tuple[Identity, InitialLog]:
+    async def begin(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
         """Go on with the log on the disk; without one, found the cluster."""
         found, persistence = opened.recovered, opened.persistence
         if found.identity is not None and (found.snapshot or found.entries):
@@ -243,7 +243,7 @@ class Run:
         members = initial_member_records(self.config, member_id_at)
         identity = identity_of(self.config, members)
         if found.identity is None:
-            await persistence.initialise(identity)
+            await persistence.initialize(identity)
         hard_state, entries = bootstrap_log(
             [attrs.evolve(each, feature_level=NEWEST) for each in members]
         )

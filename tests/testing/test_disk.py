@@ -13,7 +13,7 @@ from tests.simulator.disks import FaultyDisk, take_over
 @pytest.fixture
 def disk():
     disk = FaultyDisk(Random(1))
-    disk.make_folder("/d")
+    disk.make_directory("/d")
     return disk
 
 
@@ -28,7 +28,7 @@ def sectors(text):
 
 def fresh(seed):
     disk = FaultyDisk(Random(seed))
-    disk.make_folder("/d")
+    disk.make_directory("/d")
     return disk
 
 
@@ -56,7 +56,7 @@ def test_synced_bytes_under_a_synced_name_survive_every_power_cut():
         file = disk.create("/d/a")
         file.append(b"kept")
         file.sync()
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         file.append(b"perhaps")
         disk.power_cut()
         assert content(disk, "/d/a").startswith(b"kept")
@@ -68,7 +68,7 @@ def test_unsynced_bytes_are_kept_up_to_any_byte_or_as_zeros():
     for seed in range(400):
         disk = fresh(seed)
         file = disk.create("/d/a")
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         file.append(b"abcdefgh")
         disk.power_cut()
         left = content(disk, "/d/a")
@@ -112,7 +112,7 @@ def test_a_file_keeps_its_allocated_length_and_may_miss_any_part_of_a_write():
     for seed in range(400):
         disk = fresh(seed)
         file = disk.create("/d/a")
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         assert file.allocate(10 * SECTOR_BYTES)
         file.sync()
         file.append(sectors(b"abc"))
@@ -127,7 +127,7 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
     for seed in range(100):
         disk = fresh(seed)
         file = disk.create("/d/a")
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         file.allocate(10)
         file.append(b"abc")
         disk.power_cut()
@@ -150,7 +150,7 @@ def test_a_power_cut_leaves_a_part_of_an_allocation():
     for seed in range(100):
         disk = fresh(seed)
         file = disk.create("/d/a")
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         disk.crash_after = 0
         with pytest.raises(SimulatedCrash):
             file.allocate(5)
@@ -180,7 +180,7 @@ def test_a_rename_is_done_or_undone_and_never_half():
             file = disk.create("/d/" + name)
             file.append(name.encode())
             file.sync()
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         disk.rename("/d/a", "/d/b")
         assert content(disk, "/d/b") == b"a"
         disk.power_cut()
@@ -199,7 +199,7 @@ def test_a_removed_file_may_come_back():
     for seed in range(40):
         disk = fresh(seed)
         disk.create("/d/a").sync()
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         disk.remove("/d/a")
         assert not disk.exists("/d/a")
         disk.power_cut()
@@ -230,7 +230,7 @@ def test_after_a_failed_sync_later_ones_lie():
     for seed in range(40):
         disk = fresh(seed)
         file = disk.create("/d/a")
-        disk.sync_folder("/d")
+        disk.sync_directory("/d")
         file.append(b"abcd")
         disk.failing_syncs = 1
         with pytest.raises(OSError, match="input/output") as caught:
@@ -269,7 +269,7 @@ def test_space_is_counted_over_renames_truncation_and_restarts(disk):
     assert disk.used == 4
     disk.truncate("/d/b", 1)
     assert disk.used == 1
-    disk.sync_folder("/d")
+    disk.sync_directory("/d")
     disk.power_cut()
     assert disk.used == 1
     with pytest.raises(ValueError, match="cannot extend"):
@@ -286,7 +286,7 @@ def test_the_power_goes_before_any_chosen_change():
                 lambda: disk.create("/d/a"),
                 lambda: disk.append_to("/d/a").append(b"0123456789"),
                 lambda: disk.append_to("/d/a").sync(),
-                lambda: disk.sync_folder("/d"),
+                lambda: disk.sync_directory("/d"),
             ):
                 step()
                 done.append(step)
@@ -319,8 +319,8 @@ def test_reads_fail_when_told_to(disk):
 
 
 def test_folders_within_folders_are_listed(disk):
-    disk.make_folder("/d/e/f")
-    disk.make_folder("/d/e")
+    disk.make_directory("/d/e/f")
+    disk.make_directory("/d/e")
     assert disk.list("/d") == ["e"]
     assert disk.list("/d/e") == ["f"]
 
@@ -348,23 +348,23 @@ def test_a_held_file_outlives_its_name_but_not_the_power(disk):
 
 
 def test_a_folder_is_renamed_with_all_that_is_in_it(disk):
-    disk.make_folder("/d/inner")
+    disk.make_directory("/d/inner")
     disk.create("/d/inner/a").append(b"hello")
-    disk.make_folder("/e")
+    disk.make_directory("/e")
     disk.rename("/d", "/e")
     assert content(disk, "/e/inner/a") == b"hello"
     assert not disk.exists("/d")
-    disk.make_folder("/f/g")
-    for act in (lambda: disk.rename("/e", "/f"), lambda: disk.remove_folder("/f")):
+    disk.make_directory("/f/g")
+    for act in (lambda: disk.rename("/e", "/f"), lambda: disk.remove_directory("/f")):
         with pytest.raises(OSError, match="directory not empty"):
             act()
-    disk.remove_folder("/f/g")
+    disk.remove_directory("/f/g")
     assert disk.list("/f") == []
 
 
 def test_a_copy_has_everything_and_outlives_a_power_cut():
     one, other = FaultyDisk(Random(1)), FaultyDisk(Random(2))
-    one.make_folder("/d")
+    one.make_directory("/d")
     one.create("/d/f").append(b"not synced")
     take_over(other, one)
     other.power_cut()
@@ -378,12 +378,12 @@ def test_the_power_goes_before_a_change_of_a_folder_is_durable():
     found = set()
     for seed in range(20):
         disk = FaultyDisk(Random(seed))
-        disk.make_folder("/d")
+        disk.make_directory("/d")
         disk.crash_in_folder = True
-        disk.sync_folder("/d")  # nothing has changed
+        disk.sync_directory("/d")  # nothing has changed
         disk.create("/d/f")
         with pytest.raises(SimulatedCrash):
-            disk.sync_folder("/d")
+            disk.sync_directory("/d")
         disk.power_cut()
         found.add(disk.exists("/d/f"))
     assert found == {False, True}

@@ -40,8 +40,8 @@ def test_jobs_run_one_after_the_other_in_later_turns(world):
 def test_a_sync_makes_a_job_slow(world):
     world.disk.sync_seconds = 1.0
     said = []
-    world.disk.make_folder("/d")
-    world.worker.call(lambda: world.disk.sync_folder("/d")).addCallback(said.append)
+    world.disk.make_directory("/d")
+    world.worker.call(lambda: world.disk.sync_directory("/d")).addCallback(said.append)
     world.timeline.run(0.4)
     assert said == []
     world.timeline.run(1.6)
@@ -91,9 +91,9 @@ def test_an_idle_worker_stops_too(world):
 
 def saving(world, *, sync_seconds=1.0):
     """A job that writes two bytes and syncs them, begun; what is reported of it."""
-    world.disk.make_folder("/d")
+    world.disk.make_directory("/d")
     file = world.disk.create("/d/f")
-    world.disk.sync_folder("/d")
+    world.disk.sync_directory("/d")
     world.disk.sync_seconds = sync_seconds
 
     def job():

@@ -30,14 +30,14 @@ class ProcessDiagnostics:
 
     metrics: Callable[[], bytes]
     set_log_level: Callable[[str], bool]
-    busyness: WorkerLoad
+    load: WorkerLoad
     stuck_seconds: float
     pauses: Sequence[Histogram] = ()
     command_line: Sequence[str] = attrs.field(factory=lambda: tuple(sys.argv))
 
     def disk_problem(self) -> str:
         """Describe why the disk does not work at the moment, empty if it does."""
-        seconds = self.busyness.job_seconds
+        seconds = self.load.job_seconds
         if seconds <= self.stuck_seconds:
             return ""
         return f"a disk operation has been running for {seconds:.0f} s"

@@ -206,8 +206,8 @@ class MemberCollector(Collector):
             yield Sample("etcd_disk_wal_write_bytes_total", log.written_bytes)
         yield from unlabeled_samples(
             etcd_debugging_snap_save_total_duration_seconds=snapshots.save_seconds,
-            kvd_storage_jobs=storage.busyness.jobs,
-            kvd_storage_job_seconds=storage.busyness.job_seconds,
+            kvd_storage_jobs=storage.load.jobs,
+            kvd_storage_job_seconds=storage.load.job_seconds,
             kvd_save_seconds=self.node.driver.saving_seconds,
             kvd_disk_free_bytes=self.node.disk_space.free_bytes,
             kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,

@@ -13,29 +13,29 @@ from kvd.errors import StorageError
 from kvd.raft.messages import Entry
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.disk import Disk
-from kvd.replica.storage.live_view import View
-from kvd.replica.storage.recovery import NOTHING, reconcile
-from kvd.replica.storage.replay import Replay
+from kvd.replica.storage.live_view import LiveView
+from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile
+from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
     SnapshotFile,
-    examine,
-    read_piece,
+    check_snapshot_file,
+    read_snapshot_chunk,
 )
 from kvd.replica.storage.tail import sealed_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
-_PLACE = Struct("<QQBQ")  # index, term, kind, length of the data
+_ENTRY_HEADER = Struct("<QQBQ")  # index, term, kind, length of the data
 
 
 @attrs.frozen
-class Contents:
+class DataDirContents:
     """
     A snapshot and the whole log after it; :meth:`close` when done with them.
 
-    :ivar snapshot: the snapshot, whose content :meth:`pieces` reads.
+    :ivar snapshot: the snapshot, whose content :meth:`snapshot_chunks` reads.
     :ivar entries: all entries after the snapshot, committed or not. A commit index reaches
         the disk only with the next save, so that the disk does not tell which entries were
         acknowledged last.
@@ -46,7 +46,7 @@ class Contents:
     snapshot: SnapshotFile | None
     entries: tuple[Entry, ...]
     notes: tuple[str, ...]
-    _view: View
+    _view: LiveView
 
     @property
     def last_index(self) -> int:
@@ -61,7 +61,7 @@ class Contents:
             return self.entries[-1].term
         return self.snapshot.meta.term if self.snapshot is not None else 0
 
-    def pieces(self) -> Generator[bytes, None, None]:
+    def snapshot_chunks(self) -> Generator[bytes, None, None]:
         """
         Yield the snapshot's content.
 
@@ -71,39 +71,41 @@ class Contents:
         if file is None:
             return
         for offset in range(0, file.size, READ_BYTES_MAX):
-            yield read_piece(self._view, file, offset, READ_BYTES_MAX)
+            yield read_snapshot_chunk(self._view, file, offset, READ_BYTES_MAX)
 
     def close(self) -> None:
         self._view.close()
 
 
-class Checksum:
+class BackupChecksum:
     """
     SHA-256 over a snapshot and the entries after it, without any identity: equal for a
     member, its backup, and what is restored from that.
     """
 
-    def __init__(self, contents: Contents) -> None:
+    def __init__(self, contents: DataDirContents) -> None:
         self._contents = contents
         self._total = hashlib.sha256()
-        file = contents.snapshot or NOTHING
-        self._total.update(_PLACE.pack(file.meta.index, file.meta.term, 0, file.size))
+        file = contents.snapshot or NO_SNAPSHOT
+        self._total.update(
+            _ENTRY_HEADER.pack(file.meta.index, file.meta.term, 0, file.size)
+        )
 
-    def add(self, piece: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         """Add the next piece of the snapshot's content."""
-        self._total.update(piece)
+        self._total.update(chunk)
 
     def finish(self) -> str:
         """The checksum in hexadecimal, once every piece was added."""
         for index, term, kind, data in self._contents.entries:
-            self._total.update(_PLACE.pack(index, term, kind, len(data)))
+            self._total.update(_ENTRY_HEADER.pack(index, term, kind, len(data)))
             self._total.update(data)
         return self._total.hexdigest()
 
 
 def read_contents(
     disk: Disk, settings: StorageSettings, *, pause: Callable[[float], None]
-) -> Generator[str, None, Contents]:
+) -> Generator[str, None, DataDirContents]:
     """
     Read a member's folders while it may be at work; yields lines of progress.
 
@@ -118,7 +120,7 @@ def read_contents(
     while True:
         attempts += 1
         try:
-            return (yield from _read(disk, settings))
+            return (yield from _read_once(disk, settings))
         except StorageError as error:
             if str(error) == before or attempts == ATTEMPTS_MAX:
                 raise
@@ -126,35 +128,37 @@ def read_contents(
         pause(PAUSE_SECONDS)
 
 
-def _read(disk: Disk, settings: StorageSettings) -> Generator[str, None, Contents]:
+def _read_once(
+    disk: Disk, settings: StorageSettings
+) -> Generator[str, None, DataDirContents]:
     data = DataDir(disk, settings)
-    view = View(disk, data)
+    view = LiveView(disk, data)
     try:
-        identity = data.identity_there()
-        view.take()
-        return (yield from _put_together(view, data, identity))
+        identity = data.peek_identity()
+        view.open_files()
+        return (yield from _assemble_contents(view, data, identity))
     except BaseException:
         view.close()
         raise
 
 
-def _put_together(
-    view: View, data: DataDir, identity: Identity
-) -> Generator[str, None, Contents]:
+def _assemble_contents(
+    view: LiveView, data: DataDir, identity: Identity
+) -> Generator[str, None, DataDirContents]:
     notes: list[str] = []
-    newest = NOTHING
+    newest = NO_SNAPSHOT
     for name in view.snapshots:
-        path = f"{data.snap_folder}/{name}"
-        file = yield from examine(view, path, identity, notes, content=True)
+        path = f"{data.snap_dir}/{name}"
+        file = yield from check_snapshot_file(view, path, identity, notes, content=True)
         if file is not None:
             newest = file
             break
-    segments = list_segments(data.wal_folder, view.log)
+    segments = list_segments(data.wal_dir, view.log)
     if not segments:
-        raise StorageError("the WAL is missing", path=data.wal_folder)
-    replay = Replay(
+        raise StorageError("the WAL is missing", path=data.wal_dir)
+    replay = WalReplay(
         view,
-        data.wal_folder,
+        data.wal_dir,
         identity,
         segments,
         snapshot_index=newest.meta.index,
@@ -162,13 +166,13 @@ def _put_together(
         writable=None,
     )
     yield from replay.run()
-    if replay.promised and not view.has_promised(replay.promised):
-        raise StorageError("this WAL segment is missing", path=replay.promised)
-    reconcile(newest, replay, data.snap_folder, notes)
-    return Contents(
+    if replay.next_segment_path and not view.has_next_segment(replay.next_segment_path):
+        raise StorageError("this WAL segment is missing", path=replay.next_segment_path)
+    reconcile(newest, replay, data.snap_dir, notes)
+    return DataDirContents(
         identity=identity,
         backup_of=data.backup_of,
-        snapshot=None if newest is NOTHING else newest,
+        snapshot=None if newest is NO_SNAPSHOT else newest,
         entries=tuple(replay.entries),
         notes=tuple(notes),
         view=view,

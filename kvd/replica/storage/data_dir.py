@@ -22,12 +22,12 @@ import attrs
 
 from kvd.errors import CorruptionError, StorageError, invariant
 from kvd.replica.storage.disk import Disk, Lock
-from kvd.replica.storage.etcd_files import refuse_etcd_files
+from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.folder import (
-    FOLDER_BYTES_MAX,
-    Folder,
-    decode_folder,
-    encode_folder,
+    DIRECTORY_IDENTITY_BYTES_MAX,
+    DirectoryIdentity,
+    decode_directory_identity,
+    encode_directory_identity,
 )
 from kvd.replica.storage.records import FORMAT_VERSION
 
@@ -50,7 +50,7 @@ class StorageSettings:
     """
     The settings of the storage: folders, sizes, and how many files are kept.
 
-    :ivar wal_folder: absolute; empty for a place inside ``data_folder``.
+    :ivar wal_dir: absolute; empty for a place inside ``data_dir``.
     :ivar segment_bytes: a segment of the log is ended once it is this long.
     :ivar ahead_bytes: space that is allocated at a time ahead of the last record; 0: none.
     :ivar snapshots_keep: number of newest snapshots that are kept, fewer if they are
@@ -61,8 +61,8 @@ class StorageSettings:
         leaves a quarter of it free, so that the log can go on.
     """
 
-    data_folder: str
-    wal_folder: str = ""
+    data_dir: str
+    wal_dir: str = ""
     segment_bytes: int = 64 << 20
     ahead_bytes: int = 0
     snapshots_keep: int = 5
@@ -70,7 +70,7 @@ class StorageSettings:
     floor_bytes: int = 0
 
 
-def refused(error: OSError, path: str = "") -> StorageError:
+def storage_error_from(error: OSError, path: str = "") -> StorageError:
     """Convert an error of the operating system to one of ours."""
     where = str(error.filename or path)
     why = error.strerror or str(error) or "failed"
@@ -89,22 +89,22 @@ class DataDir:
 
     def __init__(self, disk: Disk, settings: StorageSettings) -> None:
         self._disk = disk
-        self.data_folder = settings.data_folder
-        self.member_folder = f"{settings.data_folder}/member"
-        self.snap_folder = f"{self.member_folder}/snap"
-        self.wal_folder = settings.wal_folder or f"{self.member_folder}/wal"
-        self.identity_path = f"{self.member_folder}/identity"
-        self.folder_path = f"{self.member_folder}/folder"
-        self.discovery_path = f"{self.member_folder}/discovery"
-        self.quarantine_path = f"{self.member_folder}/quarantine"
-        self._own_wal_folder = bool(settings.wal_folder)
+        self.data_dir = settings.data_dir
+        self.member_dir = f"{settings.data_dir}/member"
+        self.snap_dir = f"{self.member_dir}/snap"
+        self.wal_dir = settings.wal_dir or f"{self.member_dir}/wal"
+        self.identity_path = f"{self.member_dir}/identity"
+        self.directory_id_path = f"{self.member_dir}/folder"
+        self.discovery_path = f"{self.member_dir}/discovery"
+        self.quarantine_path = f"{self.member_dir}/quarantine"
+        self._has_separate_wal_dir = bool(settings.wal_dir)
         self._locks: list[Lock] = []
         self.backup_of: Identity | None = None
 
     @property
     def locked(self) -> bool:
         """True if all folders are locked."""
-        return len(self._locks) == 1 + self._own_wal_folder
+        return len(self._locks) == 1 + self._has_separate_wal_dir
 
     def open(self) -> Identity | None:
         """
@@ -114,35 +114,35 @@ class DataDir:
         :raises StorageError: another process has it, or it is not kvd's.
         """
         disk = self._disk
-        refuse_etcd_files(disk, self.data_folder, self.wal_folder)
-        for folder in (self.data_folder, self.wal_folder):
-            disk.make_folder(folder)
-        self._locks.append(take_lock(disk, self.data_folder))
-        if self._own_wal_folder:
-            self._locks.append(take_lock(disk, self.wal_folder))
-        for folder in (self.member_folder, self.snap_folder):
-            disk.make_folder(folder)
+        reject_etcd_files(disk, self.data_dir, self.wal_dir)
+        for directory in (self.data_dir, self.wal_dir):
+            disk.make_directory(directory)
+        self._locks.append(take_lock(disk, self.data_dir))
+        if self._has_separate_wal_dir:
+            self._locks.append(take_lock(disk, self.wal_dir))
+        for directory in (self.member_dir, self.snap_dir):
+            disk.make_directory(directory)
         # A start that was killed may have made these folders without syncing their names.
-        disk.sync_folder(self.data_folder)
+        disk.sync_directory(self.data_dir)
         if disk.exists(self.identity_path):
             return self._read_identity()
         return None
 
-    def identity_there(self) -> Identity:
+    def peek_identity(self) -> Identity:
         """
         Read the identity without the lock and without creating anything.
 
         :raises StorageError: there is none, or it is not kvd's, of a newer format, or damaged.
         """
         try:
-            refuse_etcd_files(self._disk, self.data_folder, self.wal_folder)
+            reject_etcd_files(self._disk, self.data_dir, self.wal_dir)
             return self._read_identity()
         except OSError as error:
             if isinstance(error, FileNotFoundError):
                 raise StorageError(
-                    "no member data found", path=self.data_folder
+                    "no member data found", path=self.data_dir
                 ) from error
-            raise refused(error, self.identity_path) from error
+            raise storage_error_from(error, self.identity_path) from error
 
     def write_identity(
         self, identity: Identity, *, backup_of: Identity | None = None
@@ -153,44 +153,52 @@ class DataDir:
         """
         exists = self._disk.exists(self.identity_path)
         invariant(not exists, "the data directory is already initialized")
-        self._put_identity(identity, backup_of)
+        self._write_identity_file(identity, backup_of)
 
     def claim(self, identity: Identity) -> None:
         """Turn a backup into a member's own data from now on."""
-        self._put_identity(identity, None)
+        self._write_identity_file(identity, None)
 
-    def _put_identity(self, identity: Identity, backup_of: Identity | None) -> None:
+    def _write_identity_file(
+        self, identity: Identity, backup_of: Identity | None
+    ) -> None:
         replace_file(
             self._disk, self.identity_path, encode_identity(identity, backup_of)
         )
         self.backup_of = backup_of
 
-    def read_folder(self) -> Folder | None:
+    def read_directory_identity(self) -> DirectoryIdentity | None:
         """Read the id of this folder, and of the founders'; None if it has none yet."""
-        if not self._disk.exists(self.folder_path):
+        if not self._disk.exists(self.directory_id_path):
             return None
         # A name that is seen here may not be durable yet, and others will know the id.
-        self._disk.sync_folder(self.member_folder)
+        self._disk.sync_directory(self.member_dir)
         try:
-            return decode_folder(self._disk.read(self.folder_path, 0, FOLDER_BYTES_MAX))
+            return decode_directory_identity(
+                self._disk.read(self.directory_id_path, 0, DIRECTORY_IDENTITY_BYTES_MAX)
+            )
         except ValueError as error:
-            raise CorruptionError(str(error), path=self.folder_path) from error
+            raise CorruptionError(str(error), path=self.directory_id_path) from error
 
-    def write_folder(self, folder: Folder) -> None:
+    def write_directory_identity(self, directory_identity: DirectoryIdentity) -> None:
         """
         Write the id of this folder: once alone, and again when the founders are known.
         """
-        replace_file(self._disk, self.folder_path, encode_folder(folder))
+        replace_file(
+            self._disk,
+            self.directory_id_path,
+            encode_directory_identity(directory_identity),
+        )
 
-    def write_registration(self, place: str) -> None:
+    def write_registration(self, location: str) -> None:
         """Note where a new member is about to register for discovery."""
-        replace_file(self._disk, self.discovery_path, encode_registration(place))
+        replace_file(self._disk, self.discovery_path, encode_registration(location))
 
-    def has_registration(self, place: str) -> bool:
-        """True if ``place`` is where this member registered last, or was about to."""
+    def has_registration(self, location: str) -> bool:
+        """True if ``location`` is where this member registered last, or was about to."""
         if not self._disk.exists(self.discovery_path):
             return False
-        expected = encode_registration(place)
+        expected = encode_registration(location)
         return self._disk.read(self.discovery_path, 0, len(expected) + 1) == expected
 
     def quarantine(self, why: str) -> None:
@@ -234,23 +242,23 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
     finally:
         file.close()
     disk.rename(temporary, path)
-    disk.sync_folder(path.rpartition("/")[0])
+    disk.sync_directory(path.rpartition("/")[0])
 
 
-def remove_files(disk: Disk, folder: str, suffixes: tuple[str, ...]) -> None:
+def remove_files(disk: Disk, directory: str, suffixes: tuple[str, ...]) -> None:
     """Remove the files of a folder whose names end so."""
-    for name in disk.list(folder):
+    for name in disk.list(directory):
         if name.endswith(suffixes):
-            disk.remove(f"{folder}/{name}")
+            disk.remove(f"{directory}/{name}")
 
 
-def take_lock(disk: Disk, folder: str) -> Lock:
+def take_lock(disk: Disk, directory: str) -> Lock:
     """
     Lock a folder against every other kvd.
 
     :raises StorageError: another one uses it.
     """
-    path = f"{folder}/lock"
+    path = f"{directory}/lock"
     try:
         return disk.lock(path)
     except BlockingIOError as error:
@@ -262,9 +270,9 @@ def take_lock(disk: Disk, folder: str) -> Lock:
         ) from error
 
 
-def encode_registration(place: str) -> bytes:
+def encode_registration(location: str) -> bytes:
     """Encode the place of a registration as text; it is compared, never taken apart."""
-    return f"kvd {FORMAT_VERSION}\nregistered {place}\n".encode()
+    return f"kvd {FORMAT_VERSION}\nregistered {location}\n".encode()
 
 
 def encode_identity(identity: Identity, backup_of: Identity | None = None) -> bytes:

@@ -42,7 +42,7 @@ class AppendFile(Protocol):
     def close(self) -> None: ...
 
 
-class HeldFile(Protocol):
+class OpenFile(Protocol):
     """A file held open for reading: it can be read when its name is gone, too."""
 
     def size(self) -> int: ...
@@ -59,7 +59,7 @@ class Lock(Protocol):
     def release(self) -> None: ...
 
 
-class Readable(Protocol):
+class ReadableDisk(Protocol):
     """The part of a disk that readers need."""
 
     def size(self, path: str) -> int: ...
@@ -70,7 +70,7 @@ class Readable(Protocol):
         """
 
 
-class Disk(Readable, Protocol):
+class Disk(ReadableDisk, Protocol):
     """A disk; paths are absolute strings, folders are not followed by a slash."""
 
     def create(self, path: str) -> AppendFile:
@@ -79,7 +79,7 @@ class Disk(Readable, Protocol):
     def append_to(self, path: str) -> AppendFile:
         """Open an existing file, positioned at its end."""
 
-    def hold(self, path: str) -> HeldFile:
+    def open_for_reading(self, path: str) -> OpenFile:
         """
         Open an existing file for reading; OSError if it is a symbolic link, or no
         regular file.
@@ -98,7 +98,7 @@ class Disk(Readable, Protocol):
 
     def rename(self, old: str, new: str) -> None:
         """
-        Replace ``new`` if it exists; durable only after ``sync_folder``. A folder
+        Replace ``new`` if it exists; durable only after ``sync_directory``. A folder
         replaces an empty one only.
         """
 
@@ -106,26 +106,26 @@ class Disk(Readable, Protocol):
 
     def exists(self, path: str) -> bool: ...
 
-    def list(self, folder: str) -> list[str]:
+    def list(self, directory: str) -> list[str]:
         """The names in a folder, sorted."""
 
-    def make_folder(self, path: str, mode: int = 0o700) -> None:
+    def make_directory(self, path: str, mode: int = 0o700) -> None:
         """
         Create a folder with its parents, each synced, and then its name; no error if it
         exists.
         """
 
-    def remove_folder(self, path: str) -> None:
+    def remove_directory(self, path: str) -> None:
         """Remove an empty folder."""
 
-    def sync_folder(self, path: str) -> None: ...
+    def sync_directory(self, path: str) -> None: ...
 
     def lock(self, path: str) -> Lock:
         """
         Take an exclusive lock, held until released; BlockingIOError if it is taken.
         """
 
-    def free_bytes(self, folder: str) -> int: ...
+    def free_bytes(self, directory: str) -> int: ...
 
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -147,7 +147,7 @@ _NOT_ALLOCATED: Final = frozenset(
 )
 
 
-class _Naming:
+class _AddPathToErrors:
     """Adds the path of a file to the errors of what is done with it."""
 
     def __init__(self, path: str) -> None:
@@ -162,16 +162,16 @@ class _Naming:
 
 class _RealFile:
     """
-    Provides :class:`AppendFile` and :class:`HeldFile`.
+    Provides :class:`AppendFile` and :class:`OpenFile`.
 
     The descriptor's own offset is where the next bytes go: with ``O_APPEND`` they would
     go behind what is allocated.
     """
 
-    def __init__(self, descriptor: int, path: str, sys_folder: str) -> None:
+    def __init__(self, descriptor: int, path: str, sysfs_dir: str) -> None:
         self._descriptor = descriptor
-        self._naming = _Naming(path)
-        self._sys_folder = sys_folder
+        self._add_path_to_errors = _AddPathToErrors(path)
+        self._sysfs_dir = sysfs_dir
 
     def append(self, data: bytes) -> None:
         # A signal does not interrupt os.write (PEP 475); a short write is continued.
@@ -184,13 +184,15 @@ class _RealFile:
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
-            with self._naming:  # only here: each write to the log would pay for it
+            with (
+                self._add_path_to_errors
+            ):  # only here: each write to the log would pay for it
                 raise
 
     def allocate(self, size: int) -> bool:
-        with self._naming:
+        with self._add_path_to_errors:
             status = os.fstat(self._descriptor)
-            allocate = _allocation(self._sys_folder, status.st_dev)
+            allocate = _choose_allocator(self._sysfs_dir, status.st_dev)
             if allocate is None:
                 return False
             end = status.st_size
@@ -205,7 +207,7 @@ class _RealFile:
         return True
 
     def trim(self) -> None:
-        with self._naming:
+        with self._add_path_to_errors:
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))
             os.fsync(self._descriptor)
 
@@ -213,14 +215,14 @@ class _RealFile:
         try:
             os.fdatasync(self._descriptor)
         except OSError:
-            with self._naming:
+            with self._add_path_to_errors:
                 raise
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
 
     def read(self, offset: int, size: int) -> bytes:
-        with self._naming:
+        with self._add_path_to_errors:
             return _read(self._descriptor, offset, size)
 
     def close(self) -> None:
@@ -251,11 +253,11 @@ class RealDisk:
     """
     Provides :class:`Disk` on the operating system's files.
 
-    :param sys_folder: the folder in which Linux describes its devices and file systems.
+    :param sysfs_dir: the folder in which Linux describes its devices and file systems.
     """
 
-    def __init__(self, sys_folder: str = "/sys") -> None:
-        self._sys_folder = sys_folder
+    def __init__(self, sysfs_dir: str = "/sys") -> None:
+        self._sysfs_dir = sysfs_dir
 
     def create(self, path: str) -> AppendFile:
         return self._append_file(path, os.O_CREAT | os.O_EXCL)
@@ -267,10 +269,10 @@ class RealDisk:
         return os.stat(path).st_size
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        with _opened(path, os.O_RDONLY) as descriptor:
+        with _open_descriptor(path, os.O_RDONLY) as descriptor:
             return _read(descriptor, offset, size)
 
-    def hold(self, path: str) -> HeldFile:
+    def open_for_reading(self, path: str) -> OpenFile:
         # Without O_NONBLOCK, opening a pipe would wait for its writer.
         flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
@@ -284,15 +286,15 @@ class RealDisk:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.close(descriptor)
             raise OSError(errno.EINVAL, "not a regular file", path)
-        return _RealFile(descriptor, path, self._sys_folder)
+        return _RealFile(descriptor, path, self._sysfs_dir)
 
     def truncate(self, path: str, size: int) -> None:
-        with _opened(path, os.O_WRONLY) as descriptor:
+        with _open_descriptor(path, os.O_WRONLY) as descriptor:
             os.ftruncate(descriptor, size)
             os.fsync(descriptor)
 
     def drop_cache(self, path: str) -> None:
-        with _opened(path, os.O_WRONLY) as descriptor:
+        with _open_descriptor(path, os.O_WRONLY) as descriptor:
             os.fdatasync(descriptor)
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -310,25 +312,25 @@ class RealDisk:
             return False
         return True
 
-    def list(self, folder: str) -> list[str]:
-        return sorted(os.listdir(folder))
+    def list(self, directory: str) -> list[str]:
+        return sorted(os.listdir(directory))
 
-    def make_folder(self, path: str, mode: int = 0o700) -> None:
+    def make_directory(self, path: str, mode: int = 0o700) -> None:
         missing = []
         while not os.path.isdir(path):
             missing.append(path)
             path = os.path.dirname(path)
-        for folder in reversed(missing):
-            os.mkdir(folder, mode)
+        for directory in reversed(missing):
+            os.mkdir(directory, mode)
             # Without a journal the name alone would be durable, and lead to nothing.
-            self.sync_folder(folder)
-            self.sync_folder(os.path.dirname(folder))
+            self.sync_directory(directory)
+            self.sync_directory(os.path.dirname(directory))
 
-    def remove_folder(self, path: str) -> None:
+    def remove_directory(self, path: str) -> None:
         os.rmdir(path)
 
-    def sync_folder(self, path: str) -> None:
-        with _opened(path, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
+    def sync_directory(self, path: str) -> None:
+        with _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
             os.fsync(descriptor)
 
     def lock(self, path: str) -> Lock:
@@ -350,29 +352,31 @@ class RealDisk:
             raise
         return lock
 
-    def free_bytes(self, folder: str) -> int:
-        found = os.statvfs(folder)
+    def free_bytes(self, directory: str) -> int:
+        found = os.statvfs(directory)
         return found.f_bavail * found.f_frsize
 
     def _append_file(self, path: str, flags: int) -> AppendFile:
         flags |= os.O_WRONLY | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)
         os.lseek(descriptor, 0, os.SEEK_END)
-        return _RealFile(descriptor, path, self._sys_folder)
+        return _RealFile(descriptor, path, self._sysfs_dir)
 
 
 @contextmanager
-def _opened(path: str, flags: int) -> Iterator[int]:
+def _open_descriptor(path: str, flags: int) -> Iterator[int]:
     """Open a file or a folder for one use; an error of that names it."""
     descriptor = os.open(path, flags | os.O_CLOEXEC)
     try:
-        with _Naming(path):
+        with _AddPathToErrors(path):
             yield descriptor
     finally:
         os.close(descriptor)
 
 
-def _allocation(sys_folder: str, device: int) -> Callable[[int, int, int], None] | None:
+def _choose_allocator(
+    sysfs_dir: str, device: int
+) -> Callable[[int, int, int], None] | None:
     """
     Find a way to allocate space such that fdatasync keeps what is written into it later.
 
@@ -382,12 +386,12 @@ def _allocation(sys_folder: str, device: int) -> Callable[[int, int, int], None]
     file systems, of which this is not known.
     """
     number = f"{os.major(device)}:{os.minor(device)}"
-    name = os.path.basename(os.path.realpath(f"{sys_folder}/dev/block/{number}"))
+    name = os.path.basename(os.path.realpath(f"{sysfs_dir}/dev/block/{number}"))
     try:
-        with open(f"{sys_folder}/fs/ext4/{name}/journal_task") as file:
+        with open(f"{sysfs_dir}/fs/ext4/{name}/journal_task") as file:
             return _write_zeros if file.read().strip() == "<none>" else _fallocate
     except OSError:
-        return _fallocate if os.path.exists(f"{sys_folder}/fs/xfs/{name}") else None
+        return _fallocate if os.path.exists(f"{sysfs_dir}/fs/xfs/{name}") else None
 
 
 def _write_zeros(descriptor: int, offset: int, size: int) -> None:
@@ -414,12 +418,12 @@ def _fallocate(descriptor: int, offset: int, size: int) -> None:
 
 
 def _read(descriptor: int, offset: int, size: int) -> bytes:
-    pieces = []
+    chunks = []
     while size > 0:
-        piece = os.pread(descriptor, size, offset)
-        if not piece:
+        chunk = os.pread(descriptor, size, offset)
+        if not chunk:
             break
-        pieces.append(piece)
-        offset += len(piece)
-        size -= len(piece)
-    return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        chunks.append(chunk)
+        offset += len(chunk)
+        size -= len(chunk)
+    return chunks[0] if len(chunks) == 1 else b"".join(chunks)

@@ -22,27 +22,27 @@ _RECORD_AT: Final = 8
 _CHECKSUM: Final = b"\x08\x04"
 
 
-def refuse_etcd_files(disk: Disk, data_folder: str, wal_folder: str = "") -> None:
+def reject_etcd_files(disk: Disk, data_dir: str, wal_dir: str = "") -> None:
     """
     Refuse folders with etcd's files, before anything is created beside them.
 
-    :param wal_folder: folder of the log, if it is not inside ``data_folder``.
+    :param wal_dir: folder of the log, if it is not inside ``data_dir``.
     :raises StorageError: there are files of etcd.
     """
-    member = f"{data_folder}/member"
+    member = f"{data_dir}/member"
     if not disk.exists(f"{member}/identity") and disk.exists(f"{member}/snap/db"):
-        raise _refusal(f"{member}/snap/db")
-    for folder in (f"{member}/wal", wal_folder):
+        raise _etcd_data_error(f"{member}/snap/db")
+    for directory in (f"{member}/wal", wal_dir):
         with suppress(FileNotFoundError):  # a running member removes old segments
-            for name in disk.list(folder) if folder else ():
+            for name in disk.list(directory) if directory else ():
                 if name.endswith(_WAL_SUFFIX):
-                    path = f"{folder}/{name}"
+                    path = f"{directory}/{name}"
                     if disk.read(path, _RECORD_AT, len(_CHECKSUM)) == _CHECKSUM:
-                        raise _refusal(path)
+                        raise _etcd_data_error(path)
                     break
 
 
-def _refusal(path: str) -> StorageError:
+def _etcd_data_error(path: str) -> StorageError:
     return StorageError(
         "this is etcd data, which kvd cannot read and has left unchanged. Use a "
         "different directory for kvd, and migrate v3 keys with kvd restore, or v2 "

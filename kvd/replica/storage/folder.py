@@ -1,5 +1,5 @@
 """
-The file ``folder``: the id of a data folder, and the ids of all founders' folders.
+The file ``identity``: the id of a data folder, and the ids of all founders' folders.
 
 ::
 
@@ -24,11 +24,11 @@ from kvd.replica.storage.records import FORMAT_VERSION
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import FIRST
 
-FOLDER_BYTES_MAX = 1 << 20
+DIRECTORY_IDENTITY_BYTES_MAX = 1 << 20
 
 
 @attrs.frozen
-class Folder:
+class DirectoryIdentity:
     """
     The random id that identifies a data folder, with those of the founders.
 
@@ -41,10 +41,10 @@ class Folder:
     founders: InitialMembers = attrs.field(factory=lambda: InitialMembers({}))
 
 
-def encode_folder(folder: Folder) -> bytes:
+def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
     """Encode the content of the file."""
-    founders = folder.founders
-    lines = f"kvd {FORMAT_VERSION}\nfolder {folder.directory_id:x}\n" + "".join(
+    founders = identity.founders
+    lines = f"kvd {FORMAT_VERSION}\nfolder {identity.directory_id:x}\n" + "".join(
         f"founder {member_id:x} {folder_id:x}\n"
         for member_id, folder_id in sorted(founders.directory_ids.items())
     )
@@ -53,9 +53,9 @@ def encode_folder(folder: Folder) -> bytes:
     return f"{lines}crc32 {crc32(lines.encode()):08x}\n".encode()
 
 
-def decode_folder(data: bytes) -> Folder:
+def decode_directory_identity(data: bytes) -> DirectoryIdentity:
     """
-    Decode what :func:`encode_folder` was given.
+    Decode what :func:`encode_directory_identity` was given.
 
     :raises ValueError: for anything else.
     """
@@ -72,7 +72,7 @@ def decode_folder(data: bytes) -> Folder:
                     level = int(number)
     except ValueError:
         raise ValueError(problem) from None
-    folder = Folder(folder_id, InitialMembers(folder_ids, level))
-    if not folder_id or data != encode_folder(folder):
+    identity = DirectoryIdentity(folder_id, InitialMembers(folder_ids, level))
+    if not folder_id or data != encode_directory_identity(identity):
         raise ValueError(problem)
-    return folder
+    return identity

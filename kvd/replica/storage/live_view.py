@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from kvd.replica.storage.data_dir import TEMPORARY, DataDir, refused
-from kvd.replica.storage.disk import Disk, HeldFile
+from kvd.replica.storage.data_dir import TEMPORARY, DataDir, storage_error_from
+from kvd.replica.storage.disk import Disk, OpenFile
 from kvd.replica.storage.segments import list_segments
-from kvd.replica.storage.snapshots import durable_names
+from kvd.replica.storage.snapshots import durable_snapshot_names
 
 
-class View:
+class LiveView:
     """
-    A view of one moment; provides :class:`kvd.replica.storage.disk.Readable`, without
+    A view of one moment; provides :class:`kvd.replica.storage.disk.ReadableDisk`, without
     the member's lock.
 
     Files are held open, so that it does not matter when the member renames or removes
@@ -24,12 +24,12 @@ class View:
 
     def __init__(self, disk: Disk, data: DataDir) -> None:
         self._disk = disk
-        self._held: dict[str, tuple[HeldFile, int]] = {}
+        self._open_files: dict[str, tuple[OpenFile, int]] = {}
         self._data = data
         self.snapshots: list[str] = []
         self.log: list[str] = []
 
-    def take(self) -> None:
+    def open_files(self) -> None:
         """
         List the files, and hold those that are needed if the newest snapshot is good.
 
@@ -37,59 +37,59 @@ class View:
             file.
         """
         data = self._data
-        self.snapshots = durable_names(self._list(data.snap_folder))
+        self.snapshots = durable_snapshot_names(self._list(data.snap_dir))
         index = 0
         for name in self.snapshots[:1]:
-            index = _index_of(name)
-            self._file(f"{data.snap_folder}/{name}")
-        self.log = self._list(data.wal_folder)
-        for segment in reversed(list_segments(data.wal_folder, self.log)):
-            self._file(segment.path)
+            index = _snapshot_index(name)
+            self._open_file(f"{data.snap_dir}/{name}")
+        self.log = self._list(data.wal_dir)
+        for segment in reversed(list_segments(data.wal_dir, self.log)):
+            self._open_file(segment.path)
             if segment.first_index <= index + 1:
                 break
 
-    def has_promised(self, path: str) -> bool:
+    def has_next_segment(self, path: str) -> bool:
         """
         True if the log's next segment, which a seal promises, was there, or is by now: the
         member may have sealed the last one since it was held.
         """
-        folder, _, name = path.rpartition("/")
+        directory, _, name = path.rpartition("/")
         if name + TEMPORARY in self.log:
             return True
-        now = self._list(folder)
+        now = self._list(directory)
         return name in now or name + TEMPORARY in now
 
     def size(self, path: str) -> int:
-        return self._file(path)[1]
+        return self._open_file(path)[1]
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        file, end = self._file(path)
+        file, end = self._open_file(path)
         return file.read(offset, min(size, end - offset))
 
     def close(self) -> None:
         """Release all held files."""
-        while self._held:
-            _, (file, _) = self._held.popitem()
+        while self._open_files:
+            _, (file, _) = self._open_files.popitem()
             file.close()
 
-    def _list(self, folder: str) -> list[str]:
+    def _list(self, directory: str) -> list[str]:
         try:
-            return self._disk.list(folder)
+            return self._disk.list(directory)
         except OSError as error:
-            raise refused(error, folder) from error
+            raise storage_error_from(error, directory) from error
 
-    def _file(self, path: str) -> tuple[HeldFile, int]:
-        held = self._held.get(path)
+    def _open_file(self, path: str) -> tuple[OpenFile, int]:
+        held = self._open_files.get(path)
         if held is None:
             try:
-                file = self._disk.hold(path)
-                held = self._held[path] = (file, file.size())
+                file = self._disk.open_for_reading(path)
+                held = self._open_files[path] = (file, file.size())
             except OSError as error:
-                raise refused(error, path) from error
+                raise storage_error_from(error, path) from error
         return held
 
 
-def _index_of(name: str) -> int:
+def _snapshot_index(name: str) -> int:
     """The index that a snapshot's name says; 0 for another name, and none is lower."""
     try:
         return int(name[:16], 16)

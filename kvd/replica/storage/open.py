@@ -7,21 +7,32 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
+from kvd.replica.storage.data_dir import (
+    DataDir,
+    Identity,
+    StorageSettings,
+    storage_error_from,
+)
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.persistence import Storage
-from kvd.replica.storage.recovery import Parts, Recovered, recover
+from kvd.replica.storage.recovery import RecoveredState, RecoveryResult, recover
 from kvd.replica.storage.worker import Worker
 
-__all__ = ["Identity", "Opened", "Recovered", "StorageSettings", "open_storage"]
+__all__ = [
+    "Identity",
+    "OpenedStorage",
+    "RecoveredState",
+    "StorageSettings",
+    "open_storage",
+]
 
 
 @attrs.frozen
-class Opened:
+class OpenedStorage:
     """An open storage, and what recovery found."""
 
     persistence: Storage
-    recovered: Recovered
+    recovered: RecoveredState
 
 
 def open_storage(
@@ -31,7 +42,7 @@ def open_storage(
     settings: StorageSettings,
     random_bytes: Callable[[int], bytes],
     progress: Callable[[str], None],
-) -> Deferred[Opened]:
+) -> Deferred[OpenedStorage]:
     """
     Lock the data folder and recover; everything blocking runs on the worker.
 
@@ -44,16 +55,16 @@ def open_storage(
     data = DataDir(disk, settings)
     steps = recover(disk, data, settings, random_bytes)
 
-    def step() -> str | Parts:
+    def step() -> str | RecoveryResult:
         try:
             return next(steps)
         except StopIteration as end:
-            parts: Parts = end.value
+            parts: RecoveryResult = end.value
             return parts
         except OSError as error:
-            raise refused(error) from error
+            raise storage_error_from(error) from error
 
-    async def opened() -> Opened:
+    async def recover_and_open() -> OpenedStorage:
         try:
             while isinstance(result := await worker.call(step), str):
                 progress(result)
@@ -70,6 +81,6 @@ def open_storage(
             wal=result.wal,
             random_bytes=random_bytes,
         )
-        return Opened(storage, result.recovered)
+        return OpenedStorage(storage, result.recovered)
 
-    return Deferred.fromCoroutine(opened())
+    return Deferred.fromCoroutine(recover_and_open())

@@ -22,16 +22,21 @@ from kvd.errors import (
 from kvd.raft.messages import Entry, HardState, SnapshotMeta
 from kvd.replica.node.interfaces import SnapshotReader
 from kvd.replica.node.settings import required_free_bytes
-from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
+from kvd.replica.storage.data_dir import (
+    DataDir,
+    Identity,
+    StorageSettings,
+    storage_error_from,
+)
 from kvd.replica.storage.disk import DISK_FULL, Disk
-from kvd.replica.storage.folder import Folder
-from kvd.replica.storage.records import Mark, Save
+from kvd.replica.storage.folder import DirectoryIdentity
+from kvd.replica.storage.records import SaveRecord, SnapshotMark
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
-    Draft,
+    SnapshotDirectory,
+    SnapshotDraft,
     SnapshotFile,
-    SnapshotFolder,
-    read_piece,
+    read_snapshot_chunk,
 )
 from kvd.replica.storage.wal import Wal
 from kvd.replica.storage.worker import Worker, WorkerLoad
@@ -57,13 +62,13 @@ class Storage:
         worker: Worker,
         settings: StorageSettings,
         data: DataDir,
-        snapshots: SnapshotFolder,
+        snapshots: SnapshotDirectory,
         wal: Wal | None,
         random_bytes: Callable[[int], bytes],
         seconds: Callable[[], float] = time.monotonic,
     ) -> None:
         self._disk = disk
-        self.busyness = WorkerLoad(seconds)
+        self.load = WorkerLoad(seconds)
         self._worker = worker
         self._settings = settings
         self._data = data
@@ -93,21 +98,21 @@ class Storage:
         snapshot: SnapshotMeta | None,
     ) -> None:
         what = (hard_state, tuple(entries), snapshot)
-        job = partial(self._guarded, self._save, what)
-        self._worker.call_for(saved, self._counted(job))
+        job = partial(self._run_guarded, self._save, what)
+        self._worker.call_with_callback(saved, self._track_load(job))
 
     def seal_tail(self) -> Deferred[None]:
         wal = self._open_wal()
         # A busy worker is left to its saves; the caller tries again soon.
-        if wal.is_tail_sealed or self.busyness.jobs:
+        if wal.is_tail_sealed or self.load.jobs:
             return succeed(None)
         return self.run(wal.seal_tail)
 
-    def create_snapshot(self, meta: SnapshotMeta) -> Writer:
-        return Writer(self, meta, own=True)
+    def create_snapshot(self, meta: SnapshotMeta) -> SnapshotFileWriter:
+        return SnapshotFileWriter(self, meta, own=True)
 
-    def receive_snapshot(self, meta: SnapshotMeta, size: int) -> Writer:
-        return Writer(self, meta, own=False, size=size)
+    def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotFileWriter:
+        return SnapshotFileWriter(self, meta, own=False, size=size)
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
         return self.run_always(partial(self._snapshots.discard_received_snapshot, meta))
@@ -126,32 +131,32 @@ class Storage:
 
     # -- identity and folder ----------------------------------------------------
 
-    def initialise(self, identity: Identity) -> Deferred[None]:
+    def initialize(self, identity: Identity) -> Deferred[None]:
         """Make a fresh data folder this member's own; before the first save."""
-        return self.run(self._initialise, identity)
+        return self.run(self._initialize, identity)
 
-    def folder(self) -> Deferred[Folder]:
+    def directory_identity(self) -> Deferred[DirectoryIdentity]:
         """Read the id of the data folder; a folder without one gets it now."""
-        return self.run(self._folder)
+        return self.run(self._directory_identity)
 
-    def new_folder(self) -> Deferred[Folder]:
+    def reset_directory_identity(self) -> Deferred[DirectoryIdentity]:
         """
         Give the data folder a new id, and forget the founders: it may be a copy of another
         folder, or begins a new cluster.
         """
-        return self.run(self._new_folder)
+        return self.run(self._reset_directory_identity)
 
-    def keep_founders(self, founders: InitialMembers) -> Deferred[None]:
+    def save_initial_members(self, founders: InitialMembers) -> Deferred[None]:
         """Store who the founding members are, before the others count on this one."""
-        return self.run(self._keep_founders, founders)
+        return self.run(self._save_initial_members, founders)
 
-    def register(self, place: str) -> Deferred[None]:
+    def register(self, location: str) -> Deferred[None]:
         """Write down that a fresh member is about to register at this place."""
-        return self.run(self._data.write_registration, place)
+        return self.run(self._data.write_registration, location)
 
-    def has_registered(self, place: str) -> Deferred[bool]:
+    def has_registered(self, location: str) -> Deferred[bool]:
         """True if this member registered there in an attempt that was cut short."""
-        return self.run(self._data.has_registration, place)
+        return self.run(self._data.has_registration, location)
 
     def claim(self) -> Deferred[None]:
         """Turn a backup into this member's own data from now on."""
@@ -170,21 +175,21 @@ class Storage:
 
     def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
         """Run a job on the worker; after a failure all later ones fail."""
-        return self._call(partial(self._guarded, job, args))
+        return self._call(partial(self._run_guarded, job, args))
 
     def _call(self, job: Callable[[], T]) -> Deferred[T]:
-        return self._worker.call(self._counted(job))
+        return self._worker.call(self._track_load(job))
 
-    def _counted(self, job: Callable[[], T]) -> Callable[[], T]:
+    def _track_load(self, job: Callable[[], T]) -> Callable[[], T]:
         """Count a job as given now, and as under way while it runs."""
-        self.busyness.given += 1
-        return partial(self.busyness.during, job)
+        self.load.submitted += 1
+        return partial(self.load.run_timed, job)
 
-    def draft(self, meta: SnapshotMeta, *, own: bool) -> Draft:
+    def draft(self, meta: SnapshotMeta, *, own: bool) -> SnapshotDraft:
         """Begin a snapshot file; on the worker."""
         return self._snapshots.draft(meta, self._open_wal().identity, own=own)
 
-    def publish(self, draft: Draft) -> None:
+    def publish(self, draft: SnapshotDraft) -> None:
         """Give a finished snapshot its name; on the worker."""
         if draft.own:
             invariant(
@@ -197,17 +202,17 @@ class Storage:
     def mark(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the log; on the worker."""
         wal = self._open_wal()
-        mark = Mark(meta.index, meta.term, resets=False)
+        mark = SnapshotMark(meta.index, meta.term, resets=False)
         # Restating these makes the records that the snapshot covers unnecessary.
-        wal.save(Save(wal.state.hard_state, (), mark, wal.state.last_index + 1))
+        wal.save(SaveRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1))
 
-    def check_room(self, size: int) -> None:
+    def check_free_space(self, size: int) -> None:
         """
         Check for room before ``size`` bytes of a snapshot are written; on the worker.
 
         :raises InsufficientDiskSpace: they would not leave enough free.
         """
-        free = self._disk.free_bytes(self._data.snap_folder)
+        free = self._disk.free_bytes(self._data.snap_dir)
         least = required_free_bytes(self._settings.floor_bytes, 4)
         if free - size < least:
             raise InsufficientDiskSpace(
@@ -225,16 +230,16 @@ class Storage:
     def run_always(self, job: Callable[[], None]) -> Deferred[None]:
         """Run a job even after a failure; fires with None whatever happens."""
         done = self._call(job)
-        done.addErrback(_disregard)
+        done.addErrback(_ignore_cleanup_failure)
         return done
 
     def read(self, file: SnapshotFile, offset: int, size: int) -> bytes:
         """Read a piece of a snapshot's content; on the worker."""
-        return read_piece(self._disk, file, offset, size)
+        return read_snapshot_chunk(self._disk, file, offset, size)
 
     # -- jobs -------------------------------------------------------------------
 
-    def _guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
+    def _run_guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
         if self._failure:
             raise StorageError(
                 f"storage is unavailable after an earlier failure: {self._failure}"
@@ -245,7 +250,7 @@ class Storage:
             self.is_out_of_space = True
             raise
         except OSError as error:
-            failed = refused(error)
+            failed = storage_error_from(error)
             self._failure = str(failed)
             raise failed from error
         except Exception as error:
@@ -259,24 +264,28 @@ class Storage:
             )
         return self._wal
 
-    def _initialise(self, identity: Identity) -> None:
+    def _initialize(self, identity: Identity) -> None:
         invariant(self._wal is None, "the data directory is already initialized")
-        folder = self._data.wal_folder
-        wal = Wal(self._disk, folder, identity, self._settings, self._random_bytes)
-        wal.begin()
+        directory = self._data.wal_dir
+        wal = Wal(self._disk, directory, identity, self._settings, self._random_bytes)
+        wal.create_first_segment()
         self._data.write_identity(identity)
         self._wal = wal
 
-    def _folder(self) -> Folder:
-        return self._data.read_folder() or self._new_folder()
+    def _directory_identity(self) -> DirectoryIdentity:
+        return self._data.read_directory_identity() or self._reset_directory_identity()
 
-    def _new_folder(self) -> Folder:
-        folder = Folder(int.from_bytes(self._random_bytes(8), "big") or 1)
-        self._data.write_folder(folder)
-        return folder
+    def _reset_directory_identity(self) -> DirectoryIdentity:
+        directory_identity = DirectoryIdentity(
+            int.from_bytes(self._random_bytes(8), "big") or 1
+        )
+        self._data.write_directory_identity(directory_identity)
+        return directory_identity
 
-    def _keep_founders(self, founders: InitialMembers) -> None:
-        self._data.write_folder(Folder(self._folder().directory_id, founders))
+    def _save_initial_members(self, founders: InitialMembers) -> None:
+        self._data.write_directory_identity(
+            DirectoryIdentity(self._directory_identity().directory_id, founders)
+        )
 
     def _save(
         self,
@@ -288,8 +297,8 @@ class Storage:
         mark = None
         if snapshot is not None:
             self._snapshots.adopt(snapshot)
-            mark = Mark(snapshot.index, snapshot.term, resets=True)
-        wal.save(Save(hard_state, entries, mark))
+            mark = SnapshotMark(snapshot.index, snapshot.term, resets=True)
+        wal.save(SaveRecord(hard_state, entries, mark))
 
     def _release(self, index: int) -> None:
         newest = self._snapshots.newest
@@ -301,18 +310,18 @@ class Storage:
 
     def _free_bytes(self) -> int:
         """Measure free space; if it is low, first remove one file that is not needed."""
-        free = self._measure()
+        free = self._measure_free_space()
         if free < self._settings.floor_bytes and (
             self._snapshots.purge(is_low=True)
             or (self._wal is not None and self._wal.purge(is_low=True))
         ):
-            free = self._measure()
+            free = self._measure_free_space()
         return free
 
-    def _measure(self) -> int:
+    def _measure_free_space(self) -> int:
         return min(
-            self._disk.free_bytes(self._data.data_folder),
-            self._disk.free_bytes(self._data.wal_folder),
+            self._disk.free_bytes(self._data.data_dir),
+            self._disk.free_bytes(self._data.wal_dir),
         )
 
     def _pin_newest(self) -> SnapshotFile | None:
@@ -321,7 +330,7 @@ class Storage:
             self._snapshots.pin(newest)
         return newest
 
-    def _end(self) -> None:
+    def _close_files(self) -> None:
         if not self._failure and self._wal is not None:
             # What was promised is durable already: a failure here breaks no promise.
             with suppress(OSError, KvdError):
@@ -340,24 +349,22 @@ class Storage:
     async def _open_snapshot(self) -> SnapshotReader:
         file = await self.run(self._pin_newest)
         if file is None:
-            raise StorageError(
-                "no snapshot file was found", path=self._data.snap_folder
-            )
-        return Reader(self, file)
+            raise StorageError("no snapshot file was found", path=self._data.snap_dir)
+        return SnapshotFileReader(self, file)
 
     async def _close(self) -> None:
         if not self._closed:
             self._closed = True
-            await self._worker.call(self._end)
+            await self._worker.call(self._close_files)
         await self._worker.stop()
 
 
-def _disregard(failure: Failure) -> None:
+def _ignore_cleanup_failure(failure: Failure) -> None:
     """Ignore a failure to remove leftovers: the next start removes them."""
     failure.trap(OSError, KvdError)  # type: ignore[no-untyped-call]  # Twisted's
 
 
-class Writer:
+class SnapshotFileWriter:
     """
     Writes a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotWriter`.
 
@@ -374,8 +381,8 @@ class Writer:
         self._meta = meta
         self._own = own
         self._missing = size
-        self._draft: Draft | None = None
-        self._over = False
+        self._draft: SnapshotDraft | None = None
+        self._finished = False
 
     def write(self, chunk: bytes) -> Deferred[None]:
         return self._storage.run(self._write, chunk)
@@ -387,26 +394,26 @@ class Writer:
         return self._storage.run_always(self._discard)
 
     def _write(self, chunk: bytes) -> None:
-        draft = self._begun()
-        with self._room(max(self._missing, len(chunk))):
+        draft = self._open_draft()
+        with self._discard_if_no_space(max(self._missing, len(chunk))):
             draft.append(chunk)
         self._missing -= len(chunk)
 
-    def _finish(self) -> Draft:
-        draft = self._begun()
-        with self._room(0):
+    def _finish(self) -> SnapshotDraft:
+        draft = self._open_draft()
+        with self._discard_if_no_space(0):
             draft.finish()
         return draft
 
     @contextmanager
-    def _room(self, size: int) -> Iterator[None]:
+    def _discard_if_no_space(self, size: int) -> Iterator[None]:
         """
         Discard the snapshot if ``size`` bytes have no room, or the disk turns out to be full.
 
         :raises InsufficientDiskSpace: it was discarded.
         """
         try:
-            self._storage.check_room(size)
+            self._storage.check_free_space(size)
             yield
         except InsufficientDiskSpace:
             self._discard()
@@ -415,7 +422,7 @@ class Writer:
             if error.errno not in DISK_FULL:
                 raise
             self._discard()
-            raise InsufficientDiskSpace(str(refused(error))) from error
+            raise InsufficientDiskSpace(str(storage_error_from(error))) from error
 
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run
@@ -427,13 +434,13 @@ class Writer:
 
     def _discard(self) -> None:
         draft, self._draft = self._draft, None
-        self._over = True
+        self._finished = True
         if draft is not None:
             draft.discard()
 
-    def _begun(self) -> Draft:
+    def _open_draft(self) -> SnapshotDraft:
         invariant(
-            not self._over,
+            not self._finished,
             "cannot write to a snapshot that was already finished or aborted",
         )
         if self._draft is None:
@@ -441,7 +448,7 @@ class Writer:
         return self._draft
 
 
-class Reader:
+class SnapshotFileReader:
     """Reads a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotReader`."""
 
     def __init__(self, storage: Storage, file: SnapshotFile) -> None:

@@ -54,7 +54,7 @@ _FLAGS: Final = _HAS_HARD_STATE | _HAS_MARK | _RESETS
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
-class BadBytes(KvdError):
+class CorruptBytes(KvdError):
     """Damaged bytes; the caller, which knows the file, adds the place."""
 
 
@@ -65,7 +65,7 @@ class RecordType(IntEnum):
     SEAL = 2  # the segment ends here, the next one exists
 
 
-class Mark(NamedTuple):
+class SnapshotMark(NamedTuple):
     """
     The record of a durable snapshot.
 
@@ -77,7 +77,7 @@ class Mark(NamedTuple):
     resets: bool
 
 
-class Save(ValueClass):
+class SaveRecord(ValueClass):
     """
     The content of one call of ``save``: a mark, then entries, then a hard state.
 
@@ -91,7 +91,7 @@ class Save(ValueClass):
         self,
         hard_state: HardState | None,
         entries: Sequence[Entry],
-        mark: Mark | None,
+        mark: SnapshotMark | None,
         next_index: int = 0,
     ) -> None:
         self.next_index: Final = next_index
@@ -100,7 +100,7 @@ class Save(ValueClass):
         self.mark: Final = mark
 
 
-EMPTY_SAVE: Final = Save(None, (), None)
+EMPTY_SAVE: Final = SaveRecord(None, (), None)
 
 
 @attrs.frozen
@@ -145,7 +145,7 @@ class RecordHeader(NamedTuple):
 def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
     """Encode a header; gives also its CRC, which salts the records of the segment."""
     state = header.hard_state
-    head = _SEGMENT.pack(
+    header_bytes = _SEGMENT.pack(
         SEGMENT_MAGIC,
         SEGMENT_VERSION,
         header.member_id,
@@ -162,9 +162,9 @@ def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
         len(header.random) == RANDOM_BYTES,
         "the WAL segment header has the wrong number of random bytes",
     )
-    head += header.random
-    crc = crc32(head)
-    return head + _CRC.pack(crc), crc
+    header_bytes += header.random
+    crc = crc32(header_bytes)
+    return header_bytes + _CRC.pack(crc), crc
 
 
 def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
@@ -172,15 +172,15 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     Decode a header and its CRC.
 
     :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or all of it.
-    :raises BadBytes: another kind of file, a newer format, or damage.
+    :raises CorruptBytes: another kind of file, a newer format, or damage.
     """
     version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
     crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)
     if len(data) < crc_at + _CRC.size:
-        raise BadBytes("the WAL segment header is truncated")
+        raise CorruptBytes("the WAL segment header is truncated")
     crc = crc32(data[:crc_at])
     if crc != _CRC.unpack_from(data, crc_at)[0]:
-        raise BadBytes("checksum mismatch in the WAL segment header")
+        raise CorruptBytes("checksum mismatch in the WAL segment header")
     *place, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
     hard_state = HardState(term, vote, commit)
     random = data[_SEGMENT.size : crc_at]
@@ -194,15 +194,15 @@ def check_magic(
     """
     Check the magic bytes and the format's version.
 
-    :raises BadBytes: another kind of file, or a version above ``newest``.
+    :raises CorruptBytes: another kind of file, or a version above ``newest``.
     """
     if len(data) < _VERSION.size:
-        raise BadBytes(f"the file is too short to be {what}")
+        raise CorruptBytes(f"the file is too short to be {what}")
     found, version = _VERSION.unpack_from(data)
     if found != magic:
-        raise BadBytes(f"the file is not {what} written by kvd")
+        raise CorruptBytes(f"the file is not {what} written by kvd")
     if not 0 < version <= newest:
-        raise BadBytes(
+        raise CorruptBytes(
             f"unsupported format version {version}; this kvd reads versions up to "
             f"{newest}"
         )
@@ -214,9 +214,11 @@ def encode_record(
 ) -> tuple[bytes, int]:
     """Encode a record; gives also its CRC, which the next one names."""
     invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
-    head = _RECORD.pack(salt, position, len(body), type_, _ZEROS, previous, crc32(body))
-    crc = crc32(head)
-    return b"".join((head, _CRC.pack(crc), body)), crc
+    header_bytes = _RECORD.pack(
+        salt, position, len(body), type_, _ZEROS, previous, crc32(body)
+    )
+    crc = crc32(header_bytes)
+    return b"".join((header_bytes, _CRC.pack(crc), body)), crc
 
 
 def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
@@ -248,8 +250,8 @@ def find_salt(data: bytes) -> int:
     """Return the salt of the first valid record in a segment's data, or -1."""
     for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
         salt, position = _RECORD.unpack_from(data, offset)[:2]
-        head = data[offset : offset + RECORD_HEADER_BYTES]
-        if position == offset and decode_record_header(head, salt) is not None:
+        header_bytes = data[offset : offset + RECORD_HEADER_BYTES]
+        if position == offset and decode_record_header(header_bytes, salt) is not None:
             return int(salt)
     return -1
 
@@ -259,7 +261,7 @@ def salt_bytes(salt: int) -> bytes:
     return _CRC.pack(salt)
 
 
-def encode_save(save: Save) -> bytes:
+def encode_save(save: SaveRecord) -> bytes:
     """Encode the body of a save record."""
     hard_state, entries, mark = save.hard_state, save.entries, save.mark
     flags = 0
@@ -287,37 +289,37 @@ def encode_save(save: Save) -> bytes:
     return b"".join(parts + datas)
 
 
-def decode_save(body: bytes) -> Save:
+def decode_save(body: bytes) -> SaveRecord:
     """
     Decode what :func:`encode_save` was given.
 
-    :raises BadBytes: for anything else.
+    :raises CorruptBytes: for anything else.
     """
     try:
         return _decode_save(body)
     except (error, IndexError, KeyError) as reason:
-        raise BadBytes("cannot decode the body of a WAL record") from reason
+        raise CorruptBytes("cannot decode the body of a WAL record") from reason
 
 
-def _decode_save(body: bytes) -> Save:
+def _decode_save(body: bytes) -> SaveRecord:
     flags = body[0]
     at = 1
     hard_state = mark = None
     if flags & ~_FLAGS:
-        raise BadBytes(f"a WAL record has unknown flags {flags:#x}")
+        raise CorruptBytes(f"a WAL record has unknown flags {flags:#x}")
     if flags & _HAS_HARD_STATE:
         term, vote, commit = _HARD_STATE.unpack_from(body, at)
         hard_state = HardState(term=term, vote=vote, commit=commit)
         at += _HARD_STATE.size
     if flags & _HAS_MARK:
         index, term = _MARK.unpack_from(body, at)
-        mark = Mark(index, term, bool(flags & _RESETS))
+        mark = SnapshotMark(index, term, bool(flags & _RESETS))
         at += _MARK.size
     first, count = _ENTRIES.unpack_from(body, at)
     at += _ENTRIES.size
     data_at = at + count * _ENTRY.size
     if data_at > len(body):
-        raise BadBytes(
+        raise CorruptBytes(
             "a WAL record is too short for the number of entries it declares"
         )
     entries = []
@@ -330,7 +332,7 @@ def _decode_save(body: bytes) -> Save:
         )
         data_at = end
     if data_at != len(body):
-        raise BadBytes(
+        raise CorruptBytes(
             "the length of a WAL record does not match the entries it contains"
         )
-    return Save(hard_state, tuple(entries), mark, 0 if entries else first)
+    return SaveRecord(hard_state, tuple(entries), mark, 0 if entries else first)

@@ -19,14 +19,23 @@ from kvd.replica.storage.data_dir import (
     remove_files,
 )
 from kvd.replica.storage.disk import Disk
-from kvd.replica.storage.records import EMPTY_SAVE, SEGMENT_HEADER_BYTES, Mark, Save
-from kvd.replica.storage.replay import UNREADABLE, Replay
-from kvd.replica.storage.segments import BESIDE, list_segments, segment_name
-from kvd.replica.storage.snapshots import RECEIVED_SUFFIX, SnapshotFile, SnapshotFolder
+from kvd.replica.storage.records import (
+    EMPTY_SAVE,
+    SEGMENT_HEADER_BYTES,
+    SaveRecord,
+    SnapshotMark,
+)
+from kvd.replica.storage.replay import UNREADABLE, WalReplay
+from kvd.replica.storage.segments import IGNORED_NAMES, list_segments, segment_name
+from kvd.replica.storage.snapshots import (
+    RECEIVED_SUFFIX,
+    SnapshotDirectory,
+    SnapshotFile,
+)
 from kvd.replica.storage.tail import sealed_position
 from kvd.replica.storage.wal import Wal
 
-NOTHING = SnapshotFile(
+NO_SNAPSHOT = SnapshotFile(
     "", SnapshotMeta(index=0, term=0, configuration=Configuration()), True, 0, 0, 0
 )
 
@@ -35,7 +44,7 @@ _NO_HARD_STATE = HardState()
 
 
 @attrs.frozen
-class Recovered:
+class RecoveredState:
     """
     The state that was on the disk.
 
@@ -54,11 +63,11 @@ class Recovered:
 
 
 @attrs.frozen
-class Parts:
+class RecoveryResult:
     """The open parts with which the storage goes on after recovery."""
 
-    recovered: Recovered
-    snapshots: SnapshotFolder
+    recovered: RecoveredState
+    snapshots: SnapshotDirectory
     wal: Wal | None
 
 
@@ -67,7 +76,7 @@ def recover(
     data: DataDir,
     settings: StorageSettings,
     random_bytes: Callable[[int], bytes],
-) -> Generator[str, None, Parts]:
+) -> Generator[str, None, RecoveryResult]:
     """
     Recover everything at the start, as jobs for the worker; yields lines of progress.
 
@@ -75,27 +84,27 @@ def recover(
         member or a newer kvd, a disk that does not answer, or a lock that is taken.
     """
     identity = data.open()
-    snapshots = SnapshotFolder(disk, data.snap_folder, keep=settings.snapshots_keep)
+    snapshots = SnapshotDirectory(disk, data.snap_dir, keep=settings.snapshots_keep)
     if identity is None:
         _check_fresh(disk, data, snapshots)
-        return Parts(Recovered(None), snapshots, None)
+        return RecoveryResult(RecoveredState(None), snapshots, None)
     # Remove the snapshot files that an earlier run has not finished.
-    remove_files(disk, data.snap_folder, (TEMPORARY, RECEIVED_SUFFIX))
+    remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
     # A name that is seen here may not be durable yet, and all below rests on it.
-    for folder in (data.member_folder, data.snap_folder, data.wal_folder):
-        disk.sync_folder(folder)
-    names = disk.list(data.wal_folder)
-    segments = list_segments(data.wal_folder, names)
+    for directory in (data.member_dir, data.snap_dir, data.wal_dir):
+        disk.sync_directory(directory)
+    names = disk.list(data.wal_dir)
+    segments = list_segments(data.wal_dir, names)
     if not segments:
-        raise CorruptionError("the WAL is missing", path=data.wal_folder)
+        raise CorruptionError("the WAL is missing", path=data.wal_dir)
     # The last process may have ended because a sync failed, and left its data in memory only.
     disk.drop_cache(segments[-1].path)
     notes: list[str] = []
     yield from snapshots.find_newest(identity, notes)
-    newest = snapshots.newest or NOTHING
-    replay = Replay(
+    newest = snapshots.newest or NO_SNAPSHOT
+    replay = WalReplay(
         disk,
-        data.wal_folder,
+        data.wal_dir,
         identity,
         segments,
         snapshot_index=newest.meta.index,
@@ -103,61 +112,61 @@ def recover(
         writable=disk,
     )
     yield from replay.run()
-    mark = reconcile(newest, replay, data.snap_folder, notes)
+    mark = reconcile(newest, replay, data.snap_dir, notes)
     # Damaged snapshots are renamed only now that the member can start without them: one that
     # cannot be read today may be readable tomorrow.
-    snapshots.set_aside()
-    remove_files(disk, data.wal_folder, (TEMPORARY,))
+    snapshots.rename_corrupt_files()
+    remove_files(disk, data.wal_dir, (TEMPORARY,))
     if replay.torn_at >= 0:
         notes.append(
             f"{replay.segments[-1].path}: truncated at offset {replay.torn_at} to "
             "discard an incomplete (torn) write"
         )
-    wal = Wal(disk, data.wal_folder, identity, settings, random_bytes)
+    wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
     wal.resume(replay)
     # Proof for the next start that everything up to here was read and is durable.
-    wal.save(EMPTY_SAVE if mark is None else Save(None, (), mark))
+    wal.save(EMPTY_SAVE if mark is None else SaveRecord(None, (), mark))
     wal.seal_tail()
-    recovered = Recovered(
+    recovered = RecoveredState(
         identity,
         wal.state.hard_state,
-        None if newest is NOTHING else newest.meta,
+        None if newest is NO_SNAPSHOT else newest.meta,
         tuple(replay.entries),
         tuple(notes),
         data.backup_of,
     )
-    return Parts(recovered, snapshots, wal)
+    return RecoveryResult(recovered, snapshots, wal)
 
 
-def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotFolder) -> None:
+def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotDirectory) -> None:
     """
     Remove what a start that was cut short has left in a folder without an identity.
 
     Nothing is removed before it is certain that there are no other files.
     """
-    begun = segment_name(0, 1)
+    first_segment = segment_name(0, 1)
     for name in snapshots.names():
-        path = f"{data.snap_folder}/{name}"
+        path = f"{data.snap_dir}/{name}"
         raise CorruptionError(
             "found a snapshot, but the member's identity file is missing", path=path
         )
-    for name in disk.list(data.wal_folder):
-        path = f"{data.wal_folder}/{name}"
-        empty = name == begun and disk.size(path) <= SEGMENT_HEADER_BYTES
-        if not empty and name not in BESIDE | {begun + TEMPORARY}:
+    for name in disk.list(data.wal_dir):
+        path = f"{data.wal_dir}/{name}"
+        empty = name == first_segment and disk.size(path) <= SEGMENT_HEADER_BYTES
+        if not empty and name not in IGNORED_NAMES | {first_segment + TEMPORARY}:
             raise CorruptionError(
                 "found a WAL, but the member's identity file is missing", path=path
             )
-    for name in (begun, begun + TEMPORARY):
-        path = f"{data.wal_folder}/{name}"
+    for name in (first_segment, first_segment + TEMPORARY):
+        path = f"{data.wal_dir}/{name}"
         if disk.exists(path):
             disk.remove(path)
-            disk.sync_folder(data.wal_folder)
+            disk.sync_directory(data.wal_dir)
 
 
 def reconcile(
-    newest: SnapshotFile, replay: Replay, snap_folder: str, notes: list[str]
-) -> Mark | None:
+    newest: SnapshotFile, replay: WalReplay, snap_dir: str, notes: list[str]
+) -> SnapshotMark | None:
     """
     Check that snapshot and log fit together; returns a mark if the log must begin anew.
 
@@ -169,11 +178,11 @@ def reconcile(
         raise CorruptionError(
             f"the WAL depends on the snapshot at index {state.base_index}, which is "
             "missing or corrupt",
-            path=snap_folder,
+            path=snap_dir,
         )
     if state.mark_index > meta.index:
         notes.append(
-            f"{snap_folder}: the snapshot at index {state.mark_index} is missing or "
+            f"{snap_dir}: the snapshot at index {state.mark_index} is missing or "
             "corrupt; recovering from the previous snapshot and the WAL instead"
         )
     notes.extend(
@@ -200,4 +209,4 @@ def reconcile(
         f"{state.last_index}"
     )
     replay.entries.clear()
-    return Mark(meta.index, meta.term, resets=True)
+    return SnapshotMark(meta.index, meta.term, resets=True)

@@ -8,9 +8,9 @@ from typing import Final
 from kvd.errors import CorruptionError, InvariantViolated
 from kvd.raft.messages import Entry, HardState
 from kvd.replica.storage.data_dir import TEMPORARY, Identity
-from kvd.replica.storage.disk import Disk, Readable
+from kvd.replica.storage.disk import Disk, ReadableDisk
 from kvd.replica.storage.log_state import LogState
-from kvd.replica.storage.records import Save, SegmentHeader
+from kvd.replica.storage.records import SaveRecord, SegmentHeader
 from kvd.replica.storage.segments import Segment, SegmentReader, segment_name
 from kvd.replica.storage.tail import Position
 
@@ -19,7 +19,7 @@ UNREADABLE: Final = -2
 """Stands for the term of an entry that was in a corrupt record."""
 
 
-class Replay:
+class WalReplay:
     """
     The log after a snapshot, read from its segments.
 
@@ -37,14 +37,14 @@ class Replay:
     :ivar torn_at: offset of a torn record in the last segment, -1: there is none.
     :ivar size: offset at which the records of the last segment end.
     :ivar is_old: true if the last segment has a format that is not written any more.
-    :ivar promised: the segment's path that the seal at the end promises, empty if
+    :ivar next_segment_path: the segment's path that the seal at the end promises, empty if
         there is none.
     """
 
     def __init__(
         self,
-        disk: Readable,
-        folder: str,
+        disk: ReadableDisk,
+        directory: str,
         identity: Identity,
         segments: Sequence[Segment],
         *,
@@ -54,7 +54,7 @@ class Replay:
     ) -> None:
         self._tail_seal = tail_seal
         self._disk = disk
-        self._folder = folder
+        self._directory = directory
         self._identity = identity
         self._snapshot_index = snapshot_index
         self._writable = writable
@@ -69,7 +69,7 @@ class Replay:
         self.term_at_snapshot = -1
         self.torn_at = -1
         self.is_old = False
-        self.promised = ""
+        self.next_segment_path = ""
         self.chain = 0
         self.salt = 0
         self.size = 0
@@ -77,16 +77,16 @@ class Replay:
 
     def run(self) -> Iterator[str]:
         """Read all that is needed; yields a line of progress now and then."""
-        position = self._first_needed()
+        position = self._first_needed_segment()
         for segment in self.segments[:position]:
             # It is not read; the snapshot covers all of its entries.
             segment.max_index = self._snapshot_index
         first = True
         while position < len(self.segments):
             last = position == len(self.segments) - 1
-            sealed = yield from self._read(self.segments[position], first, last)
+            sealed = yield from self._read_segment(self.segments[position], first, last)
             if sealed and last:
-                self._adopt(self._writable)
+                self._adopt_next_segment(self._writable)
             first = False
             position += 1
         if lost := self._lost_entries or self._lost_hard_state:
@@ -101,7 +101,7 @@ class Replay:
                 offset=self.size,
             )
 
-    def _first_needed(self) -> int:
+    def _first_needed_segment(self) -> int:
         wanted = self._snapshot_index + 1
         for position in range(len(self.segments) - 1, -1, -1):
             if self.segments[position].first_index <= wanted:
@@ -113,7 +113,7 @@ class Replay:
             path=oldest.path,
         )
 
-    def _read(
+    def _read_segment(
         self, segment: Segment, first: bool, last: bool
     ) -> Generator[str, None, bool]:
         reader = SegmentReader(
@@ -131,8 +131,8 @@ class Replay:
             )
             if header.first_index == self._snapshot_index + 1:
                 self.term_at_snapshot = header.last_term
-        elif not self._continues(header):
-            raise self._lost_entries or reader.window.damaged(
+        elif not self._is_continuation(header):
+            raise self._lost_entries or reader.window.corruption_error(
                 "this WAL segment does not continue the previous one", 0
             )
         next_progress = PROGRESS_BYTES
@@ -146,8 +146,8 @@ class Replay:
             try:
                 self._advance(save)
             except InvariantViolated as error:
-                raise reader.window.damaged(str(error), offset) from error
-            self._collect(save)
+                raise reader.window.corruption_error(str(error), offset) from error
+            self._collect_entries(save)
             if save.entries:
                 segment.max_index = max(segment.max_index, save.entries[-1].index)
             if offset >= next_progress:
@@ -161,7 +161,7 @@ class Replay:
             self.torn_at = reader.end
         return reader.sealed
 
-    def _continues(self, header: SegmentHeader) -> bool:
+    def _is_continuation(self, header: SegmentHeader) -> bool:
         """Check the next segment's header, which restates the state of the log."""
         state = self.state
         if header.first_index != state.last_index + 1 or (
@@ -174,7 +174,7 @@ class Replay:
         self._lost_entries = self._lost_hard_state = None
         return True
 
-    def _advance(self, save: Save) -> None:
+    def _advance(self, save: SaveRecord) -> None:
         if save.hard_state is not None:
             self._lost_hard_state = None
         if self._lost_entries is not None:
@@ -185,7 +185,7 @@ class Replay:
         is_complete = self._lost_entries is None and self._lost_hard_state is None
         self.state.advance(save, is_complete=is_complete)
 
-    def _supersedes_lost_entries(self, save: Save) -> bool:
+    def _supersedes_lost_entries(self, save: SaveRecord) -> bool:
         """Return whether skipped entries are irrelevant; if so, position the log."""
         state, base = self.state, self._snapshot_index
         if save.mark is not None and save.mark.resets:
@@ -209,7 +209,7 @@ class Replay:
         mebibytes = (self._read_bytes + offset) >> 20
         return f"read {mebibytes} MiB of the WAL, up to index {self.state.last_index}"
 
-    def _collect(self, save: Save) -> None:
+    def _collect_entries(self, save: SaveRecord) -> None:
         base = self._snapshot_index
         if save.mark is not None and save.mark.resets:
             self.entries.clear()
@@ -227,16 +227,16 @@ class Replay:
             self.term_at_snapshot = save.entries[base - first].term
             self.entries.extend(save.entries[base - first + 1 :])
 
-    def _adopt(self, disk: Disk | None) -> None:
+    def _adopt_next_segment(self, disk: Disk | None) -> None:
         """
         Go on to the next segment: it exists since the last one was sealed, but may still
         have its temporary name.
         """
         sealed = self.segments[-1]
         sequence, first_index = sealed.sequence + 1, self.state.last_index + 1
-        path = f"{self._folder}/{segment_name(sequence, first_index)}"
+        path = f"{self._directory}/{segment_name(sequence, first_index)}"
         if disk is None:
-            self.promised = path
+            self.next_segment_path = path
             return
         if not disk.exists(path + TEMPORARY):
             raise CorruptionError("this WAL segment is missing", path=path)
@@ -245,5 +245,5 @@ class Replay:
         file.sync()
         file.close()
         disk.rename(path + TEMPORARY, path)
-        disk.sync_folder(self._folder)
+        disk.sync_directory(self._directory)
         self.segments.append(Segment(sequence, first_index, path))

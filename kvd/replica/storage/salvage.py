@@ -9,19 +9,28 @@ from typing import Final
 
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import Entry, EntryKind, SnapshotMeta
-from kvd.replica.storage.contents import Contents
-from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings, refused
-from kvd.replica.storage.disk import Disk, Readable
-from kvd.replica.storage.live_view import View
+from kvd.replica.storage.contents import DataDirContents
+from kvd.replica.storage.data_dir import (
+    DataDir,
+    Identity,
+    StorageSettings,
+    storage_error_from,
+)
+from kvd.replica.storage.disk import Disk, ReadableDisk
+from kvd.replica.storage.live_view import LiveView
 from kvd.replica.storage.records import (
     SEGMENT_HEADER_BYTES,
-    BadBytes,
-    Save,
+    CorruptBytes,
+    SaveRecord,
     decode_segment_header,
 )
-from kvd.replica.storage.recovery import NOTHING
+from kvd.replica.storage.recovery import NO_SNAPSHOT
 from kvd.replica.storage.segments import Segment, SegmentReader, list_segments
-from kvd.replica.storage.snapshots import SnapshotFile, durable_names, examine
+from kvd.replica.storage.snapshots import (
+    SnapshotFile,
+    check_snapshot_file,
+    durable_snapshot_names,
+)
 from kvd.replica.storage.tail import START, Position, sealed_position
 
 _BLOCK_BYTES: Final = 4096
@@ -29,7 +38,7 @@ _BLOCK_BYTES: Final = 4096
 
 def read_intact(
     disk: Disk, settings: StorageSettings, *, skip_lost: bool
-) -> Generator[str, None, Contents]:
+) -> Generator[str, None, DataDirContents]:
     """
     Read the newest intact snapshot and the readable WAL; yield progress messages.
 
@@ -39,50 +48,50 @@ def read_intact(
     :raises StorageError: nothing can be salvaged, or the directory is quarantined.
     """
     data = DataDir(disk, settings)
-    view = View(disk, data)
+    view = LiveView(disk, data)
     try:
         return (yield from _read(disk, data, view, skip_lost=skip_lost))
     except BaseException as error:
         view.close()
         if isinstance(error, OSError):
-            raise refused(error) from error
+            raise storage_error_from(error) from error
         raise
 
 
 def _read(
-    disk: Disk, data: DataDir, view: View, *, skip_lost: bool
-) -> Generator[str, None, Contents]:
+    disk: Disk, data: DataDir, view: LiveView, *, skip_lost: bool
+) -> Generator[str, None, DataDirContents]:
     notes: list[str] = []
     files = _BadBlocksAsZeros(view, notes)
-    names = disk.list(data.wal_folder)
-    segments = _segments(data.wal_folder, names)
-    identity = _identity(data, files, segments, notes)
+    names = disk.list(data.wal_dir)
+    segments = _list_readable_segments(data.wal_dir, names)
+    identity = _recover_identity(data, files, segments, notes)
     paths = [
-        f"{data.snap_folder}/{name}"
-        for name in durable_names(disk.list(data.snap_folder))
+        f"{data.snap_dir}/{name}"
+        for name in durable_snapshot_names(disk.list(data.snap_dir))
     ]
-    snapshot = yield from _newest_intact(files, paths, identity, notes)
+    snapshot = yield from _newest_intact_snapshot(files, paths, identity, notes)
     log = _SparseLog(snapshot.meta, notes)
     yield from log.read(files, segments, identity, sealed_position(names))
     entries = log.select(skip_lost=skip_lost)
-    if snapshot is NOTHING and not entries:
+    if snapshot is NO_SNAPSHOT and not entries:
         problem = "there is no intact snapshot, and the first log entry is lost"
         problem += "" if skip_lost else "; try --skip-lost-entries"
-        raise StorageError(problem, path=data.member_folder)
-    if snapshot is NOTHING and entries[0].kind is EntryKind.NOOP:
+        raise StorageError(problem, path=data.member_dir)
+    if snapshot is NO_SNAPSHOT and entries[0].kind is EntryKind.NOOP:
         notes.append(
             "the entries that bootstrapped the cluster are lost, so v3 writes that"
             " depend on its feature level will not be applied"
         )
-    file = None if snapshot is NOTHING else snapshot
+    file = None if snapshot is NO_SNAPSHOT else snapshot
     distinct = tuple(dict.fromkeys(notes))
-    return Contents(identity, data.backup_of, file, entries, distinct, view)
+    return DataDirContents(identity, data.backup_of, file, entries, distinct, view)
 
 
 class _BadBlocksAsZeros:
-    """A :class:`Readable` on which an unreadable block is just more corruption."""
+    """A :class:`ReadableDisk` on which an unreadable block is just more corruption."""
 
-    def __init__(self, files: Readable, notes: list[str]) -> None:
+    def __init__(self, files: ReadableDisk, notes: list[str]) -> None:
         self._files = files
         self._notes = notes
 
@@ -108,7 +117,7 @@ class _BadBlocksAsZeros:
             return bytes(_BLOCK_BYTES)
 
 
-def _segments(directory: str, names: list[str]) -> list[Segment]:
+def _list_readable_segments(directory: str, names: list[str]) -> list[Segment]:
     """List the WAL segments, tolerating missing ones and foreign files."""
     segments = []
     for name in names:
@@ -117,34 +126,36 @@ def _segments(directory: str, names: list[str]) -> list[Segment]:
     return segments
 
 
-def _identity(
-    data: DataDir, files: Readable, segments: list[Segment], notes: list[str]
+def _recover_identity(
+    data: DataDir, files: ReadableDisk, segments: list[Segment], notes: list[str]
 ) -> Identity:
     """Read the identity file, or the copy of the IDs in a segment header."""
     try:
-        return data.identity_there()
+        return data.peek_identity()
     except CorruptionError as error:
         notes.append(str(error))
         for segment in segments:
-            with suppress(BadBytes):
+            with suppress(CorruptBytes):
                 start = files.read(segment.path, 0, SEGMENT_HEADER_BYTES)
                 header, _ = decode_segment_header(start)
                 return Identity(header.member_id, header.cluster_id)
         raise
 
 
-def _newest_intact(
-    files: Readable, paths: list[str], identity: Identity, notes: list[str]
+def _newest_intact_snapshot(
+    files: ReadableDisk, paths: list[str], identity: Identity, notes: list[str]
 ) -> Generator[str, None, SnapshotFile]:
     for path in paths:
         try:
-            file = yield from examine(files, path, identity, notes, content=True)
+            file = yield from check_snapshot_file(
+                files, path, identity, notes, content=True
+            )
         except CorruptionError as error:
             notes.append(str(error))
             continue
         if file is not None:
             return file
-    return NOTHING
+    return NO_SNAPSHOT
 
 
 class _SparseLog:
@@ -163,7 +174,7 @@ class _SparseLog:
 
     def read(
         self,
-        files: Readable,
+        files: ReadableDisk,
         segments: list[Segment],
         identity: Identity,
         tail_seal: Position,
@@ -177,7 +188,7 @@ class _SparseLog:
                 continue
             yield f"reading {segment.path}"
             self._is_after_gap |= segment.sequence != end.sequence + 1
-            self._end_at(segment.first_index - 1)
+            self._set_last_index(segment.first_index - 1)
             end = Position(segment.sequence, 0)
             try:
                 reader = SegmentReader(files, segment, identity, salvage=True)
@@ -193,24 +204,24 @@ class _SparseLog:
         if end < tail_seal:
             self._is_end_known = False
 
-    def _add(self, save: Save | CorruptionError) -> None:
+    def _add(self, save: SaveRecord | CorruptionError) -> None:
         if isinstance(save, CorruptionError):
             self._notes.append(str(save))
             self._is_after_gap, self._is_end_known = True, False
             return
         if save.mark is not None and save.mark.resets:
-            self._end_at(min(self._commit, save.mark.index))
-            self._end_at(save.mark.index)
+            self._set_last_index(min(self._commit, save.mark.index))
+            self._set_last_index(save.mark.index)
         if save.entries:
             self._append(save)
         elif save.next_index:
-            self._end_at(save.next_index - 1)
+            self._set_last_index(save.next_index - 1)
         if save.hard_state is not None:
             self._commit = max(self._commit, save.hard_state.commit)
 
-    def _append(self, save: Save) -> None:
+    def _append(self, save: SaveRecord) -> None:
         first = save.entries[0]
-        self._end_at(first.index - 1)
+        self._set_last_index(first.index - 1)
         previous = self._entries.get(first.index - 1)
         if (
             self._is_after_gap
@@ -225,7 +236,7 @@ class _SparseLog:
                 self._entries[entry.index] = entry
         self._last_index = save.entries[-1].index
 
-    def _end_at(self, index: int) -> None:
+    def _set_last_index(self, index: int) -> None:
         for replaced in range(index + 1, self._last_index + 1):
             self._entries.pop(replaced, None)
             self._doubtful.discard(replaced)
@@ -233,7 +244,7 @@ class _SparseLog:
 
     def select(self, *, skip_lost: bool) -> tuple[Entry, ...]:
         """Return the entries for the backup, and note what is left out."""
-        entries = tuple(self._consecutive(skip_lost=skip_lost))
+        entries = tuple(self._consecutive_entries(skip_lost=skip_lost))
         first = self._snapshot.index + len(entries) + 1
         if first <= self._last_index:
             readable = sum(index >= first for index in self._entries)
@@ -249,7 +260,7 @@ class _SparseLog:
             self._notes.append("no log entries were left out")
         return entries
 
-    def _consecutive(self, *, skip_lost: bool) -> Iterator[Entry]:
+    def _consecutive_entries(self, *, skip_lost: bool) -> Iterator[Entry]:
         previous, term = self._snapshot.index, self._snapshot.term
         for index, entry in sorted(self._entries.items()):
             if entry.term < term:

@@ -18,17 +18,17 @@ from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import HardState
-from kvd.replica.storage.data_dir import TEMPORARY, Identity, refused
-from kvd.replica.storage.disk import Readable
+from kvd.replica.storage.data_dir import TEMPORARY, Identity, storage_error_from
+from kvd.replica.storage.disk import ReadableDisk
 from kvd.replica.storage.records import (
     EMPTY_SAVE_BYTES,
     RANDOM_BYTES,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
-    BadBytes,
+    CorruptBytes,
     RecordHeader,
     RecordType,
-    Save,
+    SaveRecord,
     SegmentHeader,
     decode_record_header,
     decode_save,
@@ -46,7 +46,7 @@ from kvd.replica.storage.tail import (
 
 WAL_SUFFIX = ".wal"
 # Names that may lie beside the log: our lock, and a file system's own folder.
-BESIDE = frozenset({"lock", "lost+found"})
+IGNORED_NAMES = frozenset({"lock", "lost+found"})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
 # Other corruption of this many bytes passes for one flipped bit once in 8,192 times.
@@ -74,7 +74,7 @@ def segment_name(sequence: int, first_index: int) -> str:
     return f"{sequence:016x}-{first_index:016x}{WAL_SUFFIX}"
 
 
-def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
+def list_segments(directory: str, names: Sequence[str]) -> list[Segment]:
     """
     List the segments in order, without reading them.
 
@@ -84,9 +84,9 @@ def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
     """
     segments: list[Segment] = []
     for name in names:
-        if name in BESIDE or name.endswith(TEMPORARY):
+        if name in IGNORED_NAMES or name.endswith(TEMPORARY):
             continue
-        path = f"{folder}/{name}"
+        path = f"{directory}/{name}"
         try:
             sequence, first_index = int(name[:16], 16), int(name[17:33], 16)
         except ValueError:
@@ -104,14 +104,16 @@ def list_segments(folder: str, names: Sequence[str]) -> list[Segment]:
     return segments
 
 
-class Window:
+class BufferedFile:
     """
     Reads a file forward in large pieces; errors name the file and the offset.
 
     :param may_shrink: a running member may cut the file, so that a short read is no damage.
     """
 
-    def __init__(self, disk: Readable, path: str, *, may_shrink: bool = False) -> None:
+    def __init__(
+        self, disk: ReadableDisk, path: str, *, may_shrink: bool = False
+    ) -> None:
         self._disk = disk
         self._may_shrink = may_shrink
         self.path = path
@@ -120,7 +122,7 @@ class Window:
         try:
             self.size = disk.size(path)
         except OSError as error:
-            raise refused(error, path) from error
+            raise storage_error_from(error, path) from error
 
     def take(self, offset: int, size: int) -> bytes:
         """Read ``size`` bytes, fewer at the end of the file."""
@@ -134,7 +136,7 @@ class Window:
             self._start, at = offset, 0
         return self._data[at : at + size]
 
-    def rest(self, offset: int) -> bytes:
+    def read_buffered(self, offset: int) -> bytes:
         """
         Give what was read already from the offset on, or else read the next piece.
 
@@ -160,21 +162,21 @@ class Window:
             self.size = offset + len(data)
         return data
 
-    def damaged(self, problem: str, offset: int) -> CorruptionError:
+    def corruption_error(self, problem: str, offset: int) -> CorruptionError:
         return CorruptionError(problem, path=self.path, offset=offset)
 
 
-def is_unused(window: Window, offset: int) -> bool:
+def is_unused(window: BufferedFile, offset: int) -> bool:
     """True if there is nothing but zeros from the offset to the end of the file."""
     while offset < window.size:
-        piece = window.rest(offset)
-        if piece.count(0) != len(piece):
+        chunk = window.read_buffered(offset)
+        if chunk.count(0) != len(chunk):
             return False
-        offset += len(piece)
+        offset += len(chunk)
     return True
 
 
-def find_record(window: Window, offset: int, *, salt: int, chain: int) -> int:
+def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> int:
     """
     Find a record of this segment at or after ``offset``; returns where it begins, or -1.
 
@@ -186,19 +188,19 @@ def find_record(window: Window, offset: int, *, salt: int, chain: int) -> int:
     mark = salt_bytes(salt)
     overlap = RECORD_HEADER_BYTES - 1
     while offset < window.size:
-        piece = window.take(offset, _WINDOW_BYTES)
-        at = piece.find(mark)
+        chunk = window.take(offset, _WINDOW_BYTES)
+        at = chunk.find(mark)
         while at >= 0:
-            head = window.take(offset + at, RECORD_HEADER_BYTES)
-            header = decode_record_header(head, salt)
+            header_bytes = window.take(offset + at, RECORD_HEADER_BYTES)
+            header = decode_record_header(header_bytes, salt)
             if header is not None and (
                 header.position == offset + at or header.previous == chain
             ):
                 return offset + at
-            at = piece.find(mark, at + 1)
-        if offset + len(piece) == window.size:
+            at = chunk.find(mark, at + 1)
+        if offset + len(chunk) == window.size:
             break
-        offset += len(piece) - overlap
+        offset += len(chunk) - overlap
     return -1
 
 
@@ -216,7 +218,7 @@ class SegmentReader:
 
     def __init__(
         self,
-        disk: Readable,
+        disk: ReadableDisk,
         segment: Segment,
         identity: Identity,
         *,
@@ -224,25 +226,25 @@ class SegmentReader:
         salvage: bool = False,
     ) -> None:
         """
-        :param may_shrink: see :class:`Window`.
+        :param may_shrink: see :class:`BufferedFile`.
         :param salvage: read the records even if the segment's header is corrupt, and
             correct single flipped bits in them.
         """
-        self.window = Window(disk, segment.path, may_shrink=may_shrink)
+        self.window = BufferedFile(disk, segment.path, may_shrink=may_shrink)
         try:
             start = self.window.take(0, SEGMENT_HEADER_BYTES)
             self.header, self.salt = decode_segment_header(start)
-        except BadBytes as error:
+        except CorruptBytes as error:
             salt = find_salt(self.window.take(0, _SALT_SEARCH_BYTES)) if salvage else -1
             if salt < 0:
-                raise self.window.damaged(str(error), 0) from error
+                raise self.window.corruption_error(str(error), 0) from error
             self.header, self.salt = _assumed_header(segment, identity), salt
         header = self.header
         if (header.cluster_id, header.member_id) != (
             identity.cluster_id,
             identity.member_id,
         ):
-            raise self.window.damaged(
+            raise self.window.corruption_error(
                 f"this WAL belongs to member {header.member_id:x} of cluster "
                 f"{header.cluster_id:x}",
                 0,
@@ -251,7 +253,7 @@ class SegmentReader:
             segment.sequence,
             segment.first_index,
         ):
-            raise self.window.damaged(
+            raise self.window.corruption_error(
                 "the WAL segment's header does not match its file name", 0
             )
         self.end = header.size
@@ -261,7 +263,9 @@ class SegmentReader:
         self.repaired: list[int] = []
         self.sealed = False
 
-    def saves(self, *, last: bool) -> Iterator[tuple[int, Save | CorruptionError]]:
+    def saves(
+        self, *, last: bool
+    ) -> Iterator[tuple[int, SaveRecord | CorruptionError]]:
         """
         Yield each save with its offset; afterwards :attr:`end` is the offset of the
         end.
@@ -274,12 +278,12 @@ class SegmentReader:
         while self.end < self.window.size:
             offset = self.end
             header = self._next_header(offset)
-            body = None if header is None else self._whole_body(offset, header)
+            body = None if header is None else self._read_valid_body(offset, header)
             if header is None or body is None:
                 corruption = self._corruption_at(offset, header, last=last)
                 if corruption is not None:
                     yield offset, corruption
-                    if self._skip(offset, header):
+                    if self._skip_corrupt_record(offset, header):
                         continue
                 return
             self.end = offset + RECORD_HEADER_BYTES + header.length
@@ -287,20 +291,20 @@ class SegmentReader:
             if header.type == RecordType.SEAL:
                 self.sealed = True
                 if self.end != self.window.size:
-                    raise self.window.damaged(
+                    raise self.window.corruption_error(
                         "unexpected data after the end of the WAL segment", self.end
                     )
             elif header.type == RecordType.SAVE:
                 try:
                     yield offset, decode_save(body)
-                except BadBytes as error:
-                    raise self.window.damaged(str(error), offset) from error
+                except CorruptBytes as error:
+                    raise self.window.corruption_error(str(error), offset) from error
             else:
-                raise self.window.damaged(
+                raise self.window.corruption_error(
                     f"unknown WAL record type {header.type}", offset
                 )
         if not last and not self.sealed:
-            raise self.window.damaged(
+            raise self.window.corruption_error(
                 "the WAL segment's end marker is missing", self.end
             )
 
@@ -309,38 +313,38 @@ class SegmentReader:
     ) -> CorruptionError | None:
         """Return the error for an invalid record, or None if the log ends here."""
         try:
-            self.torn = self._judge_tail(offset, header, last=last)
+            self.torn = self._check_torn_tail(offset, header, last=last)
         except CorruptionError as corruption:
             return corruption
         return None
 
-    def _skip(self, offset: int, header: RecordHeader | None) -> bool:
+    def _skip_corrupt_record(self, offset: int, header: RecordHeader | None) -> bool:
         """Move to the record after a corrupt one; return whether there is one."""
         after = offset + (1 if header is None else RECORD_HEADER_BYTES + header.length)
         found = find_record(self.window, after, salt=self.salt, chain=self.chain)
         if found < 0:
             return False
-        head = self.window.take(found, RECORD_HEADER_BYTES)
-        follower = decode_record_header(head, self.salt)
-        if follower is None or follower.position != found:
+        header_bytes = self.window.take(found, RECORD_HEADER_BYTES)
+        next_record = decode_record_header(header_bytes, self.salt)
+        if next_record is None or next_record.position != found:
             return False
-        self.end, self.chain = found, follower.previous
+        self.end, self.chain = found, next_record.previous
         return True
 
     def _next_header(self, offset: int) -> RecordHeader | None:
-        head = self.window.take(offset, RECORD_HEADER_BYTES)
+        header_bytes = self.window.take(offset, RECORD_HEADER_BYTES)
         if self._salvage:
-            head = self._repair(head, _CRC_RESIDUE, offset)
-        header = decode_record_header(head, self.salt)
+            header_bytes = self._repair(header_bytes, _CRC_RESIDUE, offset)
+        header = decode_record_header(header_bytes, self.salt)
         if header is not None and (
             header.position != offset or header.previous != self.chain
         ):
-            raise self.window.damaged(
+            raise self.window.corruption_error(
                 "this WAL record does not follow the previous one", offset
             )
         return header
 
-    def _whole_body(self, offset: int, header: RecordHeader) -> bytes | None:
+    def _read_valid_body(self, offset: int, header: RecordHeader) -> bytes | None:
         body = self.window.take(offset + RECORD_HEADER_BYTES, header.length)
         if self._salvage:
             body = self._repair(body, header.body_crc, offset)
@@ -355,36 +359,38 @@ class SegmentReader:
             self.repaired.append(offset)
         return repaired
 
-    def _judge_tail(
+    def _check_torn_tail(
         self, offset: int, header: RecordHeader | None, *, last: bool
     ) -> bool:
         """
         Check that the bytes here can only be a torn write or unused space; True for a
         torn write.
         """
-        damaged = self.window.damaged
+        corruption_error = self.window.corruption_error
         if not last:
-            raise damaged("corrupt record before the end of the WAL", offset)
+            raise corruption_error("corrupt record before the end of the WAL", offset)
         if header is not None:
             # All up to the record's end is its body, whatever a client's bytes look like.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not is_unused(self.window, end):
-                raise damaged("corrupt WAL record, followed by more data", offset)
+                raise corruption_error(
+                    "corrupt WAL record, followed by more data", offset
+                )
             if not _is_torn_body(self.window, offset, header):
-                raise damaged(_CORRUPT_TAIL, offset)
+                raise corruption_error(_CORRUPT_TAIL, offset)
             return True
         if is_unused(self.window, offset):
             return False
-        follower = find_record(
+        next_record = find_record(
             self.window, offset + 1, salt=self.salt, chain=self.chain
         )
-        if follower >= 0:
-            raise damaged(
-                f"corrupt WAL record, followed by another record at offset {follower}",
+        if next_record >= 0:
+            raise corruption_error(
+                f"corrupt WAL record, followed by another record at offset {next_record}",
                 offset,
             )
         if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):
-            raise damaged(_CORRUPT_TAIL, offset)
+            raise corruption_error(_CORRUPT_TAIL, offset)
         return True
 
 
@@ -401,7 +407,7 @@ def _assumed_header(segment: Segment, identity: Identity) -> SegmentHeader:
     )
 
 
-def _is_torn_body(window: Window, offset: int, header: RecordHeader) -> bool:
+def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bool:
     """Return whether the last record, whose body is invalid, may be truncated."""
     start = offset + RECORD_HEADER_BYTES
     body = window.take(start, header.length)
@@ -413,7 +419,9 @@ def _is_torn_body(window: Window, offset: int, header: RecordHeader) -> bool:
     return lost_a_sector(zeroed, body, header.body_crc)
 
 
-def _is_torn_header(window: Window, offset: int, *, salt: int, chain: int) -> bool:
+def _is_torn_header(
+    window: BufferedFile, offset: int, *, salt: int, chain: int
+) -> bool:
     """Return whether the last record, whose header is invalid, may be truncated."""
     end = offset + RECORD_HEADER_BYTES
     if is_unused(window, end):

@@ -20,13 +20,13 @@ from zlib_ng.zlib_ng import crc32
 from kvd.errors import StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.data_dir import TEMPORARY, Identity
-from kvd.replica.storage.disk import AppendFile, Disk, Readable
-from kvd.replica.storage.records import FORMAT_VERSION, BadBytes, check_magic
-from kvd.replica.storage.segments import Window
+from kvd.replica.storage.disk import AppendFile, Disk, ReadableDisk
+from kvd.replica.storage.records import FORMAT_VERSION, CorruptBytes, check_magic
+from kvd.replica.storage.segments import BufferedFile
 
 SNAPSHOT_SUFFIX = ".snap"
 RECEIVED_SUFFIX = ".received"
-DAMAGED_SUFFIX = ".damaged"
+CORRUPT_SUFFIX = ".damaged"
 SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
 # Bytes that are written between two syncs: a save waits for one of these syncs at most.
@@ -71,7 +71,7 @@ def encode_header(meta: SnapshotMeta, identity: Identity, *, own: bool) -> bytes
     voters = sorted(meta.configuration.voters)
     learners = sorted(meta.configuration.learners)
     ids = Struct(f"<{len(voters) + len(learners)}Q").pack(*voters, *learners)
-    head = _HEADER.pack(
+    header_bytes = _HEADER.pack(
         SNAPSHOT_MAGIC,
         FORMAT_VERSION,
         _HEADER.size + len(ids) + _CRC.size,
@@ -83,7 +83,7 @@ def encode_header(meta: SnapshotMeta, identity: Identity, *, own: bool) -> bytes
         len(voters),
         len(learners),
     )
-    return head + ids + _CRC.pack(crc32(head + ids))
+    return header_bytes + ids + _CRC.pack(crc32(header_bytes + ids))
 
 
 def _check_header_crc(data: bytes) -> None:
@@ -91,14 +91,14 @@ def _check_header_crc(data: bytes) -> None:
         len(data) < _HEADER.size
         or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
     ):
-        raise BadBytes("checksum mismatch in the snapshot header")
+        raise CorruptBytes("checksum mismatch in the snapshot header")
 
 
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     """
     Decode what :func:`encode_header` was given.
 
-    :raises BadBytes: for anything else.
+    :raises CorruptBytes: for anything else.
     """
     _check_header_crc(data)
     (_, _, _, member, cluster, index, term, origin, voters, learners) = (
@@ -107,7 +107,7 @@ def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     try:
         ids = Struct(f"<{voters + learners}Q").unpack(data[_HEADER.size : -_CRC.size])
     except error as reason:
-        raise BadBytes(
+        raise CorruptBytes(
             "cannot decode the cluster membership in the snapshot header"
         ) from reason
     configuration = Configuration(
@@ -118,24 +118,26 @@ def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     return meta, identity, origin == _OURS
 
 
-def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
+def load_snapshot_file(
+    disk: ReadableDisk, path: str, identity: Identity
+) -> SnapshotFile:
     """
     Read and check a snapshot's header and trailer, not the content.
 
-    :raises BadBytes: it is damaged.
+    :raises CorruptBytes: it is damaged.
     :raises StorageError: it cannot be read, is another member's, or of a newer format.
     """
-    window = Window(disk, path)
+    window = BufferedFile(disk, path)
     start = window.take(0, _LENGTH_END)
     if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
-        raise BadBytes("the file does not start with a snapshot header")
+        raise CorruptBytes("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
     header = window.take(0, content_at)
     # The checksum comes first: a flipped bit in the version is not a newer format.
     _check_header_crc(header)
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
-    except BadBytes as reason:
+    except CorruptBytes as reason:
         raise window.damaged(str(reason), 0) from reason
     meta, owner, own = decode_header(header)
     if owner != identity:
@@ -146,7 +148,7 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
         )
     size = window.size - content_at - TRAILER_BYTES
     if size < 0:
-        raise BadBytes("the snapshot file is shorter than its header and trailer")
+        raise CorruptBytes("the snapshot file is shorter than its header and trailer")
     trailer = window.take(content_at + size, TRAILER_BYTES)
     length, crc, header_crc = _TRAILER.unpack_from(trailer)
     if (
@@ -154,28 +156,30 @@ def load(disk: Readable, path: str, identity: Identity) -> SnapshotFile:
         or header_crc != _CRC.unpack(header[-_CRC.size :])[0]
         or length != size
     ):
-        raise BadBytes("the snapshot's trailer is corrupt or missing")
+        raise CorruptBytes("the snapshot's trailer is corrupt or missing")
     return SnapshotFile(path, meta, own, content_at, size, crc)
 
 
-def verify(disk: Readable, file: SnapshotFile) -> Iterator[int]:
+def verify_snapshot_content(disk: ReadableDisk, file: SnapshotFile) -> Iterator[int]:
     """
     Read all of the content, one piece a step; yields the bytes read so far.
 
-    :raises BadBytes: it does not agree with its checksum.
+    :raises CorruptBytes: it does not agree with its checksum.
     :raises StorageError: it cannot be read.
     """
-    window = Window(disk, file.path)
+    window = BufferedFile(disk, file.path)
     crc = 0
     for offset in range(0, file.size, READ_BYTES_MAX):
         size = min(READ_BYTES_MAX, file.size - offset)
         crc = crc32(window.take(file.content_at + offset, size), crc)
         yield offset + size
     if crc != file.crc:
-        raise BadBytes("checksum mismatch in the snapshot's contents")
+        raise CorruptBytes("checksum mismatch in the snapshot's contents")
 
 
-def read_piece(disk: Readable, file: SnapshotFile, offset: int, size: int) -> bytes:
+def read_snapshot_chunk(
+    disk: ReadableDisk, file: SnapshotFile, offset: int, size: int
+) -> bytes:
     """
     Read up to ``size`` bytes of a snapshot's content, fewer only at its end.
 
@@ -188,34 +192,34 @@ def read_piece(disk: Readable, file: SnapshotFile, offset: int, size: int) -> by
     return data
 
 
-def examine(
-    disk: Readable,
+def check_snapshot_file(
+    disk: ReadableDisk,
     path: str,
     identity: Identity,
     notes: list[str],
     *,
     content: bool,
-    fate: str = "skipping this snapshot",
+    action: str = "skipping this snapshot",
 ) -> Generator[str, None, SnapshotFile | None]:
     """
     Check a snapshot; None and one more note if it is damaged; yields lines of progress.
 
     :param content: read the content, too, and check it.
-    :param fate: ends the note on a damaged snapshot: what becomes of it.
+    :param action: ends the note on a damaged snapshot: what becomes of it.
     """
     try:
-        file = load(disk, path, identity)
+        file = load_snapshot_file(disk, path, identity)
         if content:
-            for done in verify(disk, file):
+            for done in verify_snapshot_content(disk, file):
                 if done % (32 * READ_BYTES_MAX) == 0:
                     yield f"verified {done >> 20} MiB of {path}"
-    except BadBytes as reason:
-        notes.append(f"{path}: {reason}; {fate}")
+    except CorruptBytes as reason:
+        notes.append(f"{path}: {reason}; {action}")
         return None
     return file
 
 
-class Draft:
+class SnapshotDraft:
     """A snapshot being written; blocking, for the worker."""
 
     def __init__(
@@ -259,10 +263,10 @@ class Draft:
         file.sync()
         file.close()
 
-    def publish(self, folder: str) -> SnapshotFile:
+    def publish(self, directory: str) -> SnapshotFile:
         """Rename the file to its final name, durably."""
         self._disk.rename(self._temporary, self.path)
-        self._disk.sync_folder(folder)
+        self._disk.sync_directory(directory)
         content_at = len(self._header)
         return SnapshotFile(
             self.path, self.meta, self.own, content_at, self._size, self._crc
@@ -280,7 +284,7 @@ class Draft:
         return self._file
 
 
-class SnapshotFolder:
+class SnapshotDirectory:
     """
     The snapshots of a member; blocking, for the worker.
 
@@ -289,13 +293,13 @@ class SnapshotFolder:
     :ivar damaged: paths of damaged snapshots that are still to be renamed.
     """
 
-    def __init__(self, disk: Disk, folder: str, *, keep: int) -> None:
+    def __init__(self, disk: Disk, directory: str, *, keep: int) -> None:
         self._disk = disk
         self._keep = keep
         self._drafts = 0
         self._received: dict[SnapshotMeta, SnapshotFile] = {}
         self._pinned: list[str] = []
-        self.folder = folder
+        self.directory = directory
         self.files: list[SnapshotFile] = []
         self.damaged: list[str] = []
 
@@ -305,7 +309,7 @@ class SnapshotFolder:
 
     def names(self) -> list[str]:
         """The names of durable snapshots, newest first."""
-        return durable_names(self._disk.list(self.folder))
+        return durable_snapshot_names(self._disk.list(self.directory))
 
     def find_newest(self, identity: Identity, notes: list[str]) -> Iterator[str]:
         """
@@ -316,11 +320,11 @@ class SnapshotFolder:
         """
         good: list[SnapshotFile] = []
         for name in self.names():
-            path = f"{self.folder}/{name}"
-            kept = name + DAMAGED_SUFFIX
-            fate = f"renaming it to {kept} and skipping it"
-            file = yield from examine(
-                self._disk, path, identity, notes, content=not good, fate=fate
+            path = f"{self.directory}/{name}"
+            kept = name + CORRUPT_SUFFIX
+            action = f"renaming it to {kept} and skipping it"
+            file = yield from check_snapshot_file(
+                self._disk, path, identity, notes, content=not good, action=action
             )
             if file is not None:
                 good.insert(0, file)
@@ -328,26 +332,28 @@ class SnapshotFolder:
                 self.damaged.append(path)
         self.files = good
 
-    def set_aside(self) -> None:
+    def rename_corrupt_files(self) -> None:
         """Rename damaged files, which are kept for the operator and ignored here."""
         for path in self.damaged:
-            self._disk.rename(path, path + DAMAGED_SUFFIX)
-            self._disk.sync_folder(self.folder)
+            self._disk.rename(path, path + CORRUPT_SUFFIX)
+            self._disk.sync_directory(self.directory)
         self.damaged.clear()
 
-    def draft(self, meta: SnapshotMeta, identity: Identity, *, own: bool) -> Draft:
+    def draft(
+        self, meta: SnapshotMeta, identity: Identity, *, own: bool
+    ) -> SnapshotDraft:
         """Prepare a new snapshot; touches nothing yet."""
         self._drafts += 1
-        stem = f"{self.folder}/{meta.index:016x}-{meta.term:016x}"
+        stem = f"{self.directory}/{meta.index:016x}-{meta.term:016x}"
         temporary = f"{stem}.{self._drafts}{TEMPORARY}"
         header = encode_header(meta, identity, own=own)
-        return Draft(self._disk, stem, temporary, meta, header, own=own)
+        return SnapshotDraft(self._disk, stem, temporary, meta, header, own=own)
 
-    def publish(self, draft: Draft) -> None:
+    def publish(self, draft: SnapshotDraft) -> None:
         """
         Turn a finished draft into a snapshot, or keep it for a save that names it.
         """
-        file = draft.publish(self.folder)
+        file = draft.publish(self.directory)
         if file.own:
             self._add(file)
         else:
@@ -362,7 +368,7 @@ class SnapshotFolder:
         received = self._received.pop(meta)
         path = received.path.removesuffix(RECEIVED_SUFFIX) + SNAPSHOT_SUFFIX
         self._disk.rename(received.path, path)
-        self._disk.sync_folder(self.folder)
+        self._disk.sync_directory(self.directory)
         self._add(attrs.evolve(received, path=path))
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> None:
@@ -380,9 +386,9 @@ class SnapshotFolder:
         newest = self.newest
         if newest is None:
             return False
-        overtaken = [m for m in self._received if m.index <= newest.meta.index]
-        if overtaken:
-            self._disk.remove(self._received.pop(overtaken[0]).path)
+        obsolete = [m for m in self._received if m.index <= newest.meta.index]
+        if obsolete:
+            self._disk.remove(self._received.pop(obsolete[0]).path)
             return True
         keep = self._keep or len(self.files)
         if is_low and self._keep:
@@ -392,7 +398,7 @@ class SnapshotFolder:
         for file in self.files[:-keep]:
             if file.path not in self._pinned:
                 self._disk.remove(file.path)
-                self._disk.sync_folder(self.folder)
+                self._disk.sync_directory(self.directory)
                 self.files.remove(file)
                 return True
         return False
@@ -410,6 +416,6 @@ class SnapshotFolder:
         self.files.sort(key=lambda known: (known.meta.index, known.meta.term))
 
 
-def durable_names(names: list[str]) -> list[str]:
+def durable_snapshot_names(names: list[str]) -> list[str]:
     """Choose the durable snapshots of these sorted names; newest first."""
     return [name for name in reversed(names) if name.endswith(SNAPSHOT_SUFFIX)]

@@ -18,13 +18,13 @@ from kvd.replica.storage.records import (
     RANDOM_BYTES,
     SEGMENT_HEADER_BYTES,
     RecordType,
-    Save,
+    SaveRecord,
     SegmentHeader,
     encode_record,
     encode_save,
     encode_segment_header,
 )
-from kvd.replica.storage.replay import Replay
+from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import Segment, segment_name
 from kvd.replica.storage.tail import START, Position, seal_name
 
@@ -58,7 +58,7 @@ class Wal:
     def __init__(
         self,
         disk: Disk,
-        folder: str,
+        directory: str,
         identity: Identity,
         settings: StorageSettings,
         random_bytes: Callable[[int], bytes],
@@ -70,7 +70,7 @@ class Wal:
         self.fsync_seconds = Histogram(FSYNC_SECONDS)
         self.slowest_sync = Peak()
         self.written_bytes = 0
-        self._folder = folder
+        self._directory = directory
         self.identity = identity
         # A segment holds one record at least.
         self._segment_bytes = max(settings.segment_bytes, SEGMENT_HEADER_BYTES + 1)
@@ -92,15 +92,15 @@ class Wal:
         self._tail_seal = START
         self.state = LogState(HardState(), last_index=0, last_term=0)
 
-    def begin(self) -> None:
+    def create_first_segment(self) -> None:
         """
         Begin the first segment of a new member, or of a log that begins in
         :attr:`state`.
         """
-        segment, salt = self._create(sequence=0, previous=0)
-        self._name(segment, salt)
+        segment, salt = self._create_segment(sequence=0, previous=0)
+        self._activate_segment(segment, salt)
 
-    def resume(self, replay: Replay) -> None:
+    def resume(self, replay: WalReplay) -> None:
         """
         Continue the log that was read.
 
@@ -119,18 +119,18 @@ class Wal:
         # That the segment could be read does not mean that it was ever synced, and nothing may be
         # written behind a record that is not synced.
         self._file.sync()
-        self._note_saved()
+        self._record_saved_position()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
-    def save(self, save: Save) -> None:
+    def save(self, save: SaveRecord) -> None:
         """Write a save; it is durable on return."""
         if self._size >= self._segment_bytes:
             self.cut()
         self.state.advance(save)
         self._write(RecordType.SAVE, encode_save(save))
         if save is not EMPTY_SAVE:
-            self._note_saved()
+            self._record_saved_position()
         if save.entries:
             segment = self._segments[-1]
             segment.max_index = max(segment.max_index, save.entries[-1].index)
@@ -150,8 +150,8 @@ class Wal:
         if self.is_tail_sealed:
             return
         position = Position(self._saved_sequence, self._saved_offset)
-        previous = f"{self._folder}/{seal_name(self._tail_seal)}"
-        path = f"{self._folder}/{seal_name(position)}"
+        previous = f"{self._directory}/{seal_name(self._tail_seal)}"
+        path = f"{self._directory}/{seal_name(position)}"
         try:
             if self._disk.exists(previous):
                 self._disk.rename(previous, path)
@@ -163,7 +163,7 @@ class Wal:
             return
         self._tail_seal = position
 
-    def _note_saved(self) -> None:
+    def _record_saved_position(self) -> None:
         self._saved_sequence = self._segments[-1].sequence
         self._saved_offset = self._size
 
@@ -171,13 +171,13 @@ class Wal:
         """End this segment and begin the next."""
         old = self._segments[-1]
         seal, chain = self._encode(RecordType.SEAL, b"")
-        segment, salt = self._create(sequence=old.sequence + 1, previous=chain)
+        segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
         file = self._open_file()
         self._trim(file)
         file.append(seal)
         file.sync()
         file.close()
-        self._name(segment, salt)
+        self._activate_segment(segment, salt)
 
     def release(self, index: int) -> None:
         """Allow the removal of entries up to ``index``."""
@@ -197,7 +197,7 @@ class Wal:
             return False
         self._disk.remove(oldest.path)
         # Sync each removal: a power cut must not bring back a segment before a missing one.
-        self._disk.sync_folder(self._folder)
+        self._disk.sync_directory(self._directory)
         del self._segments[0]
         return True
 
@@ -208,7 +208,7 @@ class Wal:
         self._trim(file)
         file.close()
         self.seal_tail()
-        self._disk.sync_folder(self._folder)
+        self._disk.sync_directory(self._directory)
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
         """Encode the next record; gives also its CRC."""
@@ -227,7 +227,7 @@ class Wal:
             if self._ahead_bytes and self._size + len(data) > self._allocated_end:
                 self._allocate(file, len(data) + self._ahead_bytes)
             file.append(data)
-            began = self._seconds()
+            started_at = self._seconds()
             file.sync()
         except OSError as error:
             raise StorageError(
@@ -235,7 +235,7 @@ class Wal:
                 path=self._segments[-1].path,
                 offset=self._size,
             ) from error
-        seconds = self._seconds() - began
+        seconds = self._seconds() - started_at
         self.fsync_seconds.observe(seconds)
         self.slowest_sync.observe(seconds)
         self.written_bytes += len(data)
@@ -251,7 +251,7 @@ class Wal:
             file.trim()
             self._allocated_end = 0
 
-    def _create(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
+    def _create_segment(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
         """
         Make a segment under its temporary name, whole and durable; gives also its salt.
         """
@@ -267,17 +267,17 @@ class Wal:
             random=self._random_bytes(RANDOM_BYTES),
         )
         data, salt = encode_segment_header(header)
-        path = f"{self._folder}/{segment_name(sequence, first_index)}"
+        path = f"{self._directory}/{segment_name(sequence, first_index)}"
         file = self._disk.create(path + TEMPORARY)
         file.append(data)
         file.sync()
         file.close()
-        self._disk.sync_folder(self._folder)
+        self._disk.sync_directory(self._directory)
         return Segment(sequence, first_index, path), salt
 
-    def _name(self, segment: Segment, salt: int) -> None:
+    def _activate_segment(self, segment: Segment, salt: int) -> None:
         self._disk.rename(segment.path + TEMPORARY, segment.path)
-        self._disk.sync_folder(self._folder)
+        self._disk.sync_directory(self._directory)
         self._segments.append(segment)
         self._file = self._disk.append_to(segment.path)
         self._size = self._disk.size(segment.path)

@@ -25,11 +25,13 @@ class Worker(Protocol):
     def call(self, job: Callable[[], T]) -> Deferred[T]:
         """Queue a job; fires, in a later turn of the reactor, with its result."""
 
-    def call_for(self, told: Callable[[Any], None], job: Callable[[], object]) -> None:
+    def call_with_callback(
+        self, callback: Callable[[Any], None], job: Callable[[], object]
+    ) -> None:
         """
         Queue a job as :meth:`call`, without a Deferred, for the busiest one.
 
-        :param told: takes the result, or a Failure; never raises.
+        :param callback: takes the result, or a Failure; never raises.
         """
 
     def stop(self) -> Deferred[None]:
@@ -50,7 +52,7 @@ class _Reactor(Protocol):
     ) -> object: ...
 
 
-class _Bell:
+class _ReactorWaker:
     """
     Calls the reactor's thread from the worker's; provides Twisted's ``IReadDescriptor``.
 
@@ -60,14 +62,14 @@ class _Bell:
     :param reactor: a reactor that reads descriptors.
     """
 
-    def __init__(self, reactor: Any, answer: Callable[[], None]) -> None:  # noqa: ANN401
+    def __init__(self, reactor: Any, on_wake: Callable[[], None]) -> None:  # noqa: ANN401
         self._reactor = reactor
-        self._answer = answer
+        self._on_wake = on_wake
         self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         reactor.addReader(self)
 
-    def ring(self) -> None:
-        """Have the reactor's thread call ``answer``; several rings may cause one call."""
+    def wake(self) -> None:
+        """Have the reactor's thread call ``on_wake``; several rings may cause one call."""
         os.eventfd_write(self._descriptor, 1)
 
     def fileno(self) -> int:
@@ -78,7 +80,7 @@ class _Bell:
 
     def doRead(self) -> None:
         os.eventfd_read(self._descriptor)
-        self._answer()
+        self._on_wake()
 
     def connectionLost(self, reason: Failure) -> None:
         """The reactor stops, and listens no more."""
@@ -98,7 +100,7 @@ class ThreadWorker:
     :param after_reading: orders the work within a turn: the results of jobs are handled
         together, like data that has arrived.
     :param name: name of the thread.
-    :param may_be_left: the process may end amid a job.
+    :param daemon: the process may end amid a job.
     """
 
     def __init__(
@@ -107,49 +109,53 @@ class ThreadWorker:
         after_reading: AfterReading | None = None,
         *,
         name: str = "kvd-storage",
-        may_be_left: bool = False,
+        daemon: bool = False,
     ) -> None:
         self._reactor = reactor
         self._after_reading = after_reading
         self._name = name
-        self._may_be_left = may_be_left
+        self._daemon = daemon
         # Any: each job has its own kind of result.
         self._jobs: SimpleQueue[
             tuple[Callable[[], Any], Callable[[Any], None]] | None
         ] = SimpleQueue()
         # Who is told of each finished job, with its result, which may be a Failure.
         self._results: deque[tuple[Callable[[Any], None], Any]] = deque()
-        self._bell: _Bell | None = None  # None if the reactor or the system has none
+        self._waker: _ReactorWaker | None = (
+            None  # None if the reactor or the system has none
+        )
         self._worker_thread: Thread | None = None
         self._stopping = False
-        self._ended = False
+        self._stopped = False
         self._waiting: list[Deferred[None]] = []
 
     def call(self, job: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
-        self.call_for(done.callback, job)
+        self.call_with_callback(done.callback, job)
         return done
 
-    def call_for(self, told: Callable[[Any], None], job: Callable[[], object]) -> None:
+    def call_with_callback(
+        self, callback: Callable[[Any], None], job: Callable[[], object]
+    ) -> None:
         if self._stopping:
-            refusal = Failure(StorageError("storage has been shut down"))  # type: ignore[no-untyped-call]  # Twisted's
-            self._reactor.callFromThread(told, refusal)
+            failure = Failure(StorageError("storage has been shut down"))  # type: ignore[no-untyped-call]  # Twisted's
+            self._reactor.callFromThread(callback, failure)
             return
         if self._worker_thread is None:
             if hasattr(os, "eventfd") and IReactorFDSet.providedBy(self._reactor):
-                self._bell = _Bell(self._reactor, self._report)
+                self._waker = _ReactorWaker(self._reactor, self._report)
             self._worker_thread = Thread(
-                target=self._run, name=self._name, daemon=self._may_be_left
+                target=self._run, name=self._name, daemon=self._daemon
             )
             self._worker_thread.start()
             self._reactor.addSystemEventTrigger("after", "shutdown", self._finish)
-        self._jobs.put((job, told))
+        self._jobs.put((job, callback))
 
     def stop(self) -> Deferred[None]:
         done: Deferred[None] = Deferred()
         self._waiting.append(done)
-        if self._worker_thread is None or self._ended:
-            self._reactor.callFromThread(self._end)
+        if self._worker_thread is None or self._stopped:
+            self._reactor.callFromThread(self._on_thread_exit)
         self._finish()
         return done
 
@@ -160,41 +166,41 @@ class ThreadWorker:
 
     def _run(self) -> None:
         take, put = self._jobs.get, self._results.append
-        bell = self._bell
+        waker = self._waker
         while (item := take()) is not None:
-            job, told = item
+            job, callback = item
             try:
                 result = job()
             except BaseException:  # noqa: BLE001 -- it goes where the caller listens
                 result = Failure()  # type: ignore[no-untyped-call]  # as Twisted has it
-            put((told, result))
-            if bell is not None:
-                bell.ring()
+            put((callback, result))
+            if waker is not None:
+                waker.wake()
             else:
                 self._reactor.callFromThread(self._report)
-        self._reactor.callFromThread(self._end)
+        self._reactor.callFromThread(self._on_thread_exit)
 
     def _report(self) -> None:
         if self._after_reading is None:
-            self._give_results()
+            self._deliver_results()
         else:
-            self._after_reading.read(self._give_results)
+            self._after_reading.read(self._deliver_results)
 
-    def _give_results(self) -> None:
+    def _deliver_results(self) -> None:
         results = self._results
         # Jobs that end meanwhile cause another call, after other work has had its turn.
         for _ in range(len(results)):
-            told, result = results.popleft()
-            told(result)
+            callback, result = results.popleft()
+            callback(result)
 
-    def _end(self) -> None:
-        self._ended = True
+    def _on_thread_exit(self) -> None:
+        self._stopped = True
         if self._worker_thread is not None:
             self._worker_thread.join()
         self._report()
-        if self._bell is not None:
-            self._bell.close()
-            self._bell = None
+        if self._waker is not None:
+            self._waker.close()
+            self._waker = None
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             done.callback(None)
@@ -204,17 +210,17 @@ class WorkerLoad:
     """
     The load of one worker; each number is changed by one thread only.
 
-    :ivar given: number of jobs given, counted by the reactor's thread.
+    :ivar submitted: number of jobs given, counted by the reactor's thread.
     :ivar done: number of jobs done, counted by the worker's thread.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
         self._since: float | None = None
-        self.given = 0
+        self.submitted = 0
         self.done = 0
 
-    def during(self, job: Callable[[], T]) -> T:
+    def run_timed(self, job: Callable[[], T]) -> T:
         """Run a job on the worker."""
         self._since = self._seconds()
         try:
@@ -226,7 +232,7 @@ class WorkerLoad:
     @property
     def jobs(self) -> int:
         """The number of jobs that are not done yet."""
-        return self.given - self.done
+        return self.submitted - self.done
 
     @property
     def job_seconds(self) -> float:

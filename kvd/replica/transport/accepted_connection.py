@@ -20,24 +20,24 @@ from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     PIECE_BYTES_MAX,
+    AmpValues,
     Batch,
+    ConnectionPurpose,
     Hello,
     Members,
-    Number,
     Ping,
-    Purpose,
     Question,
     Received,
-    Refusal,
+    RejectionCode,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
+    UInt64,
     Urgent,
-    Values,
-    encode_founders,
+    encode_initial_members,
 )
 from kvd.replica.transport.message_connection import MessageConnection
-from kvd.replica.transport.message_stream import whole_batches
+from kvd.replica.transport.message_stream import parse_batch_boxes
 from kvd.replica.transport.peer_counts import PeerCounts
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
@@ -65,27 +65,27 @@ class HelloFields:
 
     :ivar expected: id of the member that the sender means to reach.
     :ivar directory_id: id of the sender's data folder; 0 if an older release did not send it.
-    :ivar expected_folder_id: id of the expected member's data folder; 0 if the sender does
+    :ivar expected_directory_id: id of the expected member's data folder; 0 if the sender does
         not know it.
     """
 
     cluster_id: int
     member_id: int
     expected: int
-    purpose: Purpose
+    purpose: ConnectionPurpose
     directory_id: int = 0
-    expected_folder_id: int = 0
+    expected_directory_id: int = 0
 
 
 @attrs.frozen
 class HelloRejection:
     """A refused Hello: the refusal, and its reason for the logs of both sides."""
 
-    refusal: Refusal
+    refusal: RejectionCode
     reason: str
 
 
-class AcceptedConnection(MessageConnection):
+class InboundConnection(MessageConnection):
     """
     A connection that another member dialled, or an unknown client that claims to be
     one.
@@ -119,7 +119,7 @@ class AcceptedConnection(MessageConnection):
         self._hello_call: IDelayedCall | None = None
         self.member_id = 0
         self.directory_id = self.process_id = 0
-        self.refusal: Refusal | None = None
+        self.refusal: RejectionCode | None = None
         self.member_list = b""
 
     @property
@@ -143,9 +143,9 @@ class AcceptedConnection(MessageConnection):
         # Nearly all boxes are batches. Where a box begins, whole batches are cut out here, at
         # a fifth of the cost of Twisted's parser, which gets the rest.
         if self.member_id and self.state == "init" and not self.recvd:
-            pieces, data = whole_batches(data)
+            pieces, data = parse_batch_boxes(data)
             for piece in pieces:
-                self.piece_received(piece)
+                self.batch_received(piece)
                 if self.closed:
                     return
         if data:
@@ -160,13 +160,13 @@ class AcceptedConnection(MessageConnection):
                 )
             self.dispatch(box)
         elif name == Batch.commandName:
-            self.piece_received(box.get(b"piece", b""))
+            self.batch_received(box.get(b"piece", b""))
         elif name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif name == Received.commandName and self.send_queue is not None:
             pass  # it only shows that the connection works
         elif name in (Ping.commandName, Question.commandName) or (
-            name in _SNAPSHOT_RPCS and self.purpose is Purpose.SNAPSHOT
+            name in _SNAPSHOT_RPCS and self.purpose is ConnectionPurpose.SNAPSHOT
         ):
             self.dispatch(box)
         else:
@@ -175,8 +175,8 @@ class AcceptedConnection(MessageConnection):
             )
 
     @Ping.responder
-    def _ping_received(self) -> Values:
-        self.count_unread()
+    def _ping_received(self) -> AmpValues:
+        self.count_unread_response()
         return {}
 
     # -- Hello ---------------------------------------------------------------------
@@ -190,8 +190,8 @@ class AcceptedConnection(MessageConnection):
         """
         if self.member_id:
             return super().dispatchCommand(box)
-        newest = Number().fromString(box.get(b"newest", b""))
-        oldest = Number().fromString(box.get(b"oldest", b""))
+        newest = UInt64().fromString(box.get(b"newest", b""))
+        oldest = UInt64().fromString(box.get(b"oldest", b""))
         if min(newest, PROTOCOL_VERSION) >= max(oldest, OLDEST_VERSION):
             return super().dispatchCommand(box)
         reason = (
@@ -199,16 +199,18 @@ class AcceptedConnection(MessageConnection):
             f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported"
         )
         if box[amp.COMMAND] == Hello.commandName:
-            rejection = self._refuse(HelloRejection(Refusal.VERSION, reason))
+            rejection = self._reject_hello(
+                HelloRejection(RejectionCode.VERSION, reason)
+            )
             return succeed(Hello.makeResponse(rejection, self))
         self.after_dispatch(partial(self.finish, reason))
         empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
         return succeed(Members.makeResponse(empty, self))
 
     @Hello.responder
-    def _hello_received(self, **values: Any) -> Values:  # noqa: ANN401 -- see Values
+    def _hello_received(self, **values: Any) -> AmpValues:  # noqa: ANN401 -- see Values
         try:
-            purpose = Purpose(values["purpose"])
+            purpose = ConnectionPurpose(values["purpose"])
         except ValueError:
             raise PeerError(
                 "the peer handshake requested an unknown connection type"
@@ -219,18 +221,18 @@ class AcceptedConnection(MessageConnection):
             expected=values["expected"],
             purpose=purpose,
             directory_id=values["folder"] or 0,
-            expected_folder_id=values["expected_folder"] or 0,
+            expected_directory_id=values["expected_folder"] or 0,
         )
         problem = self._listener.check_hello(hello)
         if problem is not None:
-            return self._refuse(problem)
-        self._end_hello()
+            return self._reject_hello(problem)
+        self._cancel_hello_timeout()
         self.member_id = hello.member_id
         self.directory_id = hello.directory_id
         self.process_id = values["process"] or 0
         self.purpose = purpose
         self.version = min(values["newest"], PROTOCOL_VERSION)
-        if purpose is Purpose.MESSAGES:
+        if purpose is ConnectionPurpose.MESSAGES:
             self.send_queue = SendQueue(
                 self,
                 member_id=hello.member_id,
@@ -246,25 +248,25 @@ class AcceptedConnection(MessageConnection):
         self.after_dispatch(partial(self._listener.hello_accepted, self))
         return self._hello_response(self.version)
 
-    def _refuse(self, problem: HelloRejection) -> Values:
+    def _reject_hello(self, problem: HelloRejection) -> AmpValues:
         self.refusal = problem.refusal
         self.after_dispatch(partial(self.finish, problem.reason))
         return self._hello_response(PROTOCOL_VERSION, problem)
 
     def _hello_response(
         self, version: int, problem: HelloRejection | None = None
-    ) -> Values:
+    ) -> AmpValues:
         """
         Build the response to a Hello. Only a member learns the data directory ID, since
         that ID identifies this member.
         """
-        founding: dict[str, object] = {}
-        if problem is None and self.purpose is Purpose.FOUNDING:
+        bootstrap_fields: dict[str, object] = {}
+        if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
             state = self._listener.founder_state()
-            ids = encode_founders(state.founders.directory_ids)
+            ids = encode_initial_members(state.founders.directory_ids)
             # An older release takes each answer with ``founders`` for "it has begun".
-            founding = {"founders": ids} if state.begun else {"known": ids}
-            founding["level"] = state.founders.feature_level
+            bootstrap_fields = {"founders": ids} if state.begun else {"known": ids}
+            bootstrap_fields["level"] = state.founders.feature_level
         return {
             "version": version,
             "cluster": self._identity.cluster_id,
@@ -272,17 +274,17 @@ class AcceptedConnection(MessageConnection):
             "refusal": problem.refusal.value if problem is not None else b"",
             "reason": problem.reason if problem is not None else "",
             "folder": self._identity.directory_id if problem is None else None,
-            **founding,
+            **bootstrap_fields,
         }
 
-    def _end_hello(self) -> None:
+    def _cancel_hello_timeout(self) -> None:
         if self._hello_call is not None and self._hello_call.active():
             self._hello_call.cancel()
 
     # -- requests for the list of members ------------------------------------------
 
     @Members.responder
-    def _members_requested(self, newest: int, start: int, **_: int) -> Values:
+    def _members_requested(self, newest: int, start: int, **_: int) -> AmpValues:
         """
         Send a piece of the list of members; the connection still counts as a
         stranger's.
@@ -307,21 +309,21 @@ class AcceptedConnection(MessageConnection):
     def message_received(self, message: Message) -> None:
         self._listener.message_received(self, message)
 
-    def question_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        return self._listener.question_received(self, kind, body)
+    def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+        return self._listener.rpc_received(self, kind, body)
 
-    def tell(self, command: type[amp.Command], **arguments: object) -> None:
+    def send_one_way(self, command: type[amp.Command], **arguments: object) -> None:
         if command is Received:
-            self.count_unread()
-        super().tell(command, **arguments)
+            self.count_unread_response()
+        super().send_one_way(command, **arguments)
 
     # -- snapshots -----------------------------------------------------------------
 
     @SnapshotStart.responder
-    def _snapshot_started(self, message: bytes, size: int) -> Values:
+    def _snapshot_started(self, message: bytes, size: int) -> AmpValues:
         if self._incoming_snapshot is not None:
             raise PeerError("the peer started a second snapshot on the same connection")
-        decoded = self.decoded(message)
+        decoded = self.decode_and_validate(message)
         if not isinstance(decoded, InstallSnapshot):
             raise PeerError(
                 "the snapshot transfer did not start with an InstallSnapshot message"
@@ -330,19 +332,23 @@ class AcceptedConnection(MessageConnection):
         return {"window": CHUNKS_IN_FLIGHT_MAX}
 
     @SnapshotChunk.responder
-    def _snapshot_chunk_received(self, content: bytes) -> Deferred[Values]:
-        response: Deferred[Values] = Deferred()
+    def _snapshot_chunk_received(self, content: bytes) -> Deferred[AmpValues]:
+        response: Deferred[AmpValues] = Deferred()
         # The stream may decline the chunk and close the connection in one step.
-        self.after_dispatch(partial(self._snapshot().chunk, content, response))
+        self.after_dispatch(
+            partial(self._require_snapshot_stream().add_chunk, content, response)
+        )
         return response
 
     @SnapshotEnd.responder
-    def _snapshot_ended(self, checksum: bytes) -> Deferred[Values]:
-        response: Deferred[Values] = Deferred()
-        self.after_dispatch(partial(self._snapshot().end, checksum, response))
+    def _snapshot_ended(self, checksum: bytes) -> Deferred[AmpValues]:
+        response: Deferred[AmpValues] = Deferred()
+        self.after_dispatch(
+            partial(self._require_snapshot_stream().finish_transfer, checksum, response)
+        )
         return response
 
-    def _snapshot(self) -> SnapshotStream:
+    def _require_snapshot_stream(self) -> SnapshotStream:
         if self._incoming_snapshot is None:
             raise PeerError(
                 "the peer sent snapshot data before starting a snapshot transfer"
@@ -357,5 +363,5 @@ class AcceptedConnection(MessageConnection):
         super().pauseProducing()
 
     def connection_closed(self, why: str) -> None:
-        self._end_hello()
-        self._listener.connection_ended(self, why)
+        self._cancel_hello_timeout()
+        self._listener.on_connection_closed(self, why)

@@ -16,7 +16,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.replica.transport.commands import DECLINED, Values
+from kvd.replica.transport.commands import DECLINED, AmpValues
 from kvd.replica.transport.settings import PeerSettings
 
 BOX_KEYS_MAX = 64
@@ -49,7 +49,7 @@ _OTHER_PROTOCOLS = {
 def printable(reason: str) -> str:
     """Make another member's text fit for a line of the log."""
     return "".join(
-        sign if sign.isprintable() else "?" for sign in reason[:REASON_CHARACTERS_MAX]
+        char if char.isprintable() else "?" for char in reason[:REASON_CHARACTERS_MAX]
     )
 
 
@@ -77,7 +77,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         self._tick_call: IDelayedCall | None = None
         self._abort_call: IDelayedCall | None = None
         self._silent_ticks = 0
-        self._end_waiters: list[Deferred[None]] = []
+        self._close_waiters: list[Deferred[None]] = []
         self._lost = False
         self.closed = False
         self.close_reason = ""
@@ -106,14 +106,16 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def callRemote(
         self, commandType: type[amp.Command], *args: object, **arguments: object
-    ) -> Deferred[Values]:
+    ) -> Deferred[AmpValues]:
         """Make an RPC, which fails with :class:`PeerError` if the connection closes."""
         if self.closed:
             return fail(PeerError(self.close_reason))
-        response: Deferred[Values] = super().callRemote(commandType, *args, **arguments)
+        response: Deferred[AmpValues] = super().callRemote(
+            commandType, *args, **arguments
+        )
         return response
 
-    def tell(self, command: type[amp.Command], **arguments: object) -> None:
+    def send_one_way(self, command: type[amp.Command], **arguments: object) -> None:
         """Send a one-way message of the replication path."""
         box = command.makeArguments(arguments, self)
         box[amp.COMMAND] = command.commandName
@@ -235,17 +237,17 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         """Call :meth:`tick` regularly; drop after ``silent_max`` without a byte."""
         self._silent_ticks = 0
 
-        def passed() -> None:
+        def on_interval() -> None:
             self._silent_ticks += 1
             if self._silent_ticks > silent_max:
                 self.drop(
                     f"nothing received for {silent_max * interval_seconds:g} seconds"
                 )
                 return
-            self._tick_call = self._clock.callLater(interval_seconds, passed)
+            self._tick_call = self._clock.callLater(interval_seconds, on_interval)
             self.tick()
 
-        self._tick_call = self._clock.callLater(interval_seconds, passed)
+        self._tick_call = self._clock.callLater(interval_seconds, on_interval)
 
     # -- ends ----------------------------------------------------------------------
 
@@ -257,19 +259,19 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def finish(self, why: str) -> Deferred[None]:
         """End after what was written has left, within ``close_seconds``; fires then."""
-        ended: Deferred[None] = Deferred()
+        closed: Deferred[None] = Deferred()
         if self._lost:
-            ended.callback(None)
-            return ended
-        self._end_waiters.append(ended)
+            closed.callback(None)
+            return closed
+        self._close_waiters.append(closed)
         if self.closed:
-            return ended
+            return closed
         self._close(why)
         self._abort_call = self._clock.callLater(
             self._settings.close_seconds, self.transport.abortConnection
         )
         self.transport.loseConnection()
-        return ended
+        return closed
 
     def _close(self, why: str) -> None:
         self.closed = True
@@ -289,6 +291,6 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         self._lost = True
         self.connection_closed(self.close_reason)
         self.failAllOutgoing(PeerError(self.close_reason))
-        waiters, self._end_waiters = self._end_waiters, []
+        waiters, self._close_waiters = self._close_waiters, []
         for waiter in waiters:
             waiter.callback(None)

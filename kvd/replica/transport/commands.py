@@ -33,7 +33,7 @@ _NUMBER = struct.Struct(">Q")
 PIECE_BYTES_MAX: Final = 60_000
 """Maximum size of a piece of a batch in one box; an AMP value ends at 65,535 bytes."""
 
-FACTS_BYTES_MAX = 1 << 20
+MEMBER_LIST_BYTES_MAX = 1 << 20
 """Maximum size of the list of members that a member query accepts."""
 
 CHUNK_BYTES = 48 << 10
@@ -51,7 +51,7 @@ QUESTION_BYTES_MAX = 60_000
 QUESTIONS_IN_FLIGHT_MAX = 16
 """Maximum number of questions on one connection without an answer, each way."""
 
-OTHER_FOLDER = (
+DIRECTORY_CHANGED_REASON = (
     "the member's data directory has changed, so its data was lost and it must be "
     "replaced (docs/clusters.rst, Replacing a dead member)"
 )
@@ -64,14 +64,14 @@ DECLINED: Final = b"declined"
 """The AMP error code of :class:`Declined`."""
 
 # Any: each command has arguments of its own types.
-Values = dict[str, Any]
+AmpValues = dict[str, Any]
 
 
 class Declined(PeerError):
     """The peer did not carry out an RPC. The connection remains usable."""
 
 
-class Purpose(Enum):
+class ConnectionPurpose(Enum):
     """The use of a connection, named in its Hello and fixed for its whole life."""
 
     MESSAGES = b"messages"
@@ -79,7 +79,7 @@ class Purpose(Enum):
     FOUNDING = b"founding"
 
 
-class Refusal(Enum):
+class RejectionCode(Enum):
     """The reasons for which a Hello is refused."""
 
     VERSION = b"version"
@@ -90,7 +90,7 @@ class Refusal(Enum):
     BOOTSTRAPPED = b"bootstrapped"
 
 
-class Number(amp.Argument):
+class UInt64(amp.Argument):
     """An unsigned number of 64 bits."""
 
     def toString(self, inObject: int) -> bytes:
@@ -105,25 +105,27 @@ class Number(amp.Argument):
         return value
 
 
-_FOUNDER = struct.Struct(">QQ")
+_INITIAL_MEMBER = struct.Struct(">QQ")
 
 
-def encode_founders(founders: Mapping[int, int]) -> bytes:
+def encode_initial_members(initial_members: Mapping[int, int]) -> bytes:
     """Encode the id and the folder id of each founding member, ascending."""
-    return b"".join(_FOUNDER.pack(*founder) for founder in sorted(founders.items()))
+    return b"".join(
+        _INITIAL_MEMBER.pack(*pair) for pair in sorted(initial_members.items())
+    )
 
 
-def decode_founders(data: bytes) -> dict[int, int]:
+def decode_initial_members(data: bytes) -> dict[int, int]:
     """
-    Decode what :func:`encode_founders` makes.
+    Decode what :func:`encode_initial_members` makes.
 
     :raises PeerError: other bytes.
     """
-    if len(data) % _FOUNDER.size:
+    if len(data) % _INITIAL_MEMBER.size:
         raise PeerError(
             f"the list of initial members has an invalid length: {len(data)} bytes"
         )
-    return dict(_FOUNDER.iter_unpack(data))
+    return dict(_INITIAL_MEMBER.iter_unpack(data))
 
 
 class Rpc(amp.Command):
@@ -132,14 +134,14 @@ class Rpc(amp.Command):
     errors = {Declined: DECLINED}
 
     @classmethod
-    def parseArguments(cls, box: amp.AmpBox, protocol: object) -> Values:
-        with _parsing():
+    def parseArguments(cls, box: amp.AmpBox, protocol: object) -> AmpValues:
+        with _malformed_as_peer_error():
             return dict(super().parseArguments(box, protocol))
 
     @classmethod
-    def parseResponse(cls, box: amp.AmpBox, protocol: Any) -> Values:  # noqa: ANN401 -- a BoxConnection
+    def parseResponse(cls, box: amp.AmpBox, protocol: Any) -> AmpValues:  # noqa: ANN401 -- a BoxConnection
         try:
-            with _parsing():
+            with _malformed_as_peer_error():
                 return dict(super().parseResponse(box, protocol))
         except PeerError as problem:
             protocol.drop(str(problem))  # AMP itself would only fail this RPC
@@ -147,7 +149,7 @@ class Rpc(amp.Command):
 
 
 @contextmanager
-def _parsing() -> Iterator[None]:
+def _malformed_as_peer_error() -> Iterator[None]:
     try:
         yield
     except (KeyError, ValueError) as problem:
@@ -163,32 +165,32 @@ class Hello(Rpc):
     member that it means to reach, if it knows it, ``process`` a random number of the
     sender's process. ``refusal`` is empty when the sender is
     welcome; only then the answer has a ``folder``. The last three answer the purpose
-    ``founding``: ``founders`` of a member that has begun, ``known`` of one that has not yet
-    (:func:`encode_founders`), and ``level``, the highest feature level of all of these.
+    ``founding``: ``initial_members`` of a member that has begun, ``known`` of one that has not yet
+    (:func:`encode_initial_members`), and ``level``, the highest feature level of all of these.
     """
 
     arguments = [
-        (b"newest", Number()),
-        (b"oldest", Number()),
-        (b"cluster", Number()),
-        (b"member", Number()),
-        (b"expected", Number()),
+        (b"newest", UInt64()),
+        (b"oldest", UInt64()),
+        (b"cluster", UInt64()),
+        (b"member", UInt64()),
+        (b"expected", UInt64()),
         (b"purpose", amp.String()),
-        (b"ping_milliseconds", Number()),
-        (b"folder", Number(optional=True)),
-        (b"expected_folder", Number(optional=True)),
-        (b"process", Number(optional=True)),
+        (b"ping_milliseconds", UInt64()),
+        (b"folder", UInt64(optional=True)),
+        (b"expected_folder", UInt64(optional=True)),
+        (b"process", UInt64(optional=True)),
     ]
     response = [
-        (b"version", Number()),
-        (b"cluster", Number()),
-        (b"member", Number()),
+        (b"version", UInt64()),
+        (b"cluster", UInt64()),
+        (b"member", UInt64()),
         (b"refusal", amp.String()),
         (b"reason", amp.Unicode()),
-        (b"folder", Number(optional=True)),
+        (b"folder", UInt64(optional=True)),
         (b"founders", amp.String(optional=True)),
         (b"known", amp.String(optional=True)),
-        (b"level", Number(optional=True)),
+        (b"level", UInt64(optional=True)),
     ]
 
 
@@ -201,13 +203,13 @@ class Members(Rpc):
     """
 
     arguments = [
-        (b"newest", Number()),
-        (b"oldest", Number()),
-        (b"start", Number()),
+        (b"newest", UInt64()),
+        (b"oldest", UInt64()),
+        (b"start", UInt64()),
     ]
     response = [
-        (b"version", Number()),
-        (b"size", Number()),
+        (b"version", UInt64()),
+        (b"size", UInt64()),
         (b"piece", amp.String()),
     ]
 
@@ -232,7 +234,7 @@ class Received(amp.Command):
     lives.
     """
 
-    arguments = [(b"size", Number())]
+    arguments = [(b"size", UInt64())]
     requiresAnswer = False
 
 
@@ -258,8 +260,8 @@ class SnapshotStart(Rpc):
     accepts.
     """
 
-    arguments = [(b"message", amp.String()), (b"size", Number())]
-    response = [(b"window", Number(optional=True))]
+    arguments = [(b"message", amp.String()), (b"size", UInt64())]
+    response = [(b"window", UInt64(optional=True))]
 
 
 class SnapshotChunk(Rpc):

@@ -17,17 +17,17 @@ from kvd.errors import PeerError
 from kvd.raft.messages import Message
 from kvd.replica.transport.box_connection import printable
 from kvd.replica.transport.commands import (
-    OTHER_FOLDER,
+    DIRECTORY_CHANGED_REASON,
+    AmpValues,
     Batch,
+    ConnectionPurpose,
     Hello,
     Ping,
-    Purpose,
     Question,
     Received,
-    Refusal,
+    RejectionCode,
     Urgent,
-    Values,
-    decode_founders,
+    decode_initial_members,
 )
 from kvd.replica.transport.connector import Connect, dial
 from kvd.replica.transport.message_connection import MessageConnection
@@ -44,7 +44,7 @@ UNSENT_BYTES = 64 << 10
 """Size of the data that the kernel may hold unsent before it takes no more from us."""
 
 
-class HelloRefused(PeerError):
+class HelloRejected(PeerError):
     """
     A Hello that the other side did not accept, or whose answer we did not.
 
@@ -52,23 +52,23 @@ class HelloRefused(PeerError):
         other process.
     """
 
-    def __init__(self, reason: str, refusal: Refusal | None = None) -> None:
+    def __init__(self, reason: str, refusal: RejectionCode | None = None) -> None:
         super().__init__(reason)
         self.refusal = refusal
 
 
-class DialledConnection(MessageConnection):
+class OutboundConnection(MessageConnection):
     """
     A connection that we dialled to another member.
 
     :param expected: the id of that member.
     :param expected_folder: the id of its data folder, 0 if that is not known.
-    :ivar welcome: fires with this connection when both Hellos were accepted; fails
-        with :class:`HelloRefused` or :class:`PeerError`.
+    :ivar handshake: fires with this connection when both Hellos were accepted; fails
+        with :class:`HelloRejected` or :class:`PeerError`.
     :ivar directory_id: id of the data folder that the other side has answered.
     :ivar founder_state: the other side's state as a founder, if the purpose is ``founding``.
     :ivar on_message: takes the other side's messages; without it, they break the protocol.
-    :ivar on_question: answers its questions; without it, they break the protocol, too.
+    :ivar on_rpc: answers its questions; without it, they break the protocol, too.
     """
 
     def __init__(
@@ -79,27 +79,27 @@ class DialledConnection(MessageConnection):
         identity: PeerIdentity,
         expected: int,
         expected_folder: int,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
     ) -> None:
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._expected = expected
-        self._expected_folder = expected_folder
+        self._expected_directory_id = expected_folder
         self.directory_id = 0
         self.founder_state = BootstrapState(InitialMembers({}), begun=False)
         self.purpose = purpose
         self._ping_outstanding = False
-        self.welcome: Deferred[DialledConnection] = Deferred(
+        self.handshake: Deferred[OutboundConnection] = Deferred(
             lambda _: self.drop("the request was canceled")
         )
         self.on_message: Callable[[Message], None] | None = None
-        self.on_question: Callable[[bytes, bytes], Deferred[bytes]] | None = None
-        self.on_gone: Callable[[str], None] | None = None
+        self.on_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
+        self.on_closed: Callable[[str], None] | None = None
         self.on_round_trip: Callable[[float], None] | None = None
 
     def connectionMade(self) -> None:
         self.transport.setTcpNoDelay(True)
         self.transport.setTcpKeepAlive(True)
-        _keep_little_unsent(self.transport)
+        _limit_unsent_bytes(self.transport)
         self.transport.registerProducer(self, True)
         self.callRemote(
             Hello,
@@ -111,43 +111,50 @@ class DialledConnection(MessageConnection):
             purpose=self.purpose.value,
             ping_milliseconds=int(self._settings.ping_seconds * 1000),
             folder=self._identity.directory_id,
-            expected_folder=self._expected_folder or None,
+            expected_folder=self._expected_directory_id or None,
             process=self._identity.process_id or None,
-        ).addCallbacks(self._hello_answered, lambda _: None)
+        ).addCallbacks(self._on_hello_response, lambda _: None)
 
-    def _hello_answered(self, values: Values) -> None:
-        problem = self._problem_with(values)
+    def _on_hello_response(self, values: AmpValues) -> None:
+        problem = self._check_hello_response(values)
         if problem is not None:
-            self.welcome.errback(problem)
+            self.handshake.errback(problem)
             self.drop(str(problem))
             return
         self.directory_id = values["folder"] or 0
         self.version = values["version"]
         self.start_ticks(self._settings.ping_seconds, self._settings.silent_pings_max)
-        self.welcome.callback(self)
+        self.handshake.callback(self)
 
-    def _problem_with(self, values: Values) -> PeerError | None:
-        ours = values["cluster"] == self._identity.cluster_id
-        meant = values["member"] == self._expected
+    def _check_hello_response(self, values: AmpValues) -> PeerError | None:
+        is_same_cluster = values["cluster"] == self._identity.cluster_id
+        is_expected_member = values["member"] == self._expected
         if values["refusal"]:
-            refusal = _refusal(values) if ours and meant else None
-            return HelloRefused(printable(values["reason"]), refusal)
-        if not ours:
-            return HelloRefused(
+            refusal = (
+                _parse_rejection_code(values)
+                if is_same_cluster and is_expected_member
+                else None
+            )
+            return HelloRejected(printable(values["reason"]), refusal)
+        if not is_same_cluster:
+            return HelloRejected(
                 f"the peer belongs to a different cluster, {values['cluster']:x}"
             )
-        if not meant:
-            return HelloRefused(
+        if not is_expected_member:
+            return HelloRejected(
                 f"a different member, {values['member']:x}, is listening at this URL"
             )
         if not OLDEST_VERSION <= values["version"] <= PROTOCOL_VERSION:
-            return HelloRefused(
+            return HelloRejected(
                 f"the peer chose unsupported protocol version {values['version']}"
             )
-        if self._expected_folder and values["folder"] != self._expected_folder:
-            return HelloRefused(OTHER_FOLDER)
+        if (
+            self._expected_directory_id
+            and values["folder"] != self._expected_directory_id
+        ):
+            return HelloRejected(DIRECTORY_CHANGED_REASON)
         try:
-            ids = decode_founders(values["founders"] or values["known"] or b"")
+            ids = decode_initial_members(values["founders"] or values["known"] or b"")
         except PeerError as problem:
             return problem
         # An older release that has not begun says nothing but its own folder.
@@ -159,12 +166,12 @@ class DialledConnection(MessageConnection):
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if self.on_message is not None and name == Batch.commandName:
-            self.piece_received(box.get(b"piece", b""))
+            self.batch_received(box.get(b"piece", b""))
         elif self.on_message is not None and name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
-        elif self.on_question is not None and name == Question.commandName:
+        elif self.on_rpc is not None and name == Question.commandName:
             self.dispatch(box)
-        elif name != Received.commandName or not self.welcome.called:
+        elif name != Received.commandName or not self.handshake.called:
             raise PeerError(
                 "the peer sent a command that is not valid on an outgoing connection"
             )
@@ -176,10 +183,10 @@ class DialledConnection(MessageConnection):
         if self.on_message is not None:
             self.on_message(message)
 
-    def question_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        if self.on_question is None:
+    def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+        if self.on_rpc is None:
             return fail(PeerError("this connection does not accept RPCs"))
-        return self.on_question(kind, body)
+        return self.on_rpc(kind, body)
 
     def tick(self) -> None:
         if self.full or self._ping_outstanding:
@@ -187,28 +194,28 @@ class DialledConnection(MessageConnection):
         self._ping_outstanding = True
         sent_at = self._clock.seconds()
 
-        def answered(_: Values) -> None:
+        def on_pong(_: AmpValues) -> None:
             self._ping_outstanding = False
             if self.on_round_trip is not None:
                 self.on_round_trip(self._clock.seconds() - sent_at)
 
-        self.callRemote(Ping).addCallbacks(answered, lambda _: None)
+        self.callRemote(Ping).addCallbacks(on_pong, lambda _: None)
 
     def connection_closed(self, why: str) -> None:
-        if not self.welcome.called:
-            self.welcome.errback(PeerError(why))
-        elif self.on_gone is not None:
-            self.on_gone(why)
+        if not self.handshake.called:
+            self.handshake.errback(PeerError(why))
+        elif self.on_closed is not None:
+            self.on_closed(why)
 
 
-def _refusal(values: Values) -> Refusal | None:
+def _parse_rejection_code(values: AmpValues) -> RejectionCode | None:
     try:
-        return Refusal(values["refusal"])
+        return RejectionCode(values["refusal"])
     except ValueError:  # a reason that only a later release knows
         return None
 
 
-def _keep_little_unsent(transport: object) -> None:
+def _limit_unsent_bytes(transport: object) -> None:
     """
     Have the kernel hold little that it has not sent, where it knows how (Linux).
 
@@ -222,7 +229,7 @@ def _keep_little_unsent(transport: object) -> None:
 
 
 @attrs.define(kw_only=True, eq=False)
-class Dialler:
+class Dialer:
     """
     Dials other members and gives connections whose Hello was accepted.
 
@@ -236,18 +243,18 @@ class Dialler:
     _folder_of: Callable[[int], int]
 
     def dial(
-        self, url: str, *, expected: int, purpose: Purpose
-    ) -> Deferred[DialledConnection]:
+        self, url: str, *, expected: int, purpose: ConnectionPurpose
+    ) -> Deferred[OutboundConnection]:
         """
         Dial a member; fires with a connection whose Hello was accepted, within
         ``connect_seconds``.
 
-        Fails with :class:`PeerError` (:class:`HelloRefused` when the other side is not the
+        Fails with :class:`PeerError` (:class:`HelloRejected` when the other side is not the
         expected member or refuses us), or CancelledError when cancelled.
         """
 
-        def new_connection() -> DialledConnection:
-            return DialledConnection(
+        def new_connection() -> OutboundConnection:
+            return OutboundConnection(
                 clock=self._clock,
                 settings=self._settings,
                 identity=self._identity,
@@ -260,7 +267,7 @@ class Dialler:
             self._connect,
             url,
             new_connection=new_connection,
-            outcome=lambda connection: connection.welcome,
+            outcome=lambda connection: connection.handshake,
             clock=self._clock,
             seconds=self._settings.connect_seconds,
         )

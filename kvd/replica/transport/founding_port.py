@@ -15,9 +15,9 @@ from twisted.internet.interfaces import IReactorTime
 from kvd.base.completion import completion_of
 from kvd.errors import MISSING_DATA_ADVICE, DataLost, PeerError
 from kvd.replica.node.interfaces import Persistence
-from kvd.replica.transport.commands import Purpose, Refusal
+from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.dialled_connection import Dialler, HelloRefused
+from kvd.replica.transport.dialled_connection import Dialer, HelloRejected
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
@@ -30,16 +30,16 @@ from kvd.store.membership.directory_ids import (
 )
 from kvd.store.membership.machine import ClusterMachine
 
-_LOST: Final = {
-    Refusal.BOOTSTRAPPED: MISSING_DATA_ADVICE,
-    Refusal.REMOVED: (
+_DATA_LOST_ADVICE: Final = {
+    RejectionCode.BOOTSTRAPPED: MISSING_DATA_ADVICE,
+    RejectionCode.REMOVED: (
         "; add the member again if you have not yet done so, then start it with "
         "initial-cluster-state: existing (docs/clusters.rst, Replacing a dead member)"
     ),
 }
 
 
-class FoundingTransport:
+class BootstrapTransport:
     """
     Asks the other founders for their state over AMP and answers their requests, until a
     member may begin.
@@ -61,7 +61,7 @@ class FoundingTransport:
         self._connect = connect
         self._clock = clock
         self._urls = urls
-        self._folders = DirectoryIds(
+        self._directory_ids = DirectoryIds(
             founders=founders,
             begun=False,
             own_id=identity.member_id,
@@ -82,7 +82,7 @@ class FoundingTransport:
             peers={},
             is_removed=lambda _: False,
             may_go=lambda: False,
-            folders=self._folders,
+            folders=self._directory_ids,
             may_lead=lambda _: False,
             facts=lambda: facts,
             deliver=lambda _: None,
@@ -94,7 +94,7 @@ class FoundingTransport:
         identity = self._listener.identity
         folder_id = founders.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, folder_id=folder_id)
-        self._folders.founders = founders
+        self._directory_ids.founders = founders
 
     def start(self) -> None:
         """Accept connections from now on."""
@@ -109,11 +109,11 @@ class FoundingTransport:
         Fetch the state of another founder; see
         :class:`kvd.server.bootstrap.agreement.BootstrapAgreement`.
         """
-        return Deferred.fromCoroutine(self._ask(member_id))
+        return Deferred.fromCoroutine(self._query_state(member_id))
 
-    async def _ask(self, member_id: int) -> BootstrapState:
+    async def _query_state(self, member_id: int) -> BootstrapState:
         problems: list[str] = []
-        dialler = Dialler(
+        dialer = Dialer(
             connect=self._connect,
             clock=self._clock,
             settings=PeerSettings(),
@@ -122,13 +122,15 @@ class FoundingTransport:
         )
         for url in self._urls[member_id]:
             try:
-                connection = await dialler.dial(
-                    url, expected=member_id, purpose=Purpose.FOUNDING
+                connection = await dialer.dial(
+                    url, expected=member_id, purpose=ConnectionPurpose.FOUNDING
                 )
-            except HelloRefused as refused:
-                if refused.refusal in _LOST:
-                    raise DataLost(f"{refused}{_LOST[refused.refusal]}") from None
-                problems.append(str(refused))
+            except HelloRejected as rejected:
+                if rejected.refusal in _DATA_LOST_ADVICE:
+                    raise DataLost(
+                        f"{rejected}{_DATA_LOST_ADVICE[rejected.refusal]}"
+                    ) from None
+                problems.append(str(rejected))
             except PeerError as problem:
                 problems.append(str(problem))
             else:

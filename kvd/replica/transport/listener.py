@@ -13,11 +13,15 @@ from twisted.logger import Logger
 from kvd.errors import PeerError
 from kvd.raft.messages import NOBODY, InstallSnapshot, Message
 from kvd.replica.transport.accepted_connection import (
-    AcceptedConnection,
     HelloFields,
     HelloRejection,
+    InboundConnection,
 )
-from kvd.replica.transport.commands import OTHER_FOLDER, Purpose, Refusal
+from kvd.replica.transport.commands import (
+    DIRECTORY_CHANGED_REASON,
+    ConnectionPurpose,
+    RejectionCode,
+)
 from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
@@ -25,10 +29,10 @@ from kvd.replica.transport.snapshot_receiver import SnapshotReceiver, SnapshotSt
 from kvd.store.membership.cluster_info import ClusterInfo, encode_cluster_info
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, DirectoryIds
 
-REFUSAL_SECONDS = 60.0
+REJECTION_LOG_SECONDS = 60.0
 """Time between two log lines with the same reason for a refused Hello."""
 
-REFUSALS_REMEMBERED_MAX = 256
+REJECTIONS_REMEMBERED_MAX = 256
 
 RETURNS_MAX = 2
 """
@@ -48,10 +52,10 @@ class PeerFactory(Factory):
 
     noisy = False
 
-    def __init__(self, accept: Callable[[], AcceptedConnection | None]) -> None:
+    def __init__(self, accept: Callable[[], InboundConnection | None]) -> None:
         self._accept = accept
 
-    def buildProtocol(self, addr: IAddress | None) -> AcceptedConnection | None:  # noqa: ARG002 -- Twisted's
+    def buildProtocol(self, addr: IAddress | None) -> InboundConnection | None:  # noqa: ARG002 -- Twisted's
         return self._accept()
 
 
@@ -92,14 +96,14 @@ class PeerListener:
 
     def __attrs_post_init__(self) -> None:
         self._running = False
-        self._accepted: set[AcceptedConnection] = set()
-        self._strangers: dict[AcceptedConnection, None] = {}
-        self._incoming: dict[int, AcceptedConnection] = {}
+        self._connections: set[InboundConnection] = set()
+        self._awaiting_hello: dict[InboundConnection, None] = {}
+        self._incoming: dict[int, InboundConnection] = {}
         self._remotes: set[int] = set()  # connected members that are not in _peers
         # For each member: its last processes, the present one at the end, and the number of
         # times that one has come back.
         self._processes: dict[int, tuple[list[int], int]] = {}
-        self._refusals_logged: dict[str, float] = {}
+        self._rejections_logged: dict[str, float] = {}
         self._received_bytes: dict[int, int] = {}  # on connections that have ended
         self.factory = PeerFactory(self._accept)
 
@@ -111,14 +115,15 @@ class PeerListener:
         """Accept no more; returns a Deferred for the end of each connection."""
         self._running = False
         return [
-            each.finish("this member is stopping") for each in tuple(self._accepted)
+            connection.finish("this member is stopping")
+            for connection in tuple(self._connections)
         ]
 
     def received_bytes(self, member_id: int) -> int:
         """Bytes received from this member since the start."""
         return self._received_bytes.get(member_id, 0) + sum(
             connection.bytes_received
-            for connection in self._accepted
+            for connection in self._connections
             if connection.member_id == member_id
         )
 
@@ -126,25 +131,25 @@ class PeerListener:
         """End the connections of a member that was removed."""
         self._received_bytes.pop(member_id, None)
         self._processes.pop(member_id, None)
-        for connection in tuple(self._accepted):
+        for connection in tuple(self._connections):
             if connection.member_id == member_id:
                 connection.finish("the peer is no longer a member")
 
-    def _accept(self) -> AcceptedConnection | None:
+    def _accept(self) -> InboundConnection | None:
         if not self._running:
             return None
-        if len(self._strangers) >= self._settings.strangers_max:
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        if len(self._awaiting_hello) >= self._settings.pending_handshakes_max:
+            oldest = next(iter(self._awaiting_hello))
+            del self._awaiting_hello[oldest]
             oldest.drop("too many connections are waiting for a peer handshake (Hello)")
-        connection = AcceptedConnection(
+        connection = InboundConnection(
             clock=self._clock,
             settings=self._settings,
             identity=self.identity,
             listener=self,
         )
-        self._strangers[connection] = None
-        self._accepted.add(connection)
+        self._awaiting_hello[connection] = None
+        self._connections.add(connection)
         return connection
 
     def check_hello(self, hello: HelloFields) -> HelloRejection | None:
@@ -154,7 +159,7 @@ class PeerListener:
         ours = self.identity
         if hello.cluster_id != ours.cluster_id:
             return HelloRejection(
-                Refusal.OTHER_CLUSTER,
+                RejectionCode.OTHER_CLUSTER,
                 f"cluster ID mismatch: member {hello.member_id:x} of cluster "
                 f"{hello.cluster_id:x} tried to connect to cluster {ours.cluster_id:x}",
             )
@@ -163,56 +168,59 @@ class PeerListener:
             NOBODY,
         }:
             return HelloRejection(
-                Refusal.OTHER_MEMBER,
+                RejectionCode.OTHER_MEMBER,
                 f"member ID mismatch: member {hello.member_id:x} expected member "
                 f"{hello.expected:x} but reached {ours.member_id:x}",
             )
         if (
             not self._peers
             and self._bootstrapped is not None
-            and hello.expected_folder_id not in {UNKNOWN, ours.directory_id}
+            and hello.expected_directory_id not in {UNKNOWN, ours.directory_id}
         ):
             # We know no member that we could dial, and that would refuse us for this.
-            self._bootstrapped(_lost_data(ours.member_id))
+            self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
         if self._is_removed(hello.member_id):
             if self._may_go():
                 return HelloRejection(
-                    Refusal.REMOVED,
+                    RejectionCode.REMOVED,
                     f"member {hello.member_id:x} was removed from the cluster",
                 )
-            if hello.member_id not in self._peers or hello.purpose is Purpose.FOUNDING:
-                return self._stranger(hello)
+            if (
+                hello.member_id not in self._peers
+                or hello.purpose is ConnectionPurpose.FOUNDING
+            ):
+                return self._reject_as_unknown(hello)
         if self._has_lost_its_data(hello):
             return HelloRejection(
-                Refusal.BOOTSTRAPPED,
-                _lost_data(hello.member_id),
+                RejectionCode.BOOTSTRAPPED,
+                _already_bootstrapped_reason(hello.member_id),
             )
-        if hello.purpose is Purpose.FOUNDING:
+        if hello.purpose is ConnectionPurpose.FOUNDING:
             return None
         peer = self._peers.get(hello.member_id)
-        if self._is_recognised(hello) and (peer is not None or self._is_remote(hello)):
+        if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):
             return None
         if peer is not None:
             peer.dial_now()  # we connect to it instead
-        return self._stranger(hello)
+        return self._reject_as_unknown(hello)
 
-    def _stranger(self, hello: HelloFields) -> HelloRejection:
+    def _reject_as_unknown(self, hello: HelloFields) -> HelloRejection:
         return HelloRejection(
-            Refusal.STRANGER,
+            RejectionCode.STRANGER,
             f"member {hello.member_id:x} is not yet known to member "
             f"{self.identity.member_id:x}",
         )
 
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
         """True if the sender has another data folder than the one that took part."""
-        if hello.purpose is Purpose.FOUNDING:
+        if hello.purpose is ConnectionPurpose.FOUNDING:
             return not self._folders.may_bootstrap(hello.member_id, hello.directory_id)
-        return self._is_other_folder(hello.member_id, hello.directory_id)
+        return self._has_other_directory_id(hello.member_id, hello.directory_id)
 
-    def _is_other_folder(self, member_id: int, folder_id: int) -> bool:
+    def _has_other_directory_id(self, member_id: int, folder_id: int) -> bool:
         return self._folders.of(member_id) not in {UNKNOWN, folder_id}
 
-    def _is_recognised(self, hello: HelloFields) -> bool:
+    def _is_recognized(self, hello: HelloFields) -> bool:
         """
         True if the sender's data folder is known here, or the sender knows ours.
 
@@ -223,7 +231,7 @@ class PeerListener:
         ours = self.identity
         return (
             self._folders.of(hello.member_id) != UNKNOWN
-            or hello.expected_folder_id == ours.directory_id
+            or hello.expected_directory_id == ours.directory_id
             or self._folders.published(ours.member_id) == UNKNOWN
         )
 
@@ -236,17 +244,17 @@ class PeerListener:
         """
         known = hello.member_id in self._remotes
         return known or (
-            hello.purpose is Purpose.MESSAGES
+            hello.purpose is ConnectionPurpose.MESSAGES
             and len(self._remotes) < REMOTES_MAX
             and self._may_lead(hello.member_id)
         )
 
-    def incoming(self, member_id: int) -> AcceptedConnection | None:
+    def incoming(self, member_id: int) -> InboundConnection | None:
         """The connection on which this member talks to us, None without one."""
         connection = self._incoming.get(member_id)
         return None if connection is None or connection.closed else connection
 
-    def reply_queue(self, member_id: int) -> SendQueue | None:
+    def inbound_send_queue(self, member_id: int) -> SendQueue | None:
         """The send queue of the connection on which this member talks to us, or None."""
         connection = self.incoming(member_id)
         return None if connection is None else connection.send_queue
@@ -257,9 +265,11 @@ class PeerListener:
         for member_id in tuple(self._remotes):
             if self._is_removed(member_id):
                 self.forget(member_id)
-        for connection in tuple(self._accepted):
-            if self._is_other_folder(connection.member_id, connection.directory_id):
-                connection.drop(OTHER_FOLDER)
+        for connection in tuple(self._connections):
+            if self._has_other_directory_id(
+                connection.member_id, connection.directory_id
+            ):
+                connection.drop(DIRECTORY_CHANGED_REASON)
 
     def founder_state(self) -> BootstrapState:
         """The founders as we know them, for one that asks whether it may begin."""
@@ -269,18 +279,18 @@ class PeerListener:
         """The encoded list of members, for a process that is no member."""
         return encode_cluster_info(self._facts())
 
-    def hello_accepted(self, connection: AcceptedConnection) -> None:
+    def hello_accepted(self, connection: InboundConnection) -> None:
         """
         Register a connection whose Hello was accepted; it replaces an older one of the
         same member.
         """
-        self._strangers.pop(connection, None)
-        if connection.purpose is Purpose.MESSAGES:
+        self._awaiting_hello.pop(connection, None)
+        if connection.purpose is ConnectionPurpose.MESSAGES:
             before = self._incoming.get(connection.member_id)
             self._incoming[connection.member_id] = connection
             if before is not None:
                 before.drop("replaced by a newer connection from the same member")
-                self._look_for_copies(before, connection)
+                self._detect_duplicate_member(before, connection)
             peer = self._peers.get(connection.member_id)
             if peer is None:
                 self._remotes.add(connection.member_id)
@@ -295,8 +305,8 @@ class PeerListener:
                 connection.send_queue.counts = peer.counts
             peer.dial_now()
 
-    def _look_for_copies(
-        self, before: AcceptedConnection, connection: AcceptedConnection
+    def _detect_duplicate_member(
+        self, before: InboundConnection, connection: InboundConnection
     ) -> None:
         """
         Log that a data folder was copied and runs twice.
@@ -321,15 +331,13 @@ class PeerListener:
                 address=connection.address,
             )
 
-    def message_received(
-        self, connection: AcceptedConnection, message: Message
-    ) -> None:
+    def message_received(self, connection: InboundConnection, message: Message) -> None:
         """Deliver a message of a known member, addressed to us."""
         if connection.member_id in self._peers or connection.member_id in self._remotes:
             self._deliver(message)
 
-    def question_received(
-        self, connection: AcceptedConnection, kind: bytes, body: bytes
+    def rpc_received(
+        self, connection: InboundConnection, kind: bytes, body: bytes
     ) -> Deferred[bytes]:
         """Answer a question of a known member."""
         if self._answer is None or connection.member_id not in self._peers:
@@ -337,32 +345,32 @@ class PeerListener:
         return self._answer(kind, body)
 
     def snapshot_offered(
-        self, connection: AcceptedConnection, message: InstallSnapshot, size: int
+        self, connection: InboundConnection, message: InstallSnapshot, size: int
     ) -> SnapshotStream:
         """Begin to receive a member's snapshot."""
-        return self._snapshot_receiver.offered(connection, message, size)
+        return self._snapshot_receiver.start_transfer(connection, message, size)
 
-    def connection_ended(self, connection: AcceptedConnection, why: str) -> None:
+    def on_connection_closed(self, connection: InboundConnection, why: str) -> None:
         """Forget an accepted connection that has ended."""
-        self._accepted.discard(connection)
+        self._connections.discard(connection)
         if connection.member_id in self._peers:
             earlier_bytes = self._received_bytes.get(connection.member_id, 0)
             self._received_bytes[connection.member_id] = (
                 earlier_bytes + connection.bytes_received
             )
-        stranger = connection in self._strangers
-        self._strangers.pop(connection, None)
-        self._snapshot_receiver.ended(connection, why)
+        was_awaiting_hello = connection in self._awaiting_hello
+        self._awaiting_hello.pop(connection, None)
+        self._snapshot_receiver.abort_transfer(connection, why)
         if self._incoming.get(connection.member_id) is connection:
             del self._incoming[connection.member_id]
             self._remotes.discard(connection.member_id)
             if connection.member_id not in self._peers:
                 self._processes.pop(connection.member_id, None)
-        if not self._running or connection.purpose is Purpose.FOUNDING:
+        if not self._running or connection.purpose is ConnectionPurpose.FOUNDING:
             return
-        if stranger:
+        if was_awaiting_hello:
             if connection.bytes_received and not connection.member_list:
-                self._log_refusal(connection, why)
+                self._log_rejection(connection, why)
             return
         self._log.info(
             "connection from member {member_id:x} at {address} closed: {why}",
@@ -371,7 +379,7 @@ class PeerListener:
             why=why,
         )
 
-    def _log_refusal(self, connection: AcceptedConnection, why: str) -> None:
+    def _log_rejection(self, connection: InboundConnection, why: str) -> None:
         """
         Log a refused connection and the reason, each reason once in a while.
 
@@ -379,14 +387,17 @@ class PeerListener:
         founding. So its refusal is a warning only if it still tries much later.
         """
         now = self._clock.seconds()
-        is_new = why not in self._refusals_logged and (
-            connection.refusal is Refusal.STRANGER
+        is_new = why not in self._rejections_logged and (
+            connection.refusal is RejectionCode.STRANGER
         )
-        if now - self._refusals_logged.get(why, -REFUSAL_SECONDS) < REFUSAL_SECONDS:
+        if (
+            now - self._rejections_logged.get(why, -REJECTION_LOG_SECONDS)
+            < REJECTION_LOG_SECONDS
+        ):
             return
-        if len(self._refusals_logged) >= REFUSALS_REMEMBERED_MAX:
-            del self._refusals_logged[next(iter(self._refusals_logged))]
-        self._refusals_logged[why] = now
+        if len(self._rejections_logged) >= REJECTIONS_REMEMBERED_MAX:
+            del self._rejections_logged[next(iter(self._rejections_logged))]
+        self._rejections_logged[why] = now
         log = self._log.info if is_new else self._log.warn
         log(
             "rejected a peer connection from {address}: {why}",
@@ -395,5 +406,5 @@ class PeerListener:
         )
 
 
-def _lost_data(member_id: int) -> str:
+def _already_bootstrapped_reason(member_id: int) -> str:
     return f"member {member_id:x} has already been bootstrapped"

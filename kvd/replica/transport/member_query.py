@@ -14,7 +14,7 @@ from twisted.protocols import amp
 
 from kvd.errors import PeerError, RequestError
 from kvd.replica.transport.box_connection import BoxConnection
-from kvd.replica.transport.commands import FACTS_BYTES_MAX, Members, Values
+from kvd.replica.transport.commands import MEMBER_LIST_BYTES_MAX, AmpValues, Members
 from kvd.replica.transport.connector import Connect, dial
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -23,11 +23,11 @@ from kvd.replica.transport.settings import (
 )
 from kvd.store.membership.cluster_info import ClusterInfo, decode_cluster_info
 
-ASK_SECONDS: Final = 3.0
+QUERY_TIMEOUT_SECONDS: Final = 3.0
 """Time limit for one URL: to connect, and for the whole answer."""
 
 
-async def ask_members(
+async def query_members(
     connect: Connect, clock: IReactorTime, urls: Iterable[str]
 ) -> ClusterInfo:
     """
@@ -51,7 +51,7 @@ async def ask_members(
                 ),
                 outcome=lambda connection: connection.facts,
                 clock=clock,
-                seconds=ASK_SECONDS,
+                seconds=QUERY_TIMEOUT_SECONDS,
             )
         except PeerError as problem:
             problems.append(f"{url}: {problem}")
@@ -73,33 +73,33 @@ class _MembersConnection(BoxConnection):
         )
 
     def connectionMade(self) -> None:
-        self._ask()
+        self._request_next_chunk()
 
-    def _ask(self) -> None:
+    def _request_next_chunk(self) -> None:
         self.callRemote(
             Members,
             newest=PROTOCOL_VERSION,
             oldest=OLDEST_VERSION,
             start=len(self._document),
-        ).addCallbacks(self._answered, lambda _: None)
+        ).addCallbacks(self._on_response, lambda _: None)
 
-    def _answered(self, values: Values) -> None:
+    def _on_response(self, values: AmpValues) -> None:
         try:
-            self._take(values)
+            self._add_chunk(values)
         except PeerError as problem:
-            self._end(problem)
+            self._complete_query(problem)
 
-    def _take(self, values: Values) -> None:
+    def _add_chunk(self, values: AmpValues) -> None:
         version, size, piece = values["version"], values["size"], values["piece"]
         if not OLDEST_VERSION <= version <= PROTOCOL_VERSION:
             raise PeerError(f"the peer uses unsupported protocol version {version}")
-        if size > FACTS_BYTES_MAX:
+        if size > MEMBER_LIST_BYTES_MAX:
             raise PeerError(f"the peer's member list is too large: {size} bytes")
         self._document += piece
         if not piece or len(self._document) > size:
             raise PeerError("the peer's member list does not match its declared size")
         if len(self._document) < size:
-            self._ask()
+            self._request_next_chunk()
             return
         try:
             facts = decode_cluster_info(bytes(self._document))
@@ -109,9 +109,9 @@ class _MembersConnection(BoxConnection):
             raise PeerError(
                 "the peer returned an empty member list; it may still be starting"
             )
-        self._end(facts)
+        self._complete_query(facts)
 
-    def _end(self, outcome: ClusterInfo | PeerError) -> None:
+    def _complete_query(self, outcome: ClusterInfo | PeerError) -> None:
         if isinstance(outcome, PeerError):
             self.facts.errback(outcome)
         else:

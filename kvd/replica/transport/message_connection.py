@@ -23,13 +23,13 @@ from kvd.replica.transport.commands import (
     QUESTION_BYTES_MAX,
     QUESTIONS_IN_FLIGHT_MAX,
     URGENT,
+    AmpValues,
+    ConnectionPurpose,
     Declined,
-    Purpose,
     Question,
     Received,
-    Values,
 )
-from kvd.replica.transport.message_stream import Reassembly, batch_box
+from kvd.replica.transport.message_stream import MessageReassembler, batch_box
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -65,15 +65,15 @@ class MessageConnection(BoxConnection):
     ) -> None:
         super().__init__(clock=clock, settings=settings)
         self._identity = identity
-        self._messages = Reassembly(settings.message_bytes_max)
+        self._messages = MessageReassembler(settings.message_bytes_max)
         self._unreported_bytes = 0
         # Not "paused": that word stops Twisted's parser below us.
         self.full = False
         self.send_queue: SendQueue | None = None
-        self.purpose = Purpose.MESSAGES
+        self.purpose = ConnectionPurpose.MESSAGES
         self.version = OLDEST_VERSION
-        self._asked = 0  # our questions without an answer
-        self._answering = 0  # the other side's questions without an answer
+        self._outbound_rpcs = 0  # our questions without an answer
+        self._inbound_rpcs = 0  # the other side's questions without an answer
         self._unread = 0
 
     # -- for the subclasses ------------------------------------------------
@@ -86,28 +86,28 @@ class MessageConnection(BoxConnection):
         """Handle a message of the other side, addressed to us."""
         raise NotImplementedError
 
-    def question_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Answer a question of the other side; one that fails is declined."""
         raise NotImplementedError
 
     # -- receiving -----------------------------------------------------------------
 
-    def piece_received(self, piece: bytes) -> None:
+    def batch_received(self, piece: bytes) -> None:
         """
         Take a piece of the stream, and handle each message that it completes.
 
         :raises PeerError: not a message from them to us.
         """
-        if self.purpose is not Purpose.MESSAGES:
+        if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError(
                 "the peer sent Raft messages on a connection opened for another purpose"
             )
         self._unreported_bytes += len(piece)
         if self._unreported_bytes >= RECEIVED_BYTES:
-            self.tell(Received, size=self._unreported_bytes)
+            self.send_one_way(Received, size=self._unreported_bytes)
             self._unreported_bytes = 0
         for encoded in self._messages.add(piece):
-            message = self.decoded(encoded)
+            message = self.decode_and_validate(encoded)
             if isinstance(message, InstallSnapshot):
                 raise PeerError(
                     "the peer sent a snapshot on the connection for Raft messages"
@@ -118,16 +118,19 @@ class MessageConnection(BoxConnection):
 
     def urgent_received(self, encoded: bytes) -> None:
         """
-        Handle one whole message that has overtaken others; as :meth:`piece_received`.
+        Handle one whole message that has overtaken others; as :meth:`batch_received`.
         """
-        message = self.decoded(encoded)
-        if self.purpose is not Purpose.MESSAGES or type(message) not in URGENT:
+        message = self.decode_and_validate(encoded)
+        if (
+            self.purpose is not ConnectionPurpose.MESSAGES
+            or type(message) not in URGENT
+        ):
             raise PeerError(
                 "the peer sent a Raft message as urgent that must be delivered in order"
             )
         self.message_received(message)
 
-    def decoded(self, encoded: Data) -> Message:
+    def decode_and_validate(self, encoded: Data) -> Message:
         """
         Decode a message.
 
@@ -156,38 +159,40 @@ class MessageConnection(BoxConnection):
         """
         if self.version < QUESTIONS_VERSION:
             return fail(PeerError("the peer's kvd release is too old to support RPCs"))
-        if self._asked >= QUESTIONS_IN_FLIGHT_MAX:
+        if self._outbound_rpcs >= QUESTIONS_IN_FLIGHT_MAX:
             return fail(PeerError("too many RPCs to the peer are in flight"))
-        self._asked += 1
-        answer: Deferred[bytes] = Deferred()
+        self._outbound_rpcs += 1
+        result_deferred: Deferred[bytes] = Deferred()
 
-        def ended(result: Values | Failure) -> None:
-            self._asked -= 1
-            answer.callback(result if isinstance(result, Failure) else result["body"])
+        def on_rpc_completed(result: AmpValues | Failure) -> None:
+            self._outbound_rpcs -= 1
+            result_deferred.callback(
+                result if isinstance(result, Failure) else result["body"]
+            )
 
-        self.callRemote(Question, kind=kind, body=body).addBoth(ended)
-        return answer
+        self.callRemote(Question, kind=kind, body=body).addBoth(on_rpc_completed)
+        return result_deferred
 
     @Question.responder
-    def _question_requested(self, kind: bytes, body: bytes) -> Deferred[Values]:
-        if self.purpose is not Purpose.MESSAGES:
+    def _respond_to_question(self, kind: bytes, body: bytes) -> Deferred[AmpValues]:
+        if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError("the peer sent an RPC on the wrong connection")
-        if self._answering >= QUESTIONS_IN_FLIGHT_MAX:
+        if self._inbound_rpcs >= QUESTIONS_IN_FLIGHT_MAX:
             raise PeerError("the peer sent too many concurrent RPCs")
-        self.count_unread()
-        self._answering += 1
+        self.count_unread_response()
+        self._inbound_rpcs += 1
 
-        def respond(result: bytes | Failure) -> Values:
-            self._answering -= 1
+        def respond(result: bytes | Failure) -> AmpValues:
+            self._inbound_rpcs -= 1
             if isinstance(result, Failure):
                 raise Declined(printable(result.getErrorMessage()))
             if len(result) > QUESTION_BYTES_MAX:
                 raise Declined("the RPC response is too large")
             return {"body": result}
 
-        return self.question_received(kind, body).addBoth(respond)
+        return self.rpc_received(kind, body).addBoth(respond)
 
-    def count_unread(self) -> None:
+    def count_unread_response(self) -> None:
         """
         Limit the answers that fill the buffer of a peer that does not read them.
 
@@ -200,7 +205,7 @@ class MessageConnection(BoxConnection):
 
     # -- sending -------------------------------------------------------------------
 
-    def send_piece(self, piece: Data) -> None:
+    def send_batch(self, piece: Data) -> None:
         """Send one piece of the stream of messages, at most ``PIECE_BYTES_MAX``."""
         data = batch_box(piece)
         transport = self.transport

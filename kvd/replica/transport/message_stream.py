@@ -25,7 +25,7 @@ def frame(message: bytes) -> bytes:
     return _LENGTH.pack(len(message)) + message
 
 
-class Reassembly:
+class MessageReassembler:
     """
     Makes messages out of pieces again; holds at most one incomplete message.
 
@@ -34,7 +34,7 @@ class Reassembly:
 
     def __init__(self, message_bytes_max: int) -> None:
         self._message_bytes_max = message_bytes_max
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._wanted = FRAME_BYTES
 
     def add(self, piece: bytes) -> list[Data]:
@@ -45,12 +45,12 @@ class Reassembly:
         """
         whole: Data = piece
         messages: list[Data] = []
-        if self._held:
-            self._held += piece
-            if len(self._held) < self._wanted:
+        if self._buffer:
+            self._buffer += piece
+            if len(self._buffer) < self._wanted:
                 return messages
             # A view, so that a long message is not copied as a whole, only its parts are.
-            whole, self._held = memoryview(self._held), bytearray()
+            whole, self._buffer = memoryview(self._buffer), bytearray()
         position, end = 0, len(whole)
         while True:
             start = position + FRAME_BYTES
@@ -69,7 +69,7 @@ class Reassembly:
             position = start + length
             messages.append(whole[start:position])
         if position < end:
-            self._held += whole[position:]
+            self._buffer += whole[position:]
         return messages
 
 
@@ -78,7 +78,7 @@ _PIECE_LENGTH: Final = struct.Struct(">H")
 _PIECE_START: Final = len(_PIECE_HEAD) + _PIECE_LENGTH.size
 
 
-def whole_batches(data: bytes) -> tuple[list[bytes], bytes]:
+def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     """
     Cut all complete ``Batch`` boxes off the beginning of ``data``: their pieces, and
     the rest.

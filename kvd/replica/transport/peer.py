@@ -18,17 +18,21 @@ from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
 from kvd.raft.messages import Message
-from kvd.replica.transport.commands import OTHER_FOLDER, Purpose, Refusal
+from kvd.replica.transport.commands import (
+    DIRECTORY_CHANGED_REASON,
+    ConnectionPurpose,
+    RejectionCode,
+)
 from kvd.replica.transport.dialled_connection import (
-    DialledConnection,
-    Dialler,
-    HelloRefused,
+    Dialer,
+    HelloRejected,
+    OutboundConnection,
 )
 from kvd.replica.transport.peer_counts import PeerCounts
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
 
-PATIENT_ROUNDS = 5
+QUIET_ROUNDS = 5
 """Failed rounds over all URLs of a member before the log says why it is not reached."""
 
 
@@ -62,7 +66,7 @@ class Peer:
 
     member_id: int
     urls: tuple[str, ...]
-    _dialler: Dialler
+    _dialler: Dialer
     _clock: IReactorTime
     _random: Callable[[], float]
     _settings: PeerSettings
@@ -74,10 +78,10 @@ class Peer:
 
     def __attrs_post_init__(self) -> None:
         self.url = self.urls[0] if self.urls else ""
-        self.connection: DialledConnection | None = None
+        self.connection: OutboundConnection | None = None
         self._connected_since: float | None = None
-        self._attempt: Deferred[DialledConnection] | None = None
-        self._wait: IDelayedCall | None = None
+        self._attempt: Deferred[OutboundConnection] | None = None
+        self._retry_call: IDelayedCall | None = None
         self._failures = 0
         self._logged_reason = ""
         self._running = False
@@ -123,28 +127,28 @@ class Peer:
         else:
             self.dial_now()
 
-    def check_folder(self, folder_id: int) -> None:
+    def check_directory_id(self, folder_id: int) -> None:
         """
         Check the connection against the id of the member's data folder, now that it is
         known.
         """
         if self.connection is not None and self.connection.directory_id != folder_id:
-            self.connection.drop(OTHER_FOLDER)
+            self.connection.drop(DIRECTORY_CHANGED_REASON)
 
     def dial_now(self) -> None:
         """Dial at once instead of waiting any longer: the member seems to be there."""
-        if self._wait is not None:
-            self._wait.cancel()
-            self._wait = None
+        if self._retry_call is not None:
+            self._retry_call.cancel()
+            self._retry_call = None
             self._failures = 0
             self._dial()
 
     def stop(self) -> Deferred[None]:
         """Dial no more, send what waits, and end the connection; fires when it has ended."""
         self._running = False
-        if self._wait is not None:
-            self._wait.cancel()
-            self._wait = None
+        if self._retry_call is not None:
+            self._retry_call.cancel()
+            self._retry_call = None
         if self._attempt is not None:
             self._attempt.cancel()
         if self.connection is not None:
@@ -156,22 +160,22 @@ class Peer:
     # -- dialling ------------------------------------------------------------------
 
     def _dial(self) -> None:
-        self._wait = None
+        self._retry_call = None
         if not self.urls:
-            self._failed(Failure(PeerError("the member has no peer URLs")))
+            self._on_dial_failed(Failure(PeerError("the member has no peer URLs")))
             return
         self.url = self.urls[self._failures % len(self.urls)]
         attempt = self._attempt = self._dialler.dial(
-            self.url, expected=self.member_id, purpose=Purpose.MESSAGES
+            self.url, expected=self.member_id, purpose=ConnectionPurpose.MESSAGES
         )
-        attempt.addCallbacks(self._connected, self._failed)
+        attempt.addCallbacks(self._on_connected, self._on_dial_failed)
         attempt.addErrback(
             lambda failure: self._log.failure(
                 "internal error while connecting to a peer", failure
             )
         )
 
-    def _connected(self, connection: DialledConnection) -> None:
+    def _on_connected(self, connection: OutboundConnection) -> None:
         self._attempt = None
         self._logged_reason = ""
         self._connected_since = self._clock.seconds()
@@ -183,16 +187,16 @@ class Peer:
             counts=self.counts,
         )
         connection.on_message = self._deliver
-        connection.on_question = self._answer
+        connection.on_rpc = self._answer
         connection.on_round_trip = self.counts.round_trip_seconds.observe
-        connection.on_gone = self._lost
+        connection.on_closed = self._on_connection_lost
         self._log.info(
             "connected to member {member_id:x} at {url}",
             member_id=self.member_id,
             url=self.url,
         )
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_dial_failed(self, failure: Failure) -> None:
         self._attempt = None
         if not self._running:
             return
@@ -201,15 +205,17 @@ class Peer:
             return
         self._failures += 1
         self._log_failure(failure.getErrorMessage())
-        refused = failure.value if isinstance(failure.value, HelloRefused) else None
-        if refused is not None and refused.refusal is Refusal.REMOVED:
+        rejected = failure.value if isinstance(failure.value, HelloRejected) else None
+        if rejected is not None and rejected.refusal is RejectionCode.REMOVED:
             self._removed(self.member_id, failure.getErrorMessage())
-        elif refused is not None and refused.refusal is Refusal.BOOTSTRAPPED:
+        elif rejected is not None and rejected.refusal is RejectionCode.BOOTSTRAPPED:
             self._bootstrapped(failure.getErrorMessage())
         if self.urls and self._failures % len(self.urls):
-            self._wait = self._clock.callLater(0, self._dial)
+            self._retry_call = self._clock.callLater(0, self._dial)
         else:
-            self._wait = self._clock.callLater(self._backoff_seconds(), self._dial)
+            self._retry_call = self._clock.callLater(
+                self._backoff_seconds(), self._dial
+            )
 
     def _backoff_seconds(self) -> float:
         """
@@ -231,7 +237,7 @@ class Peer:
         that is restarted, are not ready for each other at once.
         """
         rounds = self._failures // max(len(self.urls), 1)
-        if why != self._logged_reason and rounds >= PATIENT_ROUNDS:
+        if why != self._logged_reason and rounds >= QUIET_ROUNDS:
             self._logged_reason = why
             self._log.warn(
                 "cannot connect to member {member_id:x} at {url}: {why}",
@@ -240,7 +246,7 @@ class Peer:
                 why=why,
             )
 
-    def _lost(self, why: str) -> None:
+    def _on_connection_lost(self, why: str) -> None:
         self.connection = None
         now, since = self._clock.seconds(), self._connected_since
         self._connected_since = None
@@ -260,4 +266,4 @@ class Peer:
             why=why,
         )
         self._unreachable(self.member_id)
-        self._wait = self._clock.callLater(self._backoff_seconds(), self._dial)
+        self._retry_call = self._clock.callLater(self._backoff_seconds(), self._dial)

@@ -29,7 +29,7 @@ class PeerCounts:
 
 
 @attrs.frozen(kw_only=True)
-class PeerFigures:
+class PeerMetrics:
     """
     The state of one peer at this moment.
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _log: Final = Logger(__name__)
 
-OVERTAKING_MAX: Final = 100
+URGENT_WRITES_MAX: Final = 100
 """Maximum number of urgent messages written to a full buffer before it is empty again."""
 
 
@@ -48,7 +48,7 @@ class SendQueue:
         self._queue: deque[bytes] = deque()
         self._rest: Data = b""
         self._queued_bytes = 0
-        self._overtaking = 0
+        self._urgent_writes = 0
 
     @property
     def waiting_bytes(self) -> int:
@@ -83,11 +83,11 @@ class SendQueue:
         connection = self._connection
         if connection.closed or not connection.full:
             return self.enqueue(message)
-        if self._overtaking >= OVERTAKING_MAX:
+        if self._urgent_writes >= URGENT_WRITES_MAX:
             return False
-        self._overtaking += 1
+        self._urgent_writes += 1
         self.counts.sent_bytes += len(message)
-        connection.tell(Urgent, message=message)
+        connection.send_one_way(Urgent, message=message)
         return True
 
     def flush(self) -> None:
@@ -102,11 +102,11 @@ class SendQueue:
                 whole = memoryview(piece)
                 piece, self._rest = whole[:PIECE_BYTES_MAX], whole[PIECE_BYTES_MAX:]
             self.counts.sent_bytes += len(piece)
-            connection.send_piece(piece)
+            connection.send_batch(piece)
 
     def resume(self) -> None:
         """Go on writing: the transport's buffer is empty again."""
-        self._overtaking = 0
+        self._urgent_writes = 0
         self.flush()
 
     def _next_messages(self) -> bytes:

@@ -47,7 +47,7 @@ class PeerSettings:
         member is taken for gone. Ticks are counted, not seconds, so that a pause of our own
         process does not look like silence of the other.
     :ivar hello_seconds: time limit for the Hello on an accepted connection.
-    :ivar strangers_max: maximum number of connections without an accepted Hello; the oldest
+    :ivar pending_handshakes_max: maximum number of connections without an accepted Hello; the oldest
         makes room for a new one.
     :ivar snapshot_stall_seconds: time without progress after which a snapshot is given up.
     :ivar snapshot_commit_seconds: time limit for a receiver to make a snapshot durable.
@@ -62,7 +62,7 @@ class PeerSettings:
     ping_seconds: float = 0.5
     silent_pings_max: int = 3
     hello_seconds: float = 5.0
-    strangers_max: int = 64
+    pending_handshakes_max: int = 64
     snapshot_stall_seconds: float = 15.0
     snapshot_commit_seconds: float = 120.0
     close_seconds: float = 2.0

@@ -15,13 +15,13 @@ from kvd.base.completion import completion_of
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
 from kvd.replica.node.interfaces import Persistence, SnapshotWriter
-from kvd.replica.transport.accepted_connection import AcceptedConnection
+from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.box_connection import printable
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
+    AmpValues,
     Declined,
     Received,
-    Values,
 )
 from kvd.replica.transport.settings import PeerSettings
 
@@ -48,7 +48,7 @@ class SnapshotStream:
     _log = Logger()
 
     _persistence: Persistence
-    _connection: AcceptedConnection
+    _connection: InboundConnection
     message: InstallSnapshot
     size: int
     _ready: Deferred[None]
@@ -62,36 +62,36 @@ class SnapshotStream:
         self._stall_seconds = self._settings.snapshot_stall_seconds
         self._stall_call: IDelayedCall | None = None
         self._writer: SnapshotWriter | None = None
-        self._waiting: list[tuple[bytes, Deferred[Values]]] = []
+        self._waiting: list[tuple[bytes, Deferred[AmpValues]]] = []
         self._unwritten = 0
         self._busy = True
-        self._begun = False
-        self._over = False
+        self._logged_start = False
+        self._finished = False
         self._released = False
         self._digest = hashlib.sha256()
         self._received_bytes = 0
-        self._ending: Deferred[Values] | None = None
+        self._end_response: Deferred[AmpValues] | None = None
         self.idle: Deferred[None] = Deferred()
         """Fires, once, when this receiver has left the disk alone for good."""
-        self._ready.addCallback(self._open)
+        self._ready.addCallback(self._open_writer)
 
-    def _open(self, _: object) -> None:
+    def _open_writer(self, _: object) -> None:
         self._busy = False
-        if self._over:
+        if self._finished:
             self._release()
             return
         meta = self.message.meta
         self._writer = self._persistence.receive_snapshot(meta, self.size)
-        self._go_on()
+        self._advance()
 
-    def chunk(self, content: bytes, response: Deferred[Values]) -> None:
+    def add_chunk(self, content: bytes, response: Deferred[AmpValues]) -> None:
         """Take a chunk; ``response`` fires when it is written."""
         self._unwritten += 1
         self._received_bytes += len(content)
         if (
             self._unwritten > CHUNKS_IN_FLIGHT_MAX
             or self._received_bytes > self.size
-            or self._ending is not None
+            or self._end_response is not None
             or not content
         ):
             raise PeerError(
@@ -102,28 +102,28 @@ class SnapshotStream:
         self._waiting.append((content, response))
         if self._busy:
             # On a slow link the sender's pings wait behind the rest of the window.
-            self._connection.tell(Received, size=len(content))
-        self._go_on()
+            self._connection.send_one_way(Received, size=len(content))
+        self._advance()
 
-    def end(self, checksum: bytes, response: Deferred[Values]) -> None:
+    def finish_transfer(self, checksum: bytes, response: Deferred[AmpValues]) -> None:
         """
         Check that all has arrived; ``response`` fires when all is durable.
         """
-        if self._received_bytes != self.size or self._ending is not None:
+        if self._received_bytes != self.size or self._end_response is not None:
             raise PeerError(
                 f"the snapshot transfer ended after {self._received_bytes} of "
                 f"{self.size} bytes"
             )
         if checksum != self._digest.digest():
             raise PeerError("checksum mismatch in the received snapshot")
-        self._ending = response
-        self._go_on()
+        self._end_response = response
+        self._advance()
 
     def abort(self, why: str) -> None:
         """The stream ended too early; :attr:`idle` fires when all of it is gone."""
-        if not self._over:
-            self._over = True
-            self._stop_stall()
+        if not self._finished:
+            self._finished = True
+            self._cancel_stall_timeout()
             self._log.warn(
                 "receiving a snapshot from member {member_id:x} failed after "
                 "{received} of {size} bytes: {why}",
@@ -135,9 +135,9 @@ class SnapshotStream:
             if not self._busy:
                 self._release()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Take the next step: a write, the commit, or waiting for the sender."""
-        self._stop_stall()
+        self._cancel_stall_timeout()
         if self._busy or self._writer is None:
             return
         if self._waiting:
@@ -145,15 +145,15 @@ class SnapshotStream:
             self._busy = True
             first = chunks[0][1]
             self._writer.write(b"".join(content for content, _ in chunks)).addCallbacks(
-                self._written,
-                self._failed,
+                self._on_written,
+                self._on_write_failed,
                 callbackArgs=(chunks,),
                 errbackArgs=(first,),
-            ).addErrback(self._failed, first)
-        elif self._ending is not None:
+            ).addErrback(self._on_write_failed, first)
+        elif self._end_response is not None:
             self._busy = True
-            self._writer.commit().addCallback(self._committed).addErrback(
-                self._failed, self._ending
+            self._writer.commit().addCallback(self._on_committed).addErrback(
+                self._on_write_failed, self._end_response
             )
         else:
             self._stall_call = self._clock.callLater(
@@ -162,13 +162,15 @@ class SnapshotStream:
                 "the snapshot transfer stalled",
             )
 
-    def _written(self, _: object, chunks: list[tuple[bytes, Deferred[Values]]]) -> None:
+    def _on_written(
+        self, _: object, chunks: list[tuple[bytes, Deferred[AmpValues]]]
+    ) -> None:
         self._busy = False
-        if self._over:
+        if self._finished:
             self._release()
             return
-        if not self._begun:
-            self._begun = True
+        if not self._logged_start:
+            self._logged_start = True
             self._log.info(
                 "receiving a snapshot at index {index} from member {member_id:x} "
                 "({size} bytes)",
@@ -179,32 +181,32 @@ class SnapshotStream:
         for _content, response in chunks:
             self._unwritten -= 1
             response.callback({})
-        self._go_on()
+        self._advance()
 
-    def _committed(self, _: object) -> None:
+    def _on_committed(self, _: object) -> None:
         self._busy = False
         self._writer = None
-        if self._over:
+        if self._finished:
             # Durable but not wanted any more; the next one may need its room.
             forgotten = self._persistence.discard_received_snapshot(self.message.meta)
             forgotten.addCallback(lambda _: self._release())
             return
-        self._over = True
+        self._finished = True
         self._log.info(
             "received the snapshot at index {index} from member {member_id:x}",
             index=self.message.meta.index,
             member_id=self.member_id,
         )
-        if self._ending is not None:
-            self._ending.callback({})
+        if self._end_response is not None:
+            self._end_response.callback({})
         self._release()
         self._delivered(self.message)
 
-    def _failed(self, failure: Failure, response: Deferred[Values]) -> None:
+    def _on_write_failed(self, failure: Failure, response: Deferred[AmpValues]) -> None:
         """Log that our disk failed; the node learns it from its own saves."""
         self._busy = False
         if isinstance(failure.value, InsufficientDiskSpace):
-            self._over = True
+            self._finished = True
             self._without_room(self, failure.value)
             why = f"the receiver does not have enough disk space: {failure.value}"
             if not response.called:
@@ -219,11 +221,11 @@ class SnapshotStream:
                 "cannot write the received snapshot to disk: {why}",
                 why=failure.getErrorMessage(),
             )
-        self._over = True
+        self._finished = True
         self._connection.drop(f"cannot write the snapshot: {failure.getErrorMessage()}")
         self._release()
 
-    def _stop_stall(self) -> None:
+    def _cancel_stall_timeout(self) -> None:
         if self._stall_call is not None and self._stall_call.active():
             self._stall_call.cancel()
         self._stall_call = None
@@ -232,7 +234,7 @@ class SnapshotStream:
         if self._released:
             return
         self._released = True
-        self._stop_stall()
+        self._cancel_stall_timeout()
         writer, self._writer = self._writer, None
         aborted = writer.abort() if writer is not None else succeed(None)
         aborted.addBoth(lambda _: self.idle.callback(None))
@@ -255,12 +257,12 @@ class SnapshotReceiver:
     _settings: PeerSettings
 
     def __attrs_post_init__(self) -> None:
-        self._current: tuple[AcceptedConnection, SnapshotStream] | None = None
+        self._current: tuple[InboundConnection, SnapshotStream] | None = None
         self._disk_free: Deferred[None] = succeed(None)
-        self._lacks_room = False
+        self._logged_no_space = False
 
-    def offered(
-        self, connection: AcceptedConnection, message: InstallSnapshot, size: int
+    def start_transfer(
+        self, connection: InboundConnection, message: InstallSnapshot, size: int
     ) -> SnapshotStream:
         """
         Begin to receive a snapshot.
@@ -271,14 +273,14 @@ class SnapshotReceiver:
             if message.term < self._current[1].message.term:
                 raise PeerError("already receiving a snapshot from a newer leader")
             self._current[0].drop("superseded by a newer snapshot")
-            self.ended(self._current[0], "superseded by a newer snapshot")
+            self.abort_transfer(self._current[0], "superseded by a newer snapshot")
         stream = SnapshotStream(
             persistence=self._persistence,
             connection=connection,
             message=message,
             size=size,
             ready=completion_of(self._disk_free),
-            delivered=self._complete,
+            delivered=self._on_snapshot_durable,
             without_room=self._without_room,
             clock=self._clock,
             settings=self._settings,
@@ -287,7 +289,7 @@ class SnapshotReceiver:
         self._disk_free = stream.idle
         return stream
 
-    def ended(self, connection: AcceptedConnection, why: str) -> None:
+    def abort_transfer(self, connection: InboundConnection, why: str) -> None:
         """Abort the snapshot of a connection that has ended."""
         if self._current is not None and self._current[0] is connection:
             stream = self._current[1]
@@ -297,13 +299,13 @@ class SnapshotReceiver:
     def stop(self) -> Deferred[None]:
         """Give up what is under way; fires when the disk is left alone."""
         if self._current is not None:
-            self.ended(self._current[0], "this member is stopping")
+            self.abort_transfer(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
     def _without_room(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """Log it once, not for every attempt."""
-        if not self._lacks_room:
-            self._lacks_room = True
+        if not self._logged_no_space:
+            self._logged_no_space = True
             self._log.error(
                 "not enough disk space for the leader's snapshot of {size} bytes: "
                 "{why}; this member cannot catch up and serves stale data until you "
@@ -312,7 +314,7 @@ class SnapshotReceiver:
                 why=why,
             )
 
-    def _complete(self, message: InstallSnapshot) -> None:
+    def _on_snapshot_durable(self, message: InstallSnapshot) -> None:
         self._current = None
-        self._lacks_room = False
+        self._logged_no_space = False
         self._delivered(message)

@@ -21,12 +21,12 @@ from kvd.replica.transport.commands import (
     CHUNK_BYTES,
     CHUNKS_IN_FLIGHT_MAX,
     DEFAULT_WINDOW_CHUNKS,
+    AmpValues,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
-    Values,
 )
-from kvd.replica.transport.dialled_connection import DialledConnection
+from kvd.replica.transport.dialled_connection import OutboundConnection
 from kvd.replica.transport.settings import PeerSettings
 
 _READ_BYTES = 8 * CHUNK_BYTES
@@ -44,14 +44,14 @@ class SnapshotSender:
     """
 
     _persistence: Persistence
-    _dial: Callable[[], Deferred[DialledConnection]]
+    _dial: Callable[[], Deferred[OutboundConnection]]
     _message: InstallSnapshot
     _clock: IReactorTime
     _settings: PeerSettings
-    _dialling: Deferred[DialledConnection] | None = attrs.field(
+    _dial_attempt: Deferred[OutboundConnection] | None = attrs.field(
         default=None, init=False
     )
-    _connection: DialledConnection | None = attrs.field(default=None, init=False)
+    _connection: OutboundConnection | None = attrs.field(default=None, init=False)
     _cancelled: bool = attrs.field(default=False, init=False)
     sent_bytes: int = attrs.field(default=0, init=False)
 
@@ -66,22 +66,22 @@ class SnapshotSender:
     def cancel(self) -> None:
         """Give up; the Deferred of :meth:`run` fails soon."""
         self._cancelled = True
-        if self._dialling is not None:
-            self._dialling.cancel()
+        if self._dial_attempt is not None:
+            self._dial_attempt.cancel()
         if self._connection is not None:
             self._connection.drop("the snapshot transfer was canceled")
 
     async def _run(self) -> None:
         reader = await self._persistence.open_snapshot()
         try:
-            self._check()
-            self._dialling = self._dial()
+            self._raise_if_canceled()
+            self._dial_attempt = self._dial()
             try:
-                connection = await self._dialling
+                connection = await self._dial_attempt
             except CancelledError:
                 raise PeerError("the snapshot transfer was canceled") from None
             finally:
-                self._dialling = None
+                self._dial_attempt = None
             self._connection = connection
             try:
                 await self._stream(reader, connection)
@@ -91,22 +91,22 @@ class SnapshotSender:
         finally:
             reader.close()
 
-    def _check(self) -> None:
+    def _raise_if_canceled(self) -> None:
         if self._cancelled:
             raise PeerError("the snapshot transfer was canceled")
 
     async def _stream(
-        self, reader: SnapshotReader, connection: DialledConnection
+        self, reader: SnapshotReader, connection: OutboundConnection
     ) -> None:
         message = self._message._replace(meta=reader.meta)
-        started = await self._answered(
+        started = await self._await_response(
             connection.callRemote(
                 SnapshotStart, message=encode_message(message), size=reader.size
             )
         )
         window = min(started["window"] or DEFAULT_WINDOW_CHUNKS, CHUNKS_IN_FLIGHT_MAX)
         digest = hashlib.sha256()
-        unanswered: deque[Deferred[Values]] = deque()
+        unacknowledged: deque[Deferred[AmpValues]] = deque()
         try:
             while block := await reader.read(_READ_BYTES):
                 if connection.closed:
@@ -114,30 +114,30 @@ class SnapshotSender:
                 for start in range(0, len(block), CHUNK_BYTES):
                     chunk = block[start : start + CHUNK_BYTES]
                     digest.update(chunk)
-                    while len(unanswered) >= window:
-                        await self._answered(unanswered.popleft())
-                    unanswered.append(
+                    while len(unacknowledged) >= window:
+                        await self._await_response(unacknowledged.popleft())
+                    unacknowledged.append(
                         connection.callRemote(SnapshotChunk, content=chunk)
                     )
                     if not self.sent_bytes:
                         # A receiver without free space rejects the first chunk and
                         # closes the connection. More data in flight could hide its
                         # reason.
-                        await self._answered(unanswered.popleft())
+                        await self._await_response(unacknowledged.popleft())
                     self.sent_bytes += len(chunk)
-            while unanswered:
-                await self._answered(unanswered.popleft())
+            while unacknowledged:
+                await self._await_response(unacknowledged.popleft())
         finally:
-            for answer in unanswered:
-                answer.addErrback(lambda _: None)
-        await self._answered(
+            for response in unacknowledged:
+                response.addErrback(lambda _: None)
+        await self._await_response(
             connection.callRemote(SnapshotEnd, checksum=digest.digest()),
             self._settings.snapshot_commit_seconds,
         )
 
-    async def _answered(
-        self, answer: Deferred[Values], seconds: float | None = None
-    ) -> Values:
+    async def _await_response(
+        self, response: Deferred[AmpValues], seconds: float | None = None
+    ) -> AmpValues:
         if seconds is None:
             seconds = self._settings.snapshot_stall_seconds
 
@@ -146,4 +146,4 @@ class SnapshotSender:
                 f"the snapshot transfer made no progress for {seconds:g} seconds"
             )
 
-        return await answer.addTimeout(seconds, self._clock, timed_out)
+        return await response.addTimeout(seconds, self._clock, timed_out)

@@ -19,12 +19,12 @@ from kvd.errors import PeerError, StorageError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
-from kvd.replica.transport.commands import URGENT, Declined, Purpose
-from kvd.replica.transport.dialled_connection import DialledConnection, Dialler
+from kvd.replica.transport.commands import URGENT, ConnectionPurpose, Declined
+from kvd.replica.transport.dialled_connection import Dialer, OutboundConnection
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.peer import Peer
-from kvd.replica.transport.peer_counts import PeerFigures
+from kvd.replica.transport.peer_counts import PeerMetrics
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
@@ -69,10 +69,10 @@ class AmpTransport:
         self._after_reading = after_reading
         self._random = random
         self._identity = identity
-        self._folders = folders
+        self._directory_ids = folders
         self._persistence = persistence
         self._settings = settings if settings is not None else PeerSettings()
-        self._dialler = Dialler(
+        self._dialer = Dialer(
             connect=connect,
             clock=clock,
             settings=self._settings,
@@ -91,7 +91,9 @@ class AmpTransport:
         self._senders: dict[int, SnapshotSender] = {}
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
-        self._is_turn_end_called = False  # _turn_ended follows the present reading
+        self._is_flush_scheduled = (
+            False  # _flush_and_report follows the present reading
+        )
         self._listener = PeerListener(
             clock=clock,
             settings=self._settings,
@@ -104,7 +106,7 @@ class AmpTransport:
             may_lead=may_lead,
             facts=facts,
             deliver=self._deliver,
-            answer=self._answer,
+            answer=self._handle_rpc,
             bootstrapped=self._report_bootstrapped,
         )
         self.factory = self._listener.factory
@@ -128,9 +130,9 @@ class AmpTransport:
         self._running = False
         for sender in tuple(self._senders.values()):
             sender.cancel()
-        ends = [peer.stop() for peer in self._peers.values()]
-        ends += [*self._listener.stop(), self._snapshot_receiver.stop()]
-        return completion_of(DeferredList(ends))
+        stopped = [peer.stop() for peer in self._peers.values()]
+        stopped += [*self._listener.stop(), self._snapshot_receiver.stop()]
+        return completion_of(DeferredList(stopped))
 
     # -- Transport -----------------------------------------------------------------
 
@@ -144,7 +146,7 @@ class AmpTransport:
                 continue
             send_queue = peer.send_queue if peer is not None else None
             if send_queue is None:
-                send_queue = self._listener.reply_queue(message.to)
+                send_queue = self._listener.inbound_send_queue(message.to)
             if send_queue is not None and (
                 send_queue.enqueue_urgent(encode_message(message))
                 if type(message) in URGENT
@@ -154,7 +156,7 @@ class AmpTransport:
             elif peer is not None:
                 peer.counts.dropped += 1
                 self._unreachable.add(message.to)
-        self._schedule_turn_end()
+        self._schedule_flush()
 
     def flush(self) -> None:
         """Write what is queued now, and not only at the end of this turn."""
@@ -169,9 +171,9 @@ class AmpTransport:
             connection = peer.connection or self._listener.incoming(member_id)
         if connection is None:
             missing = PeerError("there is no connection to the member")
-            answer: Deferred[bytes] = Deferred()
-            self._clock.callLater(0, answer.errback, missing)
-            return answer
+            result: Deferred[bytes] = Deferred()
+            self._clock.callLater(0, result.errback, missing)
+            return result
         return connection.call_member(kind, body)
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
@@ -179,23 +181,23 @@ class AmpTransport:
         ours = self._identity.member_id
         wanted = {other: urls for other, urls in peer_urls.items() if other != ours}
         for member_id in self._peers.keys() - wanted.keys():
-            self._forget(member_id)
+            self._remove_peer(member_id)
         for member_id, urls in wanted.items():
             peer = self._peers.get(member_id)
             if peer is not None:
                 peer.set_urls(urls)
-                if folder_id := self._folders.of(member_id):
-                    peer.check_folder(folder_id)
+                if folder_id := self._directory_ids.of(member_id):
+                    peer.check_directory_id(folder_id)
                 continue
             peer = self._peers[member_id] = Peer(
                 member_id=member_id,
                 urls=urls,
-                dialler=self._dialler,
+                dialler=self._dialer,
                 clock=self._clock,
                 random=self._random,
                 settings=self._settings,
                 deliver=self._deliver,
-                answer=self._answer,
+                answer=self._handle_rpc,
                 unreachable=self._report_unreachable,
                 removed=self._report_removed,
                 bootstrapped=self._report_bootstrapped,
@@ -208,10 +210,10 @@ class AmpTransport:
         """Ids of the members with a working connection of ours at the moment."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
 
-    def peers(self) -> list[PeerFigures]:
+    def peers(self) -> list[PeerMetrics]:
         """Counts and state of each other member, for metrics."""
         return [
-            PeerFigures(
+            PeerMetrics(
                 member_id=member_id,
                 connected=peer.connected,
                 waiting_bytes=peer.waiting_bytes,
@@ -221,7 +223,7 @@ class AmpTransport:
             for member_id, peer in sorted(self._peers.items())
         ]
 
-    def _forget(self, member_id: int) -> None:
+    def _remove_peer(self, member_id: int) -> None:
         """Drop a removed member: what waits for it leaves, what it sends is refused."""
         self._peers.pop(member_id).stop()
         sender = self._senders.get(member_id)
@@ -231,13 +233,13 @@ class AmpTransport:
 
     # -- what happens at the end of a turn -----------------------------------------
 
-    def _schedule_turn_end(self) -> None:
-        if not self._is_turn_end_called and (self._unflushed or self._unreachable):
-            self._is_turn_end_called = True
-            self._after_reading.call(self._turn_ended)
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_scheduled and (self._unflushed or self._unreachable):
+            self._is_flush_scheduled = True
+            self._after_reading.call(self._flush_and_report)
 
-    def _turn_ended(self) -> None:
-        self._is_turn_end_called = False
+    def _flush_and_report(self) -> None:
+        self._is_flush_scheduled = False
         self.flush()
         if not self._unreachable:
             return
@@ -248,7 +250,7 @@ class AmpTransport:
 
     def _report_unreachable(self, member_id: int) -> None:
         self._unreachable.add(member_id)
-        self._schedule_turn_end()
+        self._schedule_flush()
 
     def _report_removed(self, member_id: int, reason: str) -> None:
         if self._running and self._events is not None:
@@ -262,7 +264,7 @@ class AmpTransport:
         if self._running and self._events is not None:
             self._events.received(message)
 
-    def _answer(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def _handle_rpc(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         if not self._running or self._events is None:
             return fail(PeerError("the member is stopping"))
         return self._events.rpc_received(kind, body)
@@ -291,7 +293,7 @@ class AmpTransport:
         lost after a minute, and tries again then: the reason will not be gone before.
         """
 
-        def ended(result: Failure | None) -> None:
+        def on_transfer_finished(result: Failure | None) -> None:
             del self._senders[member_id]
             peer = self._peers.get(member_id)
             if peer is not None:
@@ -316,9 +318,9 @@ class AmpTransport:
             if self._running and self._events is not None:
                 self._events.snapshot_sent(member_id, ok=ok)
 
-        sender.run().addBoth(ended)
+        sender.run().addBoth(on_transfer_finished)
 
-    def _dial_for_snapshot(self, peer: Peer) -> Deferred[DialledConnection]:
-        return self._dialler.dial(
-            peer.url, expected=peer.member_id, purpose=Purpose.SNAPSHOT
+    def _dial_for_snapshot(self, peer: Peer) -> Deferred[OutboundConnection]:
+        return self._dialer.dial(
+            peer.url, expected=peer.member_id, purpose=ConnectionPurpose.SNAPSHOT
         )

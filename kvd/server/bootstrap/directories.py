@@ -15,8 +15,8 @@ def storage_settings(config: Config) -> StorageSettings:
     present working folder.
     """
     return StorageSettings(
-        data_folder=os.path.abspath(config.data_dir),
-        wal_folder=os.path.abspath(config.wal_dir) if config.wal_dir else "",
+        data_dir=os.path.abspath(config.data_dir),
+        wal_dir=os.path.abspath(config.wal_dir) if config.wal_dir else "",
         segment_bytes=config.segment_bytes,
         ahead_bytes=config.segment_preallocate_bytes,
         snapshots_keep=config.max_snapshots,
@@ -31,9 +31,9 @@ def describe_storage_error(config: Config, error: KvdError) -> str:
     """
     settings = storage_settings(config)
     path = error.path if isinstance(error, StorageError) else ""
-    directories = [(settings.data_folder, "data-dir")]
-    if settings.wal_folder:
-        directories.append((settings.wal_folder, "wal-dir"))
+    directories = [(settings.data_dir, "data-dir")]
+    if settings.wal_dir:
+        directories.append((settings.wal_dir, "wal-dir"))
     # The inner one first, should one of them lie in the other.
     for directory, option in sorted(directories, reverse=True):
         if _is_within(path, directory):
@@ -41,7 +41,7 @@ def describe_storage_error(config: Config, error: KvdError) -> str:
     for directory, option in directories:
         if path and _is_within(directory, path):
             return f"{option} {directory}: {error}"
-    return f"data-dir {settings.data_folder}: {error}"
+    return f"data-dir {settings.data_dir}: {error}"
 
 
 def _is_within(path: str, directory: str) -> bool:

@@ -15,7 +15,7 @@ from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.apply.request import Request
 from kvd.replica.apply.revision_bump import encode_bump
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.open import Opened
+from kvd.replica.storage.open import OpenedStorage
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
     build_forced_append,
@@ -46,7 +46,7 @@ _log = Logger()
 def describe_unrestored_backup(config: Config, member: Identity) -> str:
     """Describe why a backup does not start without ``force_new_cluster-new-cluster``."""
     return (
-        f"data-dir {storage_settings(config).data_folder}: this is a backup of member "
+        f"data-dir {storage_settings(config).data_dir}: this is a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
         "that cluster; to restore it, start it once with --force-new-cluster "
         "(docs/backup.rst, Restoring a cluster)"
@@ -54,7 +54,7 @@ def describe_unrestored_backup(config: Config, member: Identity) -> str:
 
 
 async def force_new_cluster(
-    opened: Opened,
+    opened: OpenedStorage,
     identity: Identity,
     config: Config,
     *,
@@ -114,7 +114,7 @@ async def force_new_cluster(
         entries += added
     if recovered.backup_of is not None:
         await opened.persistence.claim()
-    await opened.persistence.new_folder()
+    await opened.persistence.reset_directory_identity()
     await opened.persistence.register(FORCED_MARKER)
     _log_bump(bool(requests))
     _log_result(recovered.backup_of, changes, names, cluster)
@@ -123,7 +123,9 @@ async def force_new_cluster(
     )
 
 
-async def read_membership(opened: Opened, feature_level_max: int) -> ClusterMachine:
+async def read_membership(
+    opened: OpenedStorage, feature_level_max: int
+) -> ClusterMachine:
     """
     Return the cluster machine at the end of the log, committed or not.
 
@@ -172,7 +174,7 @@ def _log_bump(is_bumped: bool) -> None:
         )
 
 
-async def _restore_membership(opened: Opened, cluster: ClusterMachine) -> None:
+async def _restore_membership(opened: OpenedStorage, cluster: ClusterMachine) -> None:
     """Restore the machine from the snapshot, of which no more is read than it takes."""
     reader = await opened.persistence.open_snapshot()
     content = b""

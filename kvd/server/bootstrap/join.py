@@ -16,7 +16,7 @@ from kvd.config import Config
 from kvd.errors import MISSING_DATA_ADVICE, ConfigError, PeerError, UpgradeRequired
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.member_query import ask_members
+from kvd.replica.transport.member_query import query_members
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import bootstrap_problems
@@ -109,7 +109,7 @@ class JoinRequest:
     async def _query_peer(self, url: str) -> ClusterInfo | PeerError:
         """The answer of the member at this URL, or the reason why there is none."""
         try:
-            return await ask_members(self._connect, self._clock, [url])
+            return await query_members(self._connect, self._clock, [url])
         except PeerError as error:
             return error
 

@@ -15,10 +15,10 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.open import Opened
+from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.founding_port import FoundingTransport
+from kvd.replica.transport.founding_port import BootstrapTransport
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.server.bootstrap.directories import storage_settings
@@ -93,12 +93,12 @@ class Bootstrap:
     _on_waiting: Callable[[str], None] = lambda _: None
     # The step of the bootstrap that is being waited for, so that it can be cancelled.
     _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
-    _bootstrap_transport: FoundingTransport | None = attrs.field(
+    _bootstrap_transport: BootstrapTransport | None = attrs.field(
         default=None, init=False
     )
 
     async def run(
-        self, opened: Opened, *, read_seconds: float
+        self, opened: OpenedStorage, *, read_seconds: float
     ) -> tuple[Identity, InitialLog]:
         """
         Recover an old member, or write the first entries of a new one.
@@ -152,7 +152,7 @@ class Bootstrap:
         )
 
     async def _recover(
-        self, opened: Opened, identity: Identity, seconds: float
+        self, opened: OpenedStorage, identity: Identity, seconds: float
     ) -> tuple[Identity, InitialLog]:
         recovered = opened.recovered
         at = (
@@ -186,7 +186,7 @@ class Bootstrap:
             entries=recovered.entries,
         )
 
-    async def _should_force_new_cluster(self, opened: Opened) -> bool:
+    async def _should_force_new_cluster(self, opened: OpenedStorage) -> bool:
         """
         Tell if this start makes the member the only one; an option that was forgotten after one
         that did must not remove the members that were added since.
@@ -206,13 +206,13 @@ class Bootstrap:
                 "Remove it from the environment or the configuration file. To force a "
                 "new cluster again, delete {folder}/member/discovery and restart this "
                 "member",
-                folder=storage_settings(self._config).data_folder,
+                folder=storage_settings(self._config).data_dir,
             )
         elif was_forced:
             await opened.persistence.register("")
         return has_option and not was_forced
 
-    async def _join(self, opened: Opened) -> tuple[Identity, InitialLog]:
+    async def _join(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
         """Join a running cluster; the log comes from its leader."""
         existing = opened.recovered.identity
         self._log.info("fetching the member list from the existing cluster")
@@ -228,8 +228,8 @@ class Bootstrap:
         joined = await self._run_cancellable(request.run())
         if existing is None:
             # A new folder id, since this folder may be a copy of another member's.
-            await opened.persistence.new_folder()
-            await opened.persistence.initialise(joined.identity)
+            await opened.persistence.reset_directory_identity()
+            await opened.persistence.initialize(joined.identity)
         self._log.info(
             "joining cluster {cluster_id:x}, which has {count} members",
             cluster_id=joined.identity.cluster_id,
@@ -242,7 +242,7 @@ class Bootstrap:
             remotes=joined.members,
         )
 
-    async def _discover(self, opened: Opened) -> Config:
+    async def _discover(self, opened: OpenedStorage) -> Config:
         self._check_options()
         self._peer_ports.reject()
         discovery = InitialMemberDiscovery(config=self._config, reactor=self._reactor)
@@ -268,7 +268,7 @@ class Bootstrap:
         return config
 
     async def _bootstrap_new_cluster(
-        self, opened: Opened
+        self, opened: OpenedStorage
     ) -> tuple[Identity, InitialLog]:
         self._check_options()
         self._peer_ports.reject()
@@ -291,7 +291,7 @@ class Bootstrap:
             identity, members, opened.persistence
         )
         if existing is None:
-            await opened.persistence.initialise(identity)
+            await opened.persistence.initialize(identity)
         hard_state, entries = bootstrap_log(
             [
                 attrs.evolve(record, feature_level=agreed.feature_level)
@@ -334,14 +334,14 @@ class Bootstrap:
         # of the machine from whose image this machine was made.
         is_known = directory.founders.directory_ids.get(own) == directory.directory_id
         if not is_known:
-            directory = await persistence.new_folder()
+            directory = await persistence.reset_directory_identity()
         if len(members) == 1:
             if is_known:  # it was stopped before its first entries were on the disk
                 return directory.founders
             own_list = InitialMembers(
                 {own: directory.directory_id}, self._feature_level_max
             )
-            await persistence.keep_founders(own_list)
+            await persistence.save_initial_members(own_list)
             return own_list
         self._log.info(
             "checking with the other initial members that this member has not been "
@@ -349,7 +349,7 @@ class Bootstrap:
         )
         advertised_id = directory.directory_id if is_known else UNKNOWN
         own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
-        port = self._bootstrap_transport = FoundingTransport(
+        port = self._bootstrap_transport = BootstrapTransport(
             connect=self._connect,
             clock=self._reactor,
             identity=PeerIdentity(own, identity.cluster_id, advertised_id),
@@ -361,7 +361,7 @@ class Bootstrap:
         self._peer_ports.accept(port.factory)
 
         async def persist(initial_member_records: InitialMembers) -> None:
-            await persistence.keep_founders(initial_member_records)
+            await persistence.save_initial_members(initial_member_records)
             port.tell(initial_member_records)
 
         agreement = BootstrapAgreement(

@@ -10,9 +10,9 @@ Data folder of a proxy: keeps the members' peer URLs for its next start.
 from __future__ import annotations
 
 from kvd.errors import StorageError
-from kvd.replica.storage.data_dir import refused, replace_file, take_lock
+from kvd.replica.storage.data_dir import replace_file, storage_error_from, take_lock
 from kvd.replica.storage.disk import Disk, Lock
-from kvd.replica.storage.etcd_files import refuse_etcd_files
+from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_urls
 
 
@@ -38,17 +38,17 @@ class ProxyDataDir:
             return self._open()
         except OSError as error:
             self.release()
-            raise refused(error, self._path) from error
+            raise storage_error_from(error, self._path) from error
         except StorageError:
             self.release()
             raise
 
     def _open(self) -> tuple[str, ...]:
         disk = self._disk
-        refuse_etcd_files(disk, self._data_dir)
-        disk.make_folder(self._data_dir)
+        reject_etcd_files(disk, self._data_dir)
+        disk.make_directory(self._data_dir)
         self._lock = take_lock(disk, self._data_dir)
-        disk.make_folder(self._proxy_dir)
+        disk.make_directory(self._proxy_dir)
         if not disk.exists(self._path):
             return ()
         data = disk.read(self._path, 0, BYTES_MAX + 1)
@@ -70,7 +70,7 @@ class ProxyDataDir:
         try:
             replace_file(self._disk, self._path, encode_peer_urls(peer_urls))
         except OSError as error:
-            raise refused(error, self._path) from error
+            raise storage_error_from(error, self._path) from error
 
     def release(self) -> None:
         """Unlock the folder."""

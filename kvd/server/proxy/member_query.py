@@ -25,7 +25,7 @@ from kvd.net.http_client import (
     collect_body,
 )
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
+from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
 from kvd.server.proxy.client import (
     MemberClient,
     UpstreamRequest,
@@ -71,7 +71,7 @@ class MemberQuery:
         raise PeerError("; ".join(problems))
 
     async def _query_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
-        facts = await ask_members(self._connect, self._clock, peer_urls)
+        facts = await query_members(self._connect, self._clock, peer_urls)
         return MemberUrls(
             tuple(url for member in facts.members for url in member.peer_urls),
             tuple(
@@ -94,9 +94,11 @@ class MemberQuery:
     async def _query_etcd_peer(self, url: str) -> MemberUrls:
         collected = Deferred.fromCoroutine(self._fetch_member_list(url))
         try:
-            return await collected.addTimeout(ASK_SECONDS, self._clock)
+            return await collected.addTimeout(QUERY_TIMEOUT_SECONDS, self._clock)
         except DeferredTimeout:
-            raise PeerError(f"no response within {ASK_SECONDS:g} seconds") from None
+            raise PeerError(
+                f"no response within {QUERY_TIMEOUT_SECONDS:g} seconds"
+            ) from None
 
     async def _fetch_member_list(self, url: str) -> MemberUrls:
         try:

@@ -14,7 +14,7 @@ def host(busyness=None, **others):
     return ProcessDiagnostics(
         metrics=bytes,
         set_log_level=lambda level: True,
-        busyness=busyness or WorkerLoad(lambda: 0.0),
+        load=busyness or WorkerLoad(lambda: 0.0),
         stuck_seconds=7.0,
         **others,
     )

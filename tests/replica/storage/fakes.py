@@ -231,7 +231,7 @@ class FakeDisk:
     def drop_cache(self, path):
         self.inode(path)
 
-    def hold(self, path):
+    def open_for_reading(self, path):
         self.before_look()
         return FakeHeldFile(self, self.inode(path))
 
@@ -251,7 +251,7 @@ class FakeDisk:
             if path == old or path.startswith(old + "/"):
                 self.folders[new + path.removeprefix(old)] = self.folders.pop(path)
 
-    def remove_folder(self, path):
+    def remove_directory(self, path):
         self.called("remove_folder", path)
         self.check_empty(path)
         del self.folders[path]
@@ -279,13 +279,13 @@ class FakeDisk:
             raise FileNotFoundError(errno.ENOENT, "No such folder", folder)
         return sorted(self.folders[folder].names)
 
-    def make_folder(self, path, mode=0o700):
+    def make_directory(self, path, mode=0o700):
         assert mode == 0o700
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
             self.folders.setdefault("/" + "/".join(parts[:depth]), Folder())
 
-    def sync_folder(self, path):
+    def sync_directory(self, path):
         self.called("sync_folder", path)
         self.folders[path].sync()
 
@@ -348,10 +348,10 @@ class FakeWorker:
 
     def call(self, job):
         done = Deferred()
-        self.call_for(done.callback, job)
+        self.call_with_callback(done.callback, job)
         return done
 
-    def call_for(self, told, job):
+    def call_with_callback(self, told, job):
         if self.stopped:
             told(Failure(StorageError("the storage is closed")))
         else:
@@ -388,7 +388,7 @@ class Machine:
     def __init__(self, disk=None, **settings):
         self.disk = disk or FakeDisk()
         self.settings = StorageSettings(
-            data_folder=FOLDER,
+            data_dir=FOLDER,
             **{"segment_bytes": 1 << 30, "snapshots_keep": 5, "wals_keep": 1}
             | settings,
         )
@@ -402,7 +402,7 @@ class Machine:
         """Open, and make the member if the folder is fresh."""
         self.look()
         if self.recovered.identity is None:
-            self.do(self.persistence.initialise(IDENTITY))
+            self.do(self.persistence.initialize(IDENTITY))
         return self
 
     def look(self):

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from kvd.errors import StorageError
 from kvd.replica.storage import backup as backup_module
 from kvd.replica.storage import contents as contents_module
-from kvd.replica.storage.backup import back_up, make_folder
+from kvd.replica.storage.backup import back_up, create_data_dir_from_snapshot
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.live_view import View
+from kvd.replica.storage.live_view import LiveView
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
-from kvd.replica.storage.snapshots import SnapshotFolder
+from kvd.replica.storage.snapshots import SnapshotDirectory
 from tests.replica.storage.fakes import (
     IDENTITY,
     SNAP,
@@ -52,7 +52,7 @@ def back_up_machine(machine, *, target=TARGET, wal="", pause=lambda _: None, **g
         back_up(
             machine.disk,
             member=machine.settings,
-            backup=StorageSettings(data_folder=target, wal_folder=wal, **given),
+            backup=StorageSettings(data_dir=target, wal_dir=wal, **given),
             identity=NEW,
             random_bytes=os.urandom,
             pause=pause,
@@ -63,7 +63,7 @@ def back_up_machine(machine, *, target=TARGET, wal="", pause=lambda _: None, **g
 def restored(machine, target=TARGET, wal=""):
     """A storage opened on the backup, as a member's start does it."""
     other = Machine(machine.disk)
-    other.settings = StorageSettings(data_folder=target, wal_folder=wal)
+    other.settings = StorageSettings(data_dir=target, wal_dir=wal)
     other.look()
     other.content = other.read_snapshot()[1] if other.recovered.snapshot else b""
     other.close()
@@ -124,7 +124,7 @@ def test_member_backup_and_backup_of_the_backup_have_one_checksum():
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     first, _ = back_up_machine(machine)
     again, _ = back_up_machine(machine, target="/backups/two")
-    machine.settings = StorageSettings(data_folder=TARGET)
+    machine.settings = StorageSettings(data_dir=TARGET)
     third, _ = back_up_machine(machine, target="/backups/three")
     assert first.checksum == again.checksum == third.checksum
     assert restored(machine, "/backups/three").recovered.backup_of == NEW
@@ -157,7 +157,7 @@ def test_much_of_it_is_told_on_the_way(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), bytes(200))
     monkeypatch.setattr(contents_module, "READ_BYTES_MAX", 4)
-    monkeypatch.setattr(backup_module, "_PROGRESS_PIECES", 20)
+    monkeypatch.setattr(backup_module, "_PROGRESS_CHUNKS", 20)
     _, lines = back_up_machine(machine)
     path = f"{SNAP}/{4:016x}-{2:016x}.snap"
     assert lines == [
@@ -267,14 +267,14 @@ def test_a_disk_that_does_not_answer_is_an_error_not_an_end(monkeypatch, call):
     for name in ("hold",) if call == "hold" else ():
         monkeypatch.setattr(machine.disk, name, fail, raising=True)
     if call == "read":
-        real = machine.disk.hold
+        real = machine.disk.open_for_reading
 
         def hold(path):
             held = real(path)
             held.read = fail
             return held
 
-        monkeypatch.setattr(machine.disk, "hold", hold)
+        monkeypatch.setattr(machine.disk, "open_for_reading", hold)
     with pytest.raises(StorageError, match=f"{WAL}/.*wal.*: Input/output error"):
         back_up_machine(machine)
     assert leftovers(machine) == []
@@ -323,14 +323,14 @@ def test_what_vanished_is_looked_for_anew():
 
 def test_a_member_that_never_rests_is_given_up(monkeypatch):
     machine = with_log()
-    real, tries = View.take, []
+    real, tries = LiveView.take, []
 
     def flicker(self):
         tries.append(1)
         real(self)
         raise StorageError(f"trouble {len(tries)}")
 
-    monkeypatch.setattr(View, "take", flicker)
+    monkeypatch.setattr(LiveView, "take", flicker)
     with pytest.raises(StorageError, match="trouble 100"):
         back_up_machine(machine)
     assert machine.disk.holding == 0
@@ -405,7 +405,7 @@ def test_a_member_that_cuts_its_log_in_each_attempt_is_backed_up_all_the_same():
 
 
 def test_a_backup_of_less_than_the_log_is_noticed(monkeypatch):
-    real = contents_module._put_together
+    real = contents_module._assemble_contents
 
     def forgetful(view, data, identity):
         whole = yield from real(view, data, identity)
@@ -413,7 +413,7 @@ def test_a_backup_of_less_than_the_log_is_noticed(monkeypatch):
             return whole
         return attrs.evolve(whole, entries=whole.entries[:-1])
 
-    monkeypatch.setattr(contents_module, "_put_together", forgetful)
+    monkeypatch.setattr(contents_module, "_assemble_contents", forgetful)
     with pytest.raises((AssertionError, StorageError)):
         for seed in range(50):
             check_live(seed, 300)
@@ -425,7 +425,7 @@ def test_a_backup_of_less_than_the_log_is_noticed(monkeypatch):
 @pytest.mark.parametrize("at", [TARGET, "/backup-log"])
 def test_a_folder_with_something_in_it_is_refused(at):
     machine = with_log()
-    machine.disk.make_folder(at)
+    machine.disk.make_directory(at)
     machine.disk.create(f"{at}/precious")
     with pytest.raises(StorageError, match=f"^{at}: the directory is not empty"):
         back_up_machine(machine, wal="/backup-log")
@@ -452,7 +452,7 @@ def test_a_folder_that_cannot_be_looked_into_is_refused(monkeypatch):
 def test_two_backups_into_one_folder_do_not_meet():
     machine = with_log()
     lock = f"{TARGET}.unfinished/lock"
-    machine.disk.make_folder(f"{TARGET}.unfinished")
+    machine.disk.make_directory(f"{TARGET}.unfinished")
     held = machine.disk.lock(lock)
     with pytest.raises(
         StorageError, match=r"the directory is in use by another kvd .process 4242."
@@ -536,11 +536,11 @@ def test_a_folder_made_of_a_snapshot_is_whole_or_not_there(call):
     if call:
         disk.failing[call] = OSError(28, "No space left on device")
     with pytest.raises(StorageError, match="No space left") if call else nullcontext():
-        make_folder(
+        create_data_dir_from_snapshot(
             disk,
-            StorageSettings(data_folder=TARGET),
+            StorageSettings(data_dir=TARGET),
             meta=meta_at(1),
-            pieces=[b"all that there is"],
+            chunks=[b"all that there is"],
             identity=NEW,
             random_bytes=os.urandom,
         )
@@ -567,21 +567,21 @@ def test_a_second_name_that_is_refused_takes_the_first_one_back():
 def test_a_copy_that_is_not_what_was_read_is_thrown_away(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
-    real = SnapshotFolder.publish
+    real = SnapshotDirectory.publish
 
     def spoil(self, draft):
         real(self, draft)
         self.files = [attrs.evolve(file, crc=file.crc ^ 1) for file in self.files]
 
     with monkeypatch.context() as patched:
-        patched.setattr(SnapshotFolder, "publish", spoil)
+        patched.setattr(SnapshotDirectory, "publish", spoil)
         with pytest.raises(
             StorageError, match="the snapshot file changed while it was being copied"
         ):
             back_up_machine(machine)
     assert leftovers(machine) == []
     other = [entry(index, 2, b"other") for index in range(5, 11)]
-    monkeypatch.setattr(backup_module, "_batches", lambda _: [other])
+    monkeypatch.setattr(backup_module, "_batch_entries", lambda _: [other])
     with pytest.raises(StorageError, match=r"unfinished: backup verification failed"):
         back_up_machine(machine)
     assert leftovers(machine) == []
@@ -594,7 +594,7 @@ def test_a_snapshot_that_became_shorter_is_not_copied():
     contents, _ = run(steps)
     machine.set_bytes(contents.snapshot.path, b"")
     with pytest.raises(StorageError, match="the file is truncated"):
-        list(contents.pieces())
+        list(contents.snapshot_chunks())
     contents.close()
 
 

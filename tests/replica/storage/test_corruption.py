@@ -82,7 +82,7 @@ def started(machine):
 def backed_up(machine):
     """Return all entries that a backup would contain."""
     contents, _ = run(read_contents(machine.disk, machine.settings, pause=lambda _: 0))
-    return b"".join(contents.pieces()) + history(contents.entries)
+    return b"".join(contents.snapshot_chunks()) + history(contents.entries)
 
 
 def files(machine):

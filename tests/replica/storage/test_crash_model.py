@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvd.errors import KvdError
 from kvd.raft.messages import HardState
 from kvd.replica.storage.log_state import LogState
-from kvd.replica.storage.replay import Replay
+from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.wal import Wal
 from tests.replica.storage.fakes import (
     IDENTITY,
@@ -357,15 +357,15 @@ def forget_the_vote(self, new):
     self.hard_state = new._replace(vote=0)
 
 
-resume, adopt, cut = Wal.resume, Replay._adopt, Wal.cut
+resume, adopt, cut = Wal.resume, WalReplay._adopt_next_segment, Wal.cut
 
 PLANTED = [
     (Wal, "resume", resume_unsynced),
-    (Replay, "_adopt", adopt_unsynced),
+    (WalReplay, "_adopt", adopt_unsynced),
     (Wal, "cut", cut_unsynced),
     (FakeFile, "sync", no_sync),
     (FakeDisk, "sync_folder", sync_no_folder),
-    (Replay, "_collect", replay_nothing_replaced),
+    (WalReplay, "_collect", replay_nothing_replaced),
     (LogState, "_advance_hard_state", forget_the_vote),
 ]
 

@@ -12,9 +12,13 @@ from kvd.replica.storage.data_dir import (
     StorageSettings,
     decode_identity,
     encode_identity,
-    refused,
+    storage_error_from,
 )
-from kvd.replica.storage.folder import Folder, decode_folder, encode_folder
+from kvd.replica.storage.folder import (
+    DirectoryIdentity,
+    decode_directory_identity,
+    encode_directory_identity,
+)
 from kvd.store.membership.directory_ids import InitialMembers
 from tests.replica.storage.fakes import IDENTITY, FakeDisk, Machine, entries, state
 
@@ -39,7 +43,7 @@ def test_a_log_folder_of_its_own_is_locked_too():
     machine.save(state(), entries(1, 1))
     assert machine.disk.list("/log") == [f"{0:016x}-{1:016x}.wal", "lock"]
     machine.disk.inode("/log/lock").data.clear()
-    settings = StorageSettings(data_folder="/other", wal_folder="/log")
+    settings = StorageSettings(data_dir="/other", wal_dir="/log")
     folders = DataDir(machine.disk, settings)
     with pytest.raises(StorageError) as caught:
         folders.open()
@@ -55,7 +59,7 @@ def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
     machine.do(machine.persistence.quarantine("the state at log index 3 is wrong"))
     machine.close()
     path = "/data/member/quarantine"
-    for use in (machine.open, DataDir(machine.disk, machine.settings).identity_there):
+    for use in (machine.open, DataDir(machine.disk, machine.settings).peek_identity):
         with pytest.raises(StorageError, match="log index 3 is wrong; the other") as e:
             use()
         assert e.value.path == path
@@ -66,7 +70,7 @@ def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
 
 def test_an_unfinished_identity_is_written_anew():
     disk = FakeDisk()
-    folders = DataDir(disk, StorageSettings(data_folder="/data"))
+    folders = DataDir(disk, StorageSettings(data_dir="/data"))
     assert folders.open() is None
     disk.create(folders.identity_path + ".tmp")
     folders.write_identity(Identity(3, 4))
@@ -76,7 +80,7 @@ def test_an_unfinished_identity_is_written_anew():
 
 def test_a_registration_is_known_again_and_no_other():
     disk = FakeDisk()
-    folders = DataDir(disk, StorageSettings(data_folder="/data"))
+    folders = DataDir(disk, StorageSettings(data_dir="/data"))
     folders.open()
     assert not folders.has_registration("1 at x")
     folders.write_registration("2 at x")
@@ -155,9 +159,11 @@ def test_a_changed_identity_is_refused(data, at, byte):
 
 
 def test_an_error_of_the_system_names_its_file():
-    assert str(refused(OSError(2, "No such file", "/x"))) == "/x: No such file"
-    assert str(refused(OSError("odd"), "/y")) == "/y: odd"
-    assert str(refused(OSError())) == "failed"
+    assert (
+        str(storage_error_from(OSError(2, "No such file", "/x"))) == "/x: No such file"
+    )
+    assert str(storage_error_from(OSError("odd"), "/y")) == "/y: odd"
+    assert str(storage_error_from(OSError())) == "failed"
 
 
 def test_a_data_folder_keeps_its_id_and_another_has_another():
@@ -166,13 +172,17 @@ def test_a_data_folder_keeps_its_id_and_another_has_another():
     assert folder.directory_id
     assert folder.founders == InitialMembers({})
     founders = InitialMembers({3: folder.directory_id, 9: 0xAB}, 4)
-    machine.do(machine.persistence.keep_founders(founders))
+    machine.do(machine.persistence.save_initial_members(founders))
     machine.reopen()
     again = machine.do(machine.persistence.folder())
-    assert again == Folder(folder.directory_id, founders)
-    new = machine.do(machine.persistence.new_folder())
+    assert again == DirectoryIdentity(folder.directory_id, founders)
+    new = machine.do(machine.persistence.reset_directory_identity())
     assert new.directory_id != folder.directory_id
-    assert machine.do(machine.persistence.folder()) == new == Folder(new.directory_id)
+    assert (
+        machine.do(machine.persistence.folder())
+        == new
+        == DirectoryIdentity(new.directory_id)
+    )
     other = Machine()
     other.random.seed(2)
     other.open()
@@ -181,23 +191,23 @@ def test_a_data_folder_keeps_its_id_and_another_has_another():
 
 def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
     founders = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
-    folder = Folder(0x5C0F9D7A1B2E3D4F, founders)
-    data = encode_folder(folder)
+    folder = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, founders)
+    data = encode_directory_identity(folder)
     assert data == (
         b"kvd 1\nfolder 5c0f9d7a1b2e3d4f\nfounder 3 5c0f9d7a1b2e3d4f\nfounder 9 e1\n"
         b"crc32 2aad2b63\n"
     )
-    assert decode_folder(data) == folder
+    assert decode_directory_identity(data) == folder
     folder = attrs.evolve(folder, founders=attrs.evolve(founders, feature_level=4))
-    data = encode_folder(folder)
+    data = encode_directory_identity(folder)
     assert b"founder 9 e1\nlevel 4\ncrc32 " in data
-    assert decode_folder(data) == folder
+    assert decode_directory_identity(data) == folder
     for at in range(len(data)):
         for other in (data[:at], data[:at] + b"x" + data[at + 1 :]):
             with pytest.raises(
                 ValueError, match="the file with the data directory's ID is corrupt"
             ):
-                decode_folder(other)
+                decode_directory_identity(other)
     machine = Machine().open()
     machine.do(machine.persistence.folder())
     machine.disk.inode("/data/member/folder").data[-3:] = b"xx\n"

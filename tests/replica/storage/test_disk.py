@@ -187,7 +187,7 @@ def test_names_change(disk, path):
     disk.create(path + "2").close()
     disk.rename(path, path + "2")
     folder = os.path.dirname(path)
-    disk.sync_folder(folder)
+    disk.sync_directory(folder)
     assert not disk.exists(path)
     assert disk.exists(path + "2")
     assert disk.list(folder) == ["file2"]
@@ -199,7 +199,7 @@ def test_names_change(disk, path):
 def test_a_held_file_outlives_its_name(disk, path):
     file = disk.create(path)
     file.append(b"hello")
-    held = disk.hold(path)
+    held = disk.open_for_reading(path)
     disk.rename(path, path + "2")
     file.append(b" world")
     disk.remove(path + "2")
@@ -213,32 +213,32 @@ def test_a_held_file_outlives_its_name(disk, path):
 
 def test_what_is_held_is_a_file_and_nothing_it_leads_to(disk, path):
     with pytest.raises(FileNotFoundError):
-        disk.hold(path)
+        disk.open_for_reading(path)
     disk.create(path + ".there").close()
     os.symlink(path + ".there", path)
     with pytest.raises(
         OSError, match="expected a regular file, found a symbolic link"
     ) as caught:
-        disk.hold(path)
+        disk.open_for_reading(path)
     assert caught.value.filename == path
     os.remove(path)
     os.mkfifo(path)  # whose writer nobody waits for
     with pytest.raises(OSError, match="not a regular file") as caught:
-        disk.hold(path)
+        disk.open_for_reading(path)
     assert caught.value.filename == path
 
 
 def test_a_folder_takes_the_place_of_an_empty_one(disk, path):
-    disk.make_folder(path + "/inner")
+    disk.make_directory(path + "/inner")
     disk.create(path + "/inner/file").close()
-    disk.make_folder(path + "2")
+    disk.make_directory(path + "2")
     disk.rename(path, path + "2")
     assert disk.list(path + "2/inner") == ["file"]
     with pytest.raises(OSError) as caught:
-        disk.remove_folder(path + "2/inner")
+        disk.remove_directory(path + "2/inner")
     assert caught.value.errno == errno.ENOTEMPTY
     disk.remove(path + "2/inner/file")
-    disk.remove_folder(path + "2/inner")
+    disk.remove_directory(path + "2/inner")
     assert disk.list(path + "2") == []
 
 
@@ -255,11 +255,11 @@ def test_folders_are_made_with_their_parents_each_synced_before_its_name(
     monkeypatch.setattr(
         os, "fsync", lambda fd: synced.append(os.readlink(f"/proc/self/fd/{fd}"))
     )
-    disk.make_folder(f"{tmp_path}/a/b/c")
+    disk.make_directory(f"{tmp_path}/a/b/c")
     a, b, c = f"{tmp_path}/a", f"{tmp_path}/a/b", f"{tmp_path}/a/b/c"
     assert synced == [a, f"{tmp_path}", b, a, c, b]
     assert stat.S_IMODE(os.stat(f"{tmp_path}/a/b").st_mode) == 0o700
-    disk.make_folder(c)
+    disk.make_directory(c)
     assert len(synced) == 6
 
 
@@ -313,7 +313,7 @@ sys.exit(b"".join(got) != data)
 
 
 def held_read(disk, path):
-    held = disk.hold(path)
+    held = disk.open_for_reading(path)
     try:
         held.read(0, 1)
     finally:
@@ -339,7 +339,7 @@ def trim(disk, path):
         ("pread", held_read),
         ("ftruncate", lambda disk, path: disk.truncate(path, 0)),
         ("fdatasync", lambda disk, path: disk.drop_cache(path)),
-        ("fsync", lambda disk, path: disk.sync_folder(os.path.dirname(path))),
+        ("fsync", lambda disk, path: disk.sync_directory(os.path.dirname(path))),
     ],
 )
 def test_an_error_names_the_file(disk, path, monkeypatch, call, act):
@@ -383,7 +383,7 @@ def test_files_are_not_inherited(disk, path, monkeypatch):
     disk.append_to(path).close()
     disk.read(path, 0, 1)
     disk.truncate(path, 0)
-    disk.sync_folder(os.path.dirname(path))
+    disk.sync_directory(os.path.dirname(path))
     disk.lock(path + ".lock").release()
     assert len(flags) == 7
     assert all(flag & os.O_CLOEXEC for flag in flags)
@@ -441,13 +441,13 @@ def opened(tmp_path, disk=None, **settings):
     opening: Deferred = open_storage(
         disk=disk or RealDisk(),
         worker=worker,
-        settings=StorageSettings(data_folder=str(tmp_path / "d"), **settings),
+        settings=StorageSettings(data_dir=str(tmp_path / "d"), **settings),
         random_bytes=os.urandom,
         progress=print,
     )
     found = worker.finish(opening)
     if found.recovered.identity is None:
-        worker.finish(found.persistence.initialise(IDENTITY))
+        worker.finish(found.persistence.initialize(IDENTITY))
     return found.persistence, found.recovered, worker
 
 

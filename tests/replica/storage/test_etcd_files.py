@@ -18,17 +18,17 @@ NAME = f"{0:016x}-{0:016x}.wal"
 def with_files(files):
     disk = FakeDisk()
     for path, data in files.items():
-        disk.make_folder(path.rpartition("/")[0])
+        disk.make_directory(path.rpartition("/")[0])
         disk.create(path).append(data)
     return disk
 
 
 def refusal(disk, wal_folder=""):
-    settings = StorageSettings(data_folder="/data", wal_folder=wal_folder)
+    settings = StorageSettings(data_dir="/data", wal_dir=wal_folder)
     folders, calls = set(disk.folders), len(disk.calls)
     with pytest.raises(StorageError, match="this is etcd data") as caught:
         DataDir(disk, settings).open()
-    backup = StorageSettings(data_folder="/backup")
+    backup = StorageSettings(data_dir="/backup")
     with pytest.raises(StorageError, match="this is etcd data"):
         list(
             back_up(

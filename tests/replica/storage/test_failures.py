@@ -8,7 +8,7 @@ import pytest
 from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError
 from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.storage.persistence import Storage
-from kvd.replica.storage.records import EMPTY_SAVE, RecordType, Save, encode_save
+from kvd.replica.storage.records import EMPTY_SAVE, RecordType, SaveRecord, encode_save
 from kvd.replica.storage.wal import Wal
 from tests.replica.storage.fakes import (
     IDENTITY,
@@ -52,7 +52,7 @@ def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
     machine.persistence.save_with_callback(told.append, state(), entries(5, 5), None)
     machine.worker.run_one()
     assert told[1].check(StorageError)
-    assert machine.persistence.busyness.jobs == 0
+    assert machine.persistence.load.jobs == 0
     del machine.disk.failing["sync"]
     later = machine.persistence.save(state(), entries(5, 5), None)
     assert "after an earlier failure" in str(refused(machine, later))
@@ -68,7 +68,7 @@ def everything(machine):
     yield persistence.open_snapshot
     yield lambda: persistence.compact(0)
     yield persistence.free_bytes
-    yield lambda: persistence.initialise(IDENTITY)
+    yield lambda: persistence.initialize(IDENTITY)
 
 
 # -- S06 ----------------------------------------------------------------------------
@@ -112,7 +112,7 @@ def test_a_sync_that_is_tried_again_is_noticed(monkeypatch):
 
 
 def test_a_storage_that_goes_on_after_a_failure_is_noticed(monkeypatch):
-    monkeypatch.setattr(Storage, "_guarded", lambda _, job, args: job(*args))
+    monkeypatch.setattr(Storage, "_run_guarded", lambda _, job, args: job(*args))
     with pytest.raises((pytest.fail.Exception, AssertionError, InvariantViolated)):
         check_fsync_failure()
 
@@ -152,7 +152,7 @@ def test_an_error_of_our_own_is_final_too():
 
 
 def test_a_log_that_was_never_begun_takes_nothing():
-    wal = Wal(FakeDisk(), WAL, IDENTITY, StorageSettings(data_folder="/data"), bytes)
+    wal = Wal(FakeDisk(), WAL, IDENTITY, StorageSettings(data_dir="/data"), bytes)
     with pytest.raises(InvariantViolated, match="not open"):
         wal.save(EMPTY_SAVE)
 
@@ -169,11 +169,11 @@ def test_syncs_bytes_and_jobs_are_counted():
     (path,) = machine.segments()
     assert log.written_bytes > before[1]
     assert log.written_bytes < len(machine.bytes_of(path))
-    assert machine.persistence.busyness.jobs == 0
+    assert machine.persistence.load.jobs == 0
     machine.persistence.save(None, entries(6, 6), None)
-    assert machine.persistence.busyness.jobs == 1
+    assert machine.persistence.load.jobs == 1
     machine.worker.run_one()
-    assert machine.persistence.busyness.jobs == 0
+    assert machine.persistence.load.jobs == 0
 
 
 def test_an_error_without_words_is_final_too():
@@ -478,7 +478,7 @@ def test_hard_state_and_entries_ordering():
 def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
     def two_records(self, save):
         self._write(RecordType.SAVE, encode_save(save._replace(hard_state=None)))
-        self._write(RecordType.SAVE, encode_save(Save(save.hard_state, (), None)))
+        self._write(RecordType.SAVE, encode_save(SaveRecord(save.hard_state, (), None)))
 
     monkeypatch.setattr(Wal, "save", two_records)
     with pytest.raises((AssertionError, StorageError)):

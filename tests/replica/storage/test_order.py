@@ -5,8 +5,8 @@ import contextlib
 import pytest
 
 from kvd.errors import InvariantViolated, StorageError
-from kvd.replica.storage.persistence import Storage, Writer
-from kvd.replica.storage.snapshots import Draft
+from kvd.replica.storage.persistence import SnapshotFileWriter, Storage
+from kvd.replica.storage.snapshots import SnapshotDraft
 from tests.replica.storage.fakes import (
     FOLDER,
     SNAP,
@@ -125,13 +125,13 @@ def test_directory_fsync_on_create_rename_unlink():
 
 @pytest.mark.parametrize("folder", [WAL, SNAP, MEMBER, FOLDER])
 def test_a_folder_that_is_not_synced_is_noticed(monkeypatch, folder):
-    real = FakeDisk.sync_folder
+    real = FakeDisk.sync_directory
 
     def forgetful(self, path):
         if path != folder:
             real(self, path)
 
-    monkeypatch.setattr(FakeDisk, "sync_folder", forgetful)
+    monkeypatch.setattr(FakeDisk, "sync_directory", forgetful)
     with pytest.raises(AssertionError):
         check_folder_syncs()
 
@@ -226,13 +226,13 @@ def check_own_crash_points():
 
 
 def test_a_rename_before_the_sync_is_noticed(monkeypatch):
-    real = Draft.finish
+    real = SnapshotDraft.finish
 
     def hasty(self):
         self._open().sync = lambda: None
         real(self)
 
-    monkeypatch.setattr(Draft, "finish", hasty)
+    monkeypatch.setattr(SnapshotDraft, "finish", hasty)
     with pytest.raises((AssertionError, StorageError)):
         check_own_crash_points()
 
@@ -240,14 +240,14 @@ def test_a_rename_before_the_sync_is_noticed(monkeypatch):
 def test_an_old_snapshot_removed_before_the_new_one_is_durable_is_noticed(monkeypatch):
     async def hasty(self):
         storage, run = self._storage, self._storage.run
-        draft = await run(self._begun)
+        draft = await run(self._open_draft)
         await run(draft.finish)
         await run(self._storage._snapshots._disk.remove, snap(2))
         await run(storage.publish, draft)
         await run(storage.mark, self._meta)
         storage._snapshots.files = storage._snapshots.files[-1:]
 
-    monkeypatch.setattr(Writer, "_commit", hasty)
+    monkeypatch.setattr(SnapshotFileWriter, "_commit", hasty)
     with pytest.raises((AssertionError, StorageError)):
         check_own_crash_points()
 

@@ -14,12 +14,12 @@ from kvd.replica.storage import records
 from kvd.replica.storage.records import (
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
-    BadBytes,
-    Mark,
+    CorruptBytes,
     RecordHeader,
     RecordType,
-    Save,
+    SaveRecord,
     SegmentHeader,
+    SnapshotMark,
     decode_record_header,
     decode_save,
     decode_segment_header,
@@ -43,8 +43,8 @@ def saves(draw):
             draw(st.lists(st.binary(max_size=40), max_size=6))
         )
     )
-    mark = st.builds(Mark, U64, U64, st.booleans())
-    return Save(draw(st.none() | HARD_STATES), made, draw(st.none() | mark))
+    mark = st.builds(SnapshotMark, U64, U64, st.booleans())
+    return SaveRecord(draw(st.none() | HARD_STATES), made, draw(st.none() | mark))
 
 
 @given(save=saves())
@@ -58,9 +58,9 @@ def test_a_save_comes_back(save):
 def test_a_body_that_is_cut_or_longer_is_refused(save, data):
     body = encode_save(save)
     cut = data.draw(st.integers(0, len(body) - 1))
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_save(body[:cut])
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_save(body + b"x")
 
 
@@ -68,26 +68,26 @@ def test_a_body_that_is_cut_or_longer_is_refused(save, data):
 def test_any_bytes_are_a_save_or_refused(body):
     try:
         save = decode_save(body)
-    except BadBytes:
+    except CorruptBytes:
         return
     assert decode_save(encode_save(save)) == save
 
 
 def test_an_unknown_kind_of_entry_is_refused():
-    body = bytearray(encode_save(Save(None, (entry(1),), None)))
+    body = bytearray(encode_save(SaveRecord(None, (entry(1),), None)))
     body[1 + 12 + 8] = 9
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_save(bytes(body))
 
 
 def test_a_count_beyond_the_body_is_refused_before_anything_is_made():
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_save(b"\0" + struct.pack("<QI", 1, 2**32 - 1))
 
 
 def test_entries_with_a_gap_are_not_written():
     with pytest.raises(InvariantViolated):
-        encode_save(Save(None, (entry(1), entry(3)), None))
+        encode_save(SaveRecord(None, (entry(1), entry(3)), None))
 
 
 HEADERS = st.builds(
@@ -110,9 +110,9 @@ def test_a_segment_header_comes_back_whole_or_not_at_all(header, at):
     assert decode_segment_header(data) == (header, crc)
     bad = bytearray(data)
     bad[at] ^= 0x40
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_segment_header(bytes(bad))
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_segment_header(data[:at])
 
 
@@ -167,7 +167,7 @@ def test_a_segment_header_of_version_1_has_no_random_bytes(header):
     assert found == attrs.evolve(header, random=b"")
     assert found.size == 84
     assert crc == crc32(data[:80])
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_segment_header(data[:83])
 
 
@@ -205,7 +205,9 @@ def test_these_bytes_are_the_format():
         "01020304" + crc.to_bytes(4, "little").hex()  # random
     )
     body = encode_save(
-        Save(state(1, 2, 3), entries(4, 5, term=6)[:1], Mark(7, 8, resets=True))
+        SaveRecord(
+            state(1, 2, 3), entries(4, 5, term=6)[:1], SnapshotMark(7, 8, resets=True)
+        )
     )
     assert body.hex() == (
         "07"  # hard state, mark, resets

@@ -65,12 +65,12 @@ def snap(index, term=1, suffix="snap"):
 def test_a_fresh_folder_has_nothing_and_is_made_once():
     machine = Machine()
     found = machine.look()
-    assert found == recovery.Recovered(None)
+    assert found == recovery.RecoveredState(None)
     with pytest.raises(InvariantViolated):
         machine.save(state())
     machine = Machine().open()
     with pytest.raises(InvariantViolated):
-        machine.do(machine.persistence.initialise(IDENTITY))
+        machine.do(machine.persistence.initialize(IDENTITY))
 
 
 def test_everything_comes_back_as_it_was_saved():
@@ -112,7 +112,7 @@ def test_restart_with_state_new_keeps_data():
     machine.look()
     assert machine.recovered.identity == IDENTITY
     with pytest.raises(InvariantViolated):
-        machine.do(machine.persistence.initialise(Identity(1, 2)))
+        machine.do(machine.persistence.initialize(Identity(1, 2)))
     machine.reopen()
     assert indexes(machine) == [1, 2, 3, 4, 5, 6]
 
@@ -294,7 +294,7 @@ def test_a_strange_file_in_the_log_refuses_to_start(name):
 
 def test_a_log_may_lie_where_a_disk_is_mounted():
     machine = Machine(wal_folder="/wal")
-    machine.disk.make_folder("/wal")
+    machine.disk.make_directory("/wal")
     machine.disk.create("/wal/lost+found")
     machine.open()
     machine.save(state(), entries(1, 1))
@@ -346,7 +346,7 @@ def check_snapshot_newer_than_log():
     meta = meta_at(20, term=3)
     received(machine, meta)
     machine.disk.rename(snap(20, 3, "received"), snap(20, 3))
-    machine.disk.sync_folder(SNAP)
+    machine.disk.sync_directory(SNAP)
     machine.reopen()
     found = machine.recovered
     assert found.snapshot == meta
@@ -372,7 +372,7 @@ def test_a_snapshot_that_replaces_a_conflicting_end_of_the_log():
     meta = meta_at(5, term=2)
     received(machine, meta)
     machine.disk.rename(snap(5, 2, "received"), snap(5, 2))
-    machine.disk.sync_folder(SNAP)
+    machine.disk.sync_directory(SNAP)
     machine.reopen()
     assert machine.recovered.entries == ()
     assert machine.recovered.hard_state == HardState(term=2, vote=0, commit=5)
@@ -383,7 +383,7 @@ def test_a_received_snapshot_that_the_log_already_reaches_leaves_the_log():
     machine.save(state(commit=2), entries(1, 9))
     received(machine, meta_at(5))
     machine.disk.rename(snap(5, 1, "received"), snap(5))
-    machine.disk.sync_folder(SNAP)
+    machine.disk.sync_directory(SNAP)
     machine.reopen()
     assert indexes(machine) == [6, 7, 8, 9]
     assert machine.recovered.hard_state.commit == 5
@@ -393,7 +393,7 @@ def test_two_committed_stories_refuse_to_start():
     machine = with_log(9)
     received(machine, meta_at(5, term=2))
     machine.disk.rename(snap(5, 2, "received"), snap(5, 2))
-    machine.disk.sync_folder(SNAP)
+    machine.disk.sync_directory(SNAP)
     assert "last entry (index 5, term 2)" in str(refused(machine))
 
 
@@ -556,7 +556,7 @@ def test_no_duplicate_or_skipped_apply_after_crash():
 
 
 def test_entries_that_the_snapshot_already_has_are_noticed(monkeypatch):
-    real = replay.Replay._collect
+    real = replay.WalReplay._collect_entries
 
     def twice(self, save):
         base, self._snapshot_index = self._snapshot_index, 0
@@ -565,7 +565,7 @@ def test_entries_that_the_snapshot_already_has_are_noticed(monkeypatch):
         if base and save.entries and save.entries[-1].index >= base:
             self.term_at_snapshot = 1
 
-    monkeypatch.setattr(replay.Replay, "_collect", twice)
+    monkeypatch.setattr(replay.WalReplay, "_collect_entries", twice)
     with pytest.raises(AssertionError):
         check_apply()
 

@@ -55,7 +55,7 @@ def test_all_data_is_salvaged_or_the_loss_reported(segment_bytes, mask):
             other.disk.calls.clear()
             other.bytes_of(path)[at] ^= mask
             contents = salvage(other)
-            found = b"".join(contents.pieces()) + history(contents.entries)
+            found = b"".join(contents.snapshot_chunks()) + history(contents.entries)
             assert contents.identity == IDENTITY
             assert everything.startswith(found) or found == earlier
             if found != everything:
@@ -156,7 +156,7 @@ def test_a_snapshot_of_another_member_is_not_used():
     machine, _, _ = with_snapshot(3, last=5)
     other = Machine()
     other.look()
-    other.do(other.persistence.initialise(type(IDENTITY)(1, 2)))
+    other.do(other.persistence.initialize(type(IDENTITY)(1, 2)))
     other.save(state(), entries(1, 4))
     other.write_snapshot(meta_at(4))
     path = f"{SNAP}/{other.disk.list(SNAP)[0]}"

@@ -10,8 +10,13 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage import snapshots
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.records import BadBytes
-from kvd.replica.storage.snapshots import decode_header, encode_header, load, verify
+from kvd.replica.storage.records import CorruptBytes
+from kvd.replica.storage.snapshots import (
+    decode_header,
+    encode_header,
+    load_snapshot_file,
+    verify_snapshot_content,
+)
 from tests.replica.storage.fakes import IDENTITY, SNAP, Machine, entries, meta_at, state
 
 U64 = st.integers(0, 2**64 - 1)
@@ -44,9 +49,9 @@ def test_a_header_comes_back_whole_or_not_at_all(meta, member, own, at):
     assert decode_header(data) == (meta, identity, own)
     bad = bytearray(data)
     bad[at % len(data)] ^= 2
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_header(bytes(bad))
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         decode_header(data[: at % len(data)])
 
 
@@ -54,7 +59,7 @@ def test_a_header_whose_counts_do_not_fit_is_refused():
     data = bytearray(encode_header(meta_at(1), IDENTITY, own=True)[:-4])
     struct.pack_into("<I", data, 52, 9)
     crc = struct.pack("<I", snapshots.crc32(bytes(data)))
-    with pytest.raises(BadBytes, match="cluster membership"):
+    with pytest.raises(CorruptBytes, match="cluster membership"):
         decode_header(bytes(data) + crc)
 
 
@@ -95,7 +100,9 @@ def test_every_damaged_byte_and_every_cut_is_found():
     good = bytes(machine.bytes_of(snap(4)))
 
     def check():
-        for _ in verify(machine.disk, load(machine.disk, snap(4), IDENTITY)):
+        for _ in verify_snapshot_content(
+            machine.disk, load_snapshot_file(machine.disk, snap(4), IDENTITY)
+        ):
             pass
 
     check()
@@ -103,13 +110,13 @@ def test_every_damaged_byte_and_every_cut_is_found():
         bad = bytearray(good)
         bad[at] ^= 8
         machine.set_bytes(snap(4), bad)
-        with pytest.raises(BadBytes):
+        with pytest.raises(CorruptBytes):
             check()
         machine.set_bytes(snap(4), good[:at])
-        with pytest.raises(BadBytes):
+        with pytest.raises(CorruptBytes):
             check()
     machine.set_bytes(snap(4), good + b"\0")
-    with pytest.raises(BadBytes):
+    with pytest.raises(CorruptBytes):
         check()
 
 

@@ -138,7 +138,7 @@ def test_torn_tail_taken_as_valid_is_noticed(monkeypatch):
     def any_body(self, offset, header):
         return self.window.take(offset + RECORD_HEADER_BYTES, header.length)
 
-    monkeypatch.setattr(SegmentReader, "_whole_body", any_body)
+    monkeypatch.setattr(SegmentReader, "_read_valid_body", any_body)
     with pytest.raises((AssertionError, StorageError)):
         check_torn_tail()
 
@@ -389,7 +389,7 @@ def test_zero_and_garbage_tail():
 def test_a_length_that_is_believed_beyond_the_file_is_noticed(monkeypatch):
     monkeypatch.setattr(
         SegmentReader,
-        "_whole_body",
+        "_read_valid_body",
         lambda self, at, header: self.window.take(at + 32, header.length) or None,
     )
     with pytest.raises((AssertionError, StorageError)):
@@ -406,7 +406,7 @@ def test_a_record_in_a_far_window_is_found():
             salt=salt, position=distance, type_=RecordType.SAVE, previous=0, body=b""
         )
         machine.set_bytes(path, bytes(distance) + record + bytes(2_000_000))
-        window = segments.Window(machine.disk, path)
+        window = segments.BufferedFile(machine.disk, path)
         assert find_record(window, 0, salt=salt, chain=1) == distance
         assert find_record(window, distance + 1, salt=salt, chain=1) == -1
 

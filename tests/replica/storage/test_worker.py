@@ -208,14 +208,14 @@ def test_how_busy_a_worker_is_can_be_seen():
     now = [5.0]
     busyness = WorkerLoad(lambda: now[0])
     assert (busyness.jobs, busyness.job_seconds) == (0, 0.0)
-    busyness.given += 2
+    busyness.submitted += 2
 
     def job():
         now[0] += 3.0
         return busyness.jobs, busyness.job_seconds
 
-    assert busyness.during(job) == (2, 3.0)
+    assert busyness.run_timed(job) == (2, 3.0)
     assert (busyness.jobs, busyness.job_seconds) == (1, 0.0)
     with pytest.raises(ZeroDivisionError):
-        busyness.during(lambda: 1 // 0)
+        busyness.run_timed(lambda: 1 // 0)
     assert (busyness.jobs, busyness.job_seconds) == (0, 0.0)

@@ -52,7 +52,7 @@ def connection(reactor, sockets):
 
 
 def test_a_message_leaves_without_the_reactor(connection, reactor, sockets):
-    connection.send_piece(b"hello")
+    connection.send_batch(b"hello")
     assert sockets[1].recv(1000) == batch_box(b"hello")
     assert reactor.writers == set()
 
@@ -62,7 +62,7 @@ def test_what_the_kernel_does_not_take_waits_for_the_reactor_in_order(
 ):
     pieces = [bytes([number]) * PIECE_BYTES_MAX for number in range(40)]
     for piece in pieces:
-        connection.send_piece(piece)
+        connection.send_batch(piece)
     transport = connection.transport
     assert reactor.writers == {transport}
     received = b""
@@ -78,5 +78,5 @@ def test_what_the_kernel_does_not_take_waits_for_the_reactor_in_order(
 
 def test_a_lost_connection_is_left_to_the_reactor(connection, reactor, sockets):
     sockets[1].close()
-    connection.send_piece(b"hello")
+    connection.send_batch(b"hello")
     assert reactor.writers == {connection.transport}

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from kvd.raft.messages import Heartbeat
 from kvd.replica.transport.accepted_connection import HelloFields
-from kvd.replica.transport.commands import Purpose
+from kvd.replica.transport.commands import ConnectionPurpose
 from tests.replica.transport.network import World, folder_of
 from tests.replica.transport.test_hello import Raw
 
@@ -77,7 +77,7 @@ def test_a_member_that_turns_out_to_have_another_folder_is_let_go():
     world.run(3)
     assert one.transport.connected() == frozenset()
     assert two.transport.connected() == frozenset()
-    assert one.transport._listener.reply_queue(2) is None
+    assert one.transport._listener.inbound_send_queue(2) is None
     assert "member 2 has already been bootstrapped" in two.events.lost_folders[0]
 
 
@@ -97,7 +97,7 @@ def judged(judge, by, *, expected_folder):
         0xC1,
         by.member_id,
         judge.member_id,
-        Purpose.MESSAGES,
+        ConnectionPurpose.MESSAGES,
         folder_of(by.member_id),
         expected_folder,
     )

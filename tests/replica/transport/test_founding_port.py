@@ -6,10 +6,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvd.errors import DataLost, PeerError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
-from kvd.replica.transport.accepted_connection import AcceptedConnection
-from kvd.replica.transport.founding_port import FoundingTransport
+from kvd.replica.transport.accepted_connection import InboundConnection
+from kvd.replica.transport.founding_port import BootstrapTransport
 from kvd.replica.transport.listener import PeerListener
-from kvd.replica.transport.member_query import ask_members
+from kvd.replica.transport.member_query import query_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
@@ -32,7 +32,7 @@ def alone(member_id, level=4):
 
 def founder(world, member_id, *, folder_id=None, cluster_id=0xC1, urls=()):
     """A member without data, on its peer port."""
-    new_connection = FoundingTransport(
+    new_connection = BootstrapTransport(
         connect=world.network.endpoint,
         clock=world.clock,
         identity=PeerIdentity(member_id, cluster_id, folder_id or folder_of(member_id)),
@@ -89,12 +89,12 @@ def test_a_founder_that_has_begun_tells_the_founders():
 
 def older(monkeypatch):
     """Members of a release that says nothing of levels, nor of what it knows."""
-    respond = AcceptedConnection._hello_response
+    respond = InboundConnection._hello_response
 
     def older_response(self, *arguments):
         return respond(self, *arguments) | {"known": None, "level": None}
 
-    monkeypatch.setattr(AcceptedConnection, "_hello_response", older_response)
+    monkeypatch.setattr(InboundConnection, "_hello_response", older_response)
 
 
 def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
@@ -163,7 +163,8 @@ def test_silence_has_a_reason_for_each_url():
 
 def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
     monkeypatch.setattr(
-        "kvd.replica.transport.accepted_connection.encode_founders", lambda _: b"x" * 17
+        "kvd.replica.transport.accepted_connection.encode_initial_members",
+        lambda _: b"x" * 17,
     )
     world, _ = begun()
     answer = said(world, founder(world, 1).ask(2))
@@ -188,7 +189,7 @@ def test_one_without_data_takes_no_messages_and_knows_no_members():
     one = founder(world, 1)
     for purpose in (b"messages", b"snapshot"):
         assert Raw(world, MemberAt(1)).hello(purpose=purpose).answer()["refusal"]
-    asking = ask_members(world.network.endpoint, world.clock, [url_of(1)])
+    asking = query_members(world.network.endpoint, world.clock, [url_of(1)])
     answer = said(world, Deferred.fromCoroutine(asking))
     assert "empty member list" in str(answer)
     one.stop()

@@ -17,10 +17,10 @@ import kvd
 from kvd.errors import PeerError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import AppendEntries, Heartbeat
-from kvd.replica.transport.accepted_connection import AcceptedConnection
+from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.box_connection import BoxConnection
-from kvd.replica.transport.commands import Hello, Number
-from kvd.replica.transport.message_stream import Reassembly, batch_box, frame
+from kvd.replica.transport.commands import Hello, UInt64
+from kvd.replica.transport.message_stream import MessageReassembler, batch_box, frame
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import World
 from tests.replica.transport.test_hello import Raw
@@ -326,14 +326,14 @@ def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
 @settings(max_examples=100, deadline=None)
 def test_reassembly_gives_back_what_was_framed_however_it_is_cut(messages, chance):
     stream = b"".join(map(frame, messages))
-    reassembly = Reassembly(1000)
+    reassembly = MessageReassembler(1000)
     got = []
     while stream:
         size = chance.randint(1, len(stream))
         got += reassembly.add(stream[:size])
         stream = stream[size:]
     assert got == messages
-    assert not reassembly._held
+    assert not reassembly._buffer
 
 
 @given(
@@ -364,8 +364,8 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
     found = []
     for short in (True, False):
 
-        class Connection(AcceptedConnection):
-            def piece_received(self, piece):
+        class Connection(InboundConnection):
+            def batch_received(self, piece):
                 seen.append(piece)
 
             if not short:
@@ -386,22 +386,22 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
 
 
 def test_reassembly_refuses_a_length_before_its_bytes_come():
-    reassembly = Reassembly(1000)
+    reassembly = MessageReassembler(1000)
     assert reassembly.add(struct.pack(">I", 1000)) == []
     with pytest.raises(PeerError):
-        Reassembly(1000).add(struct.pack(">I", 1001))
+        MessageReassembler(1000).add(struct.pack(">I", 1001))
     with pytest.raises(PeerError):
-        Reassembly(1000).add(struct.pack(">I", 0))
+        MessageReassembler(1000).add(struct.pack(">I", 0))
 
 
 def test_reassembly_takes_random_bytes_within_its_bound():
     chance = random.Random(5)
     for _ in range(200):
-        reassembly = Reassembly(500)
+        reassembly = MessageReassembler(500)
         try:
             for _ in range(50):
                 reassembly.add(chance.randbytes(chance.randint(0, 40)))
-                assert len(reassembly._held) <= 504
+                assert len(reassembly._buffer) <= 504
         except PeerError:
             pass
 
@@ -415,9 +415,9 @@ def test_a_box_without_end_is_cut_off():
 
 
 def test_numbers_are_eight_bytes():
-    assert Number().fromString(Number().toString(2**64 - 1)) == 2**64 - 1
+    assert UInt64().fromString(UInt64().toString(2**64 - 1)) == 2**64 - 1
     with pytest.raises(PeerError):
-        Number().fromString(b"12")
+        UInt64().fromString(b"12")
 
 
 def test_the_base_connection_leaves_its_parts_to_the_two_sides():

@@ -6,9 +6,9 @@ from twisted.protocols import amp
 
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import Heartbeat, InstallSnapshot, RequestVote
-from kvd.replica.transport.accepted_connection import AcceptedConnection
-from kvd.replica.transport.commands import Hello, Purpose, Refusal
-from kvd.replica.transport.listener import REFUSAL_SECONDS, PeerListener
+from kvd.replica.transport.accepted_connection import InboundConnection
+from kvd.replica.transport.commands import ConnectionPurpose, Hello, RejectionCode
+from kvd.replica.transport.listener import REJECTION_LOG_SECONDS, PeerListener
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from tests.replica.transport.network import META, Member, Network, World
@@ -90,13 +90,13 @@ def test_a_listener_that_accepts_every_hello_would_be_noticed(monkeypatch):
 
 
 def test_a_connection_that_skips_the_hello_would_be_noticed(monkeypatch):
-    was = AcceptedConnection.command_received
+    was = InboundConnection.command_received
 
     def command_received(self, name, box):
         self.member_id = self.member_id or 2
         was(self, name, box)
 
-    monkeypatch.setattr(AcceptedConnection, "command_received", command_received)
+    monkeypatch.setattr(InboundConnection, "command_received", command_received)
     with pytest.raises(AssertionError):
         test_unauthenticated_peer_cannot_move_term()
 
@@ -217,7 +217,7 @@ def test_only_a_member_of_our_own_cluster_can_tell_us_that_we_were_removed():
                         answer = Hello.makeResponse(
                             {
                                 "version": 1,
-                                "refusal": Refusal.REMOVED.value,
+                                "refusal": RejectionCode.REMOVED.value,
                                 "reason": "you\nwere removed\x1b[2J",
                                 **lie,
                             },
@@ -240,7 +240,7 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
         world = World()
         one, two = world.members
 
-        class Impostor(AcceptedConnection):
+        class Impostor(InboundConnection):
             def _hello_response(self, *arguments, wrong=wrong):
                 return super()._hello_response(*arguments) | wrong
 
@@ -274,7 +274,7 @@ def test_versions_overlap_or_are_refused_with_both_ranges():
     assert newer.answer()["version"] == PROTOCOL_VERSION
     assert newer.answer()["refusal"] == b""
     future = Raw(world, one).hello(newest=9, oldest=8)
-    assert future.answer()["refusal"] == Refusal.VERSION.value
+    assert future.answer()["refusal"] == RejectionCode.VERSION.value
     assert "8 to 9" in future.answer()["reason"]
     # A future Hello may look different behind its versions.
     box = amp.AmpBox(
@@ -282,7 +282,7 @@ def test_versions_overlap_or_are_refused_with_both_ranges():
     )
     box[b"_command"], box[b"_ask"] = b"Hello", b"1"
     other = Raw(world, one).write(box.serialize())
-    assert other.answer()["refusal"] == Refusal.VERSION.value
+    assert other.answer()["refusal"] == RejectionCode.VERSION.value
 
 
 def test_a_silent_connection_is_closed():
@@ -296,7 +296,7 @@ def test_a_silent_connection_is_closed():
 
 
 def test_strangers_are_bounded_and_the_oldest_makes_room():
-    world = World(settings=PeerSettings(strangers_max=5)).start()
+    world = World(settings=PeerSettings(pending_handshakes_max=5)).start()
     one = world.members[0]
     raws = [Raw(world, one) for _ in range(12)]
     world.run(0.01)
@@ -308,7 +308,7 @@ def test_an_unknown_purpose_ends_the_connection():
     world = World().start()
     raw = Raw(world, world.members[0]).hello(purpose=b"tea")
     assert raw.ended
-    assert b"tea" not in {each.value for each in Purpose}
+    assert b"tea" not in {each.value for each in ConnectionPurpose}
 
 
 def test_logged_refusals_are_bounded():
@@ -316,7 +316,7 @@ def test_logged_refusals_are_bounded():
     one = world.members[0]
     for member in range(100, 500):
         Raw(world, one).hello(member=member)
-    assert len(one.transport._listener._refusals_logged) <= 256
+    assert len(one.transport._listener._rejections_logged) <= 256
 
 
 def test_nothing_is_accepted_before_start_and_after_stop():
@@ -344,7 +344,7 @@ def test_a_member_that_is_known_a_moment_later_is_no_cause_for_alarm(log_lines):
     assert one.transport.connected() == {2}
     assert not any("warn refused" in line or "cannot" in line for line in log_lines)
     one.transport.set_peers({})
-    world.run(2 * REFUSAL_SECONDS)
+    world.run(2 * REJECTION_LOG_SECONDS)
     assert any(
         "warn rejected" in line and "not yet known" in line for line in log_lines
     )

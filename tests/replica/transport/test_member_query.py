@@ -7,9 +7,13 @@ from twisted.protocols import amp
 from kvd.errors import PeerError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
-from kvd.replica.transport.accepted_connection import AcceptedConnection
-from kvd.replica.transport.commands import FACTS_BYTES_MAX, PIECE_BYTES_MAX, Members
-from kvd.replica.transport.member_query import ASK_SECONDS, ask_members
+from kvd.replica.transport.accepted_connection import InboundConnection
+from kvd.replica.transport.commands import (
+    MEMBER_LIST_BYTES_MAX,
+    PIECE_BYTES_MAX,
+    Members,
+)
+from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from kvd.store.membership.cluster_info import ClusterInfo
@@ -31,7 +35,7 @@ class Asked:
         began = world.clock.seconds()
         self.after_seconds = None
         self.question = Deferred.fromCoroutine(
-            ask_members(world.network.endpoint, world.clock, urls)
+            query_members(world.network.endpoint, world.clock, urls)
         )
 
         def ended(result):
@@ -93,9 +97,9 @@ def test_the_urls_are_tried_in_turn_and_each_has_its_time():
     world.network.unreachable.add("http://dark:2380")
     asked = Asked(world, "no url", "http://dark:2380", "http://m2:2380")
     assert asked.result is None
-    world.run(ASK_SECONDS)
+    world.run(QUERY_TIMEOUT_SECONDS)
     assert asked.result.members == RECORDS
-    assert asked.after_seconds == ASK_SECONDS
+    assert asked.after_seconds == QUERY_TIMEOUT_SECONDS
 
 
 def test_without_an_answer_each_urls_error_is_given():
@@ -119,14 +123,14 @@ def test_a_cancelled_query_closes_its_connection():
     asked.question.cancel()
     assert isinstance(asked.result, CancelledError)
     world.network.attempts.clear()
-    world.run(ASK_SECONDS + 1)
+    world.run(QUERY_TIMEOUT_SECONDS + 1)
     assert [url for _, url in world.network.attempts if "m1" in url] == []
 
 
 def test_a_query_cancelled_amid_the_answer_closes_its_connection():
     world = knowing()
     slow = Deferred.fromCoroutine(
-        ask_members(world.network.endpoint, world.clock, ["http://m1:2380"])
+        query_members(world.network.endpoint, world.clock, ["http://m1:2380"])
     )
     _, client, _ = world.network.connections[-1]
     slow.cancel()
@@ -154,13 +158,13 @@ def test_a_query_cannot_move_a_term():
 
 
 def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
-    was = AcceptedConnection.dispatch
+    was = InboundConnection.dispatch
 
     def dispatch(self, box):
         was(self, box)
         self.member_id = 2
 
-    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
+    monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     with pytest.raises(AssertionError):
         test_a_query_cannot_move_a_term()
 
@@ -178,7 +182,7 @@ def test_queries_are_bounded():
     world = knowing()
     one = world.members[0]
     first = Raw(world, one).write(question())
-    for _ in range(PeerSettings().strangers_max):
+    for _ in range(PeerSettings().pending_handshakes_max):
         Raw(world, one).write(question())
     assert first.ended
     assert one.transport.connected() == {2}
@@ -203,7 +207,10 @@ def test_versions_that_do_not_meet_are_told_apart():
     ("changes", "problem"),
     [
         ({"version": 9}, "the peer uses unsupported protocol version 9"),
-        ({"size": FACTS_BYTES_MAX + 1}, f"too large: {FACTS_BYTES_MAX + 1} bytes"),
+        (
+            {"size": MEMBER_LIST_BYTES_MAX + 1},
+            f"too large: {MEMBER_LIST_BYTES_MAX + 1} bytes",
+        ),
         ({"piece": b""}, "does not match its declared size"),
         ({"size": 3}, "does not match its declared size"),
         ({"piece": b"{}", "size": 2}, "cannot decode"),
@@ -225,7 +232,7 @@ def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
     def dispatch(self, box):
         self.transport.write(question())
 
-    monkeypatch.setattr(AcceptedConnection, "dispatch", dispatch)
+    monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     assert (
         "unexpected command during a member list request"
         in Asked(world, "http://m1:2380").problem

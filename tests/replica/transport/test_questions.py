@@ -114,7 +114,7 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
     assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX + 1
     # A member that asks all the same breaks the protocol.
     connection = world.streams(one, two)[0][0].protocol
-    connection._asked = 0
+    connection._outbound_rpcs = 0
     world.run(0)
     refused = one.transport.ask(2, b"", b"")
     assert "connection" in str(outcome(world, refused))
@@ -128,7 +128,7 @@ def test_a_member_that_reads_no_answers_is_cut_off():
     (client, server) = world.streams(one, two)[0]
     client.reading = False
     for _ in range(UNREAD_MAX + 10):
-        client.protocol._asked = 0
+        client.protocol._outbound_rpcs = 0
         one.transport.ask(2, b"", b"").addErrback(lambda _: None)
         world.run(0)
     world.run(0.01)

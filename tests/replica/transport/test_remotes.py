@@ -10,7 +10,12 @@ from kvd.raft.messages import (
     InstallSnapshot,
     RequestVote,
 )
-from kvd.replica.transport.commands import Ping, Purpose, Refusal, SnapshotChunk
+from kvd.replica.transport.commands import (
+    ConnectionPurpose,
+    Ping,
+    RejectionCode,
+    SnapshotChunk,
+)
 from kvd.replica.transport.listener import REMOTES_MAX, PeerListener
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
@@ -54,7 +59,9 @@ def test_a_member_that_knows_no_other_answers_its_leader():
 
 
 def test_a_newcomer_without_a_way_back_would_be_noticed(monkeypatch):
-    monkeypatch.setattr(PeerListener, "reply_queue", lambda self, member_id: None)
+    monkeypatch.setattr(
+        PeerListener, "inbound_send_queue", lambda self, member_id: None
+    )
     with pytest.raises(AssertionError):
         test_a_member_that_knows_no_other_answers_its_leader()
 
@@ -108,7 +115,7 @@ def test_the_member_id_0_is_refused():
     world = leader_and_newcomer()
     stranger = Raw(world, world.members[1]).hello(member=NOBODY, expected=2)
     assert stranger.ended
-    assert stranger.answer()["refusal"] == Refusal.OTHER_MEMBER.value
+    assert stranger.answer()["refusal"] == RejectionCode.OTHER_MEMBER.value
 
 
 def test_a_removed_member_is_never_let_in():
@@ -136,7 +143,7 @@ def test_a_removed_member_is_told_so_only_when_it_may_go():
     assert 1 in two.transport.connected()
     assert 1 not in three.transport.connected()
     founding = Raw(world, one).hello(member=2, expected=1, purpose=b"founding")
-    assert founding.answer()["refusal"] == Refusal.STRANGER.value
+    assert founding.answer()["refusal"] == RejectionCode.STRANGER.value
     one.may_go = True
     one.transport.set_peers({})
     world.run(3)
@@ -177,7 +184,7 @@ def test_one_that_dialled_takes_messages_of_the_other_alone():
         world = leader_and_newcomer()
         one, _ = world.members
         (client, server) = world.streams(one, world.members[1])[0]
-        server.protocol.send_piece(frame(encode_message(message)))
+        server.protocol.send_batch(frame(encode_message(message)))
         world.run(0.01)
         assert client.lost
         assert one.messages == []
@@ -189,11 +196,11 @@ def test_a_question_about_the_past_is_not_answered_with_messages():
     two.founders[1] = folder_of(1)
     found = []
     one.transport._dialler.dial(
-        two.url, expected=2, purpose=Purpose.FOUNDING
+        two.url, expected=2, purpose=ConnectionPurpose.FOUNDING
     ).addCallback(found.append)
     world.run(0.01)
     _, _, server = world.network.connections[-1]
-    server.protocol.send_piece(frame(encode_message(ANSWER)))
+    server.protocol.send_batch(frame(encode_message(ANSWER)))
     world.run(0.01)
     assert found[0].closed
     assert one.messages == []
@@ -210,7 +217,7 @@ def test_answers_that_are_not_read_are_bounded():
     for _ in range(300):
         two.transport.send([STORED] * 1000)
         world.run(0.001)
-    send_queue = two.transport._listener.reply_queue(1)
+    send_queue = two.transport._listener.inbound_send_queue(1)
     assert bound / 2 < send_queue.waiting_bytes <= bound
     assert len(server.buffer) < 3 * BUFFER_BYTES
     # An urgent word overtakes what waits, and the line comes to life again.

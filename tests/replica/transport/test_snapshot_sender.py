@@ -317,8 +317,8 @@ def test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(boxes):
 
 def test_a_receiver_that_checks_nothing_would_be_noticed(monkeypatch):
     def end(self, checksum, response):
-        self._ending = response
-        self._go_on()
+        self._end_response = response
+        self._advance()
 
     monkeypatch.setattr(SnapshotStream, "end", end)
     with pytest.raises(AssertionError):

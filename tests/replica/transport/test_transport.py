@@ -174,7 +174,7 @@ def test_two_connections_one_peer_keep_order():
 def test_two_connections_one_peer_would_reorder_without_replacement(monkeypatch):
     # The mutant of P05: a reception that leaves the old connection alone.
     def hello_accepted(self, connection):
-        self._strangers.pop(connection, None)
+        self._awaiting_hello.pop(connection, None)
         self._peers[connection.member_id].dial_now()
 
     monkeypatch.setattr(PeerListener, "hello_accepted", hello_accepted)
@@ -217,8 +217,8 @@ def test_half_open_peer_detected():
     assert two.transport.connected() == frozenset()
     assert one.events.unreachable_ids == [2]
     world.run(0.2)  # the accepting sides count one ping more
-    assert not one.transport._listener._accepted
-    assert not two.transport._listener._accepted
+    assert not one.transport._listener._connections
+    assert not two.transport._listener._connections
 
 
 def test_a_pause_of_our_own_process_is_not_silence_of_the_other():

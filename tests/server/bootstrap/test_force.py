@@ -33,9 +33,9 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.open import Opened
+from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.transport.accepted_connection import HelloFields
-from kvd.replica.transport.commands import Purpose, Refusal
+from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
 from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
@@ -71,8 +71,8 @@ def house():
 def back_up_house(house, folder="/backup"):
     steps = back_up(
         house.disk,
-        member=StorageSettings(data_folder="/data"),
-        backup=StorageSettings(data_folder=folder),
+        member=StorageSettings(data_dir="/data"),
+        backup=StorageSettings(data_dir=folder),
         identity=BACKUP,
         random_bytes=os.urandom,
         pause=lambda _: None,
@@ -196,9 +196,9 @@ def test_where_no_folder_of_a_founder_is_known_none_begins_again(house):
     service = house.start(CONFIG)
     house.run()
     judge = service._parts.transport._listener.check_hello
-    hello = HelloFields(IDENTITY.cluster_id, 2, ME, Purpose.FOUNDING, 0xF2)
-    assert judge(hello).refusal is Refusal.BOOTSTRAPPED
-    assert judge(attrs.evolve(hello, purpose=Purpose.MESSAGES)) is None
+    hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.FOUNDING, 0xF2)
+    assert judge(hello).refusal is RejectionCode.BOOTSTRAPPED
+    assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
     house.stop()
 
 
@@ -231,7 +231,7 @@ def test_nothing_is_heard_before_the_snapshot_is_in_the_machines(house):
     while service._parts is None:
         house.one_call()
     node = service._parts.node
-    hello = HelloFields(IDENTITY.cluster_id, 2, ME, Purpose.MESSAGES)
+    hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.MESSAGES)
     assert service._parts.transport._listener.check_hello(hello) is None
     news = AppendEntries(ME, 2, 3, 7, 2, (entry(8, 3),), 8)
     node.received(news)
@@ -423,9 +423,9 @@ def with_snapshot_alone():
 
 
 def forced(machine, time_ns=NOW, **options):
-    opened = Opened(machine.persistence, machine.recovered)
+    opened = OpenedStorage(machine.persistence, machine.recovered)
     identity = machine.recovered.identity
-    config = Config(data_dir=machine.settings.data_folder, **options)
+    config = Config(data_dir=machine.settings.data_dir, **options)
     return machine.do(
         Deferred.fromCoroutine(
             force_new_cluster(opened, identity, config, time_ns=time_ns)
@@ -538,7 +538,7 @@ def backed_up(snapshot):
         back_up(
             machine.disk,
             member=machine.settings,
-            backup=StorageSettings(data_folder="/backup"),
+            backup=StorageSettings(data_dir="/backup"),
             identity=BACKUP,
             random_bytes=os.urandom,
             pause=lambda _: None,
@@ -546,7 +546,7 @@ def backed_up(snapshot):
     )
     machine.close()
     other = Machine(machine.disk)
-    other.settings = StorageSettings(data_folder="/backup", segment_bytes=1)
+    other.settings = StorageSettings(data_dir="/backup", segment_bytes=1)
     other.look()
     return other
 

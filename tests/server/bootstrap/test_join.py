@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred, succeed
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.transport.member_query import ASK_SECONDS
+from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.server.bootstrap.join import JoinRequest, JoinResult
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord
@@ -47,7 +47,7 @@ def asked(world, config=CONFIG, begun=None, looked_up=None):
     )
     found = []
     Deferred.fromCoroutine(joining.run()).addBoth(found.append)
-    world.run(ASK_SECONDS + 0.1)
+    world.run(QUERY_TIMEOUT_SECONDS + 0.1)
     return getattr(found[0], "value", found[0])
 
 

@@ -86,7 +86,7 @@ def test_a_backup_of_a_restored_cluster_can_be_restored(house, clock_step_second
 
 def copy_directory(disk, source, target):
     for directory in ("/member", "/member/snap", "/member/wal"):
-        disk.make_folder(target + directory)
+        disk.make_directory(target + directory)
         for name in set(disk.list(source + directory)) - {"snap", "wal"}:
             path = f"{directory}/{name}"
             file = disk.create(target + path)

@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import PeerError
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
-from kvd.replica.transport.member_query import ASK_SECONDS
+from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.store.membership.members import MemberRecord
@@ -158,12 +158,12 @@ def test_a_list_that_breaks_off_is_none():
 def test_each_has_its_time():
     house = House(()).fetch_members()
     house.upstream.last.answer().taker.piece(b"[")
-    house.world.run(ASK_SECONDS - 0.1)
+    house.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
     assert len(house.upstream.asked) == 1
     house.world.run(0.2)
     assert house.upstream.asked[0].source.said == ["drop"]
     assert house.upstream.last.url == URLS[1]
-    house.world.run(ASK_SECONDS)
+    house.world.run(QUERY_TIMEOUT_SECONDS)
     assert house.upstream.last.cancelled
     assert "no response within 3 seconds" in house.problem
 

@@ -274,7 +274,7 @@ def test_a_folder_in_use_ends_the_start(house):
 
 
 def test_a_file_that_cannot_be_read_ends_the_start(house):
-    house.disk.make_folder("/data/proxy")
+    house.disk.make_directory("/data/proxy")
     file = house.disk.create("/data/proxy/cluster")
     file.append(b"nonsense")
     file.close()
