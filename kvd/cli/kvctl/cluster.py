@@ -30,7 +30,7 @@ class Cluster:
     """
     The cluster's endpoints, tried in turn, beginning with the one that answered last.
 
-    :ivar wire: sends the requests.
+    :ivar transport: sends the requests.
     :param total_seconds: time limit for one call of :meth:`send`, or of :meth:`sync`.
     :param shuffle: the order of the endpoints; at random, so that not everybody asks
         the same member.
@@ -39,14 +39,14 @@ class Cluster:
     def __init__(
         self,
         endpoints: Sequence[Endpoint],
-        wire: HttpTransport,
+        transport: HttpTransport,
         *,
         total_seconds: float,
         shuffle: Shuffle,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._endpoints = tuple(shuffle(endpoints[:ENDPOINTS_MAX]))
-        self.wire = wire
+        self.transport = transport
         self._total_seconds = total_seconds
         self._shuffle = shuffle
         self._clock = clock
@@ -88,7 +88,7 @@ class Cluster:
             endpoint = self._endpoints[attempt % count]
             try:
                 response = _check_server_error(
-                    endpoint, self.wire.send(endpoint, request, deadline)
+                    endpoint, self.transport.send(endpoint, request, deadline)
                 )
             except EndpointFailed as failure:
                 if once and (failure.sent or len(failures) == count - 1):
@@ -118,7 +118,7 @@ class Cluster:
             raise EndpointFailed(url, str(error)) from None
         method, content_type = ("GET", "") if body is None else ("POST", JSON)
         request = Request(method, target, body, content_type, anonymous=True)
-        return self.wire.send(endpoint, request, self.deadline())
+        return self.transport.send(endpoint, request, self.deadline())
 
     def sync(self) -> None:
         """

@@ -60,13 +60,13 @@ def connect(
     """
     debug_log = context.warn if context.is_set("debug") else None
     endpoints = given_endpoints(context)
-    wire = HttpTransport(
+    transport = HttpTransport(
         request_settings or build_settings(context), debug_log=debug_log
     )
-    context.closing.callback(wire.close)
+    context.closing.callback(transport.close)
     cluster = Cluster(
         endpoints,
-        wire,
+        transport,
         total_seconds=context.seconds("total-timeout"),
         shuffle=lambda given: random.sample(given, len(given)),
     )

@@ -68,7 +68,7 @@ class Gateway:
         :param reads: True if it may be carried out twice, so that another endpoint is asked
             when an answer is lost.
         :param streamed: True for a method whose responses go on and on: they are the
-            iterator ``responses`` of what is returned, which raises as ``Cluster.ask`` does.
+            iterator ``responses`` of what is returned, which raises as ``Cluster.send`` does.
         :param error: text of a refusal, with braces where the cluster's reason belongs.
         :raises Failed: no member answered, which is then its cause, or the cluster refused it.
         """
@@ -77,7 +77,7 @@ class Gateway:
             self._post, method, message, patient=not reads, streamed=streamed
         )
         try:
-            if streamed or not self.cluster.wire.authorization:
+            if streamed or not self.cluster.transport.authorization:
                 self.authenticate()
             try:
                 return send()
@@ -105,7 +105,7 @@ class Gateway:
         request = Request("POST", f"/v3/{method}", body, JSON, **options)
         # Only a write is waited for with patience, and it is sent once.
         once, deadline = request.long_poll, self.cluster.deadline()
-        response = self.cluster.ask(request, once=once, deadline=deadline)
+        response = self.cluster.send(request, once=once, deadline=deadline)
         if request.streamed and response.status == 200:
             return {
                 "responses": (_parse_response(line, 200) for line in response.lines)
@@ -123,7 +123,7 @@ class Gateway:
         message = dict(zip(("name", "password"), self.auth, strict=True))
         try:
             found = self._post("auth/authenticate", message, anonymous=True)
-            self.cluster.wire.authorization = text_field(found, "token")
+            self.cluster.transport.authorization = text_field(found, "token")
         except ErrorResponse as rejection:
             if not str(rejection).endswith("authentication is not enabled"):
                 raise CommandError(f"Error: {rejection}", BAD_CONNECTION) from None

@@ -64,7 +64,7 @@ def send_key_request(
     # What was perhaps done must not be done again at another endpoint, and then fail.
     once = method == "DELETE" or query.get("prevExist") == "false"
     try:
-        return parse_response(context.cluster.ask(request, once=once))
+        return parse_response(context.cluster.send(request, once=once))
     except (ClusterError, KeysApiError) as error:
         raise etcdctl_error(error) from None
 

@@ -46,7 +46,7 @@ def list_members(cluster: Cluster, deadline: float | None = None) -> list[Member
 
     :raises ClusterError: no member answered, or not with that list.
     """
-    return parse_members(cluster.ask(Request("GET", MEMBERS_PATH), deadline=deadline))
+    return parse_members(cluster.send(Request("GET", MEMBERS_PATH), deadline=deadline))
 
 
 def new_member_environment(
@@ -86,7 +86,7 @@ def _list_command(context: Context) -> None:
     deadline = cluster.deadline()
     listed = list_members(cluster, deadline)
     with _as_command_error("Failed to get leader:  "):
-        response = cluster.ask(Request("GET", _LEADER), deadline=deadline)
+        response = cluster.send(Request("GET", _LEADER), deadline=deadline)
         documents.check_status(response, 200)
         leader = parse_member(documents.parse_object(response.body))
     for member in listed:
@@ -101,7 +101,7 @@ def _add_member(context: Context) -> None:
     deadline = cluster.deadline()
     adding = Request("POST", MEMBERS_PATH, _encode_peer_urls(url), JSON)
     with _as_command_error(changes=True):
-        response = cluster.ask(adding, deadline=deadline)
+        response = cluster.send(adding, deadline=deadline)
         documents.check_status(response, 201, 409)
         documents.check_status_with_message(response, (201,))
         added = parse_member(documents.parse_object(response.body))
@@ -130,7 +130,7 @@ def _remove_member(context: Context) -> None:
         )
     problem = f"Received an error trying to remove member {given}: "
     with _as_command_error(problem, changes=True):
-        response = cluster.ask(
+        response = cluster.send(
             Request("DELETE", _member_path(given)), deadline=deadline
         )
         documents.check_status(response, 204, 410)
@@ -148,7 +148,7 @@ def _update_member(context: Context) -> None:
         "PUT", _member_path(given), _encode_peer_urls(*urls.split(",")), JSON
     )
     with _as_command_error(changes=True):
-        response = cluster.ask(moving)
+        response = cluster.send(moving)
         documents.check_status(response, 204, 404, 409)
         documents.check_status_with_message(response, (204,))
     context.print_lines(f"Updated member with ID {given} in cluster")

@@ -48,7 +48,7 @@ def _count_keys(
         if _other_api_version(context) == "2":
             query = {"recursive": "true"} if below else None
             node = parse_response(
-                cluster.ask(Request("GET", key_target(key, query)))
+                cluster.send(Request("GET", key_target(key, query)))
             ).node
             return sum(not item.is_dir for item in (node, *walk(node)))
         name = as_bytes(key)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from kvd.cli.kvctl.command import Context
 
-SHORTEST_SECONDS: Final = 0.1
+MIN_REFRESH_SECONDS: Final = 0.1
 # Columns that go first where there is no room, the last of them first.
 _OPTIONAL_COLUMNS: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
 _READS: Final = ("GET", "QGET", "HEAD")
@@ -168,8 +168,8 @@ def run(context: Context) -> None:
     terminal.
     """
     pause_seconds = context.seconds("interval")
-    if pause_seconds < SHORTEST_SECONDS:
-        raise CommandError(f"--interval must be at least {SHORTEST_SECONDS:g}s")
+    if pause_seconds < MIN_REFRESH_SECONDS:
+        raise CommandError(f"--interval must be at least {MIN_REFRESH_SECONDS:g}s")
     survey = MemberSurvey(context.connect(sync=False), JobPool(context))
     tables = _poll_tables(survey, lambda: time.sleep(pause_seconds))
     if context.is_set("once") or not context.streams.out.isatty():

@@ -44,7 +44,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
         }
         try:
             request = Request("GET", key_target(key, query), long_poll=True)
-            response = parse_response(context.cluster.ask(request))
+            response = parse_response(context.cluster.send(request))
         except InvalidResponse as error:
             if str(error) == EMPTY_BODY:
                 continue  # the member ended it without an event

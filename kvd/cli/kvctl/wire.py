@@ -60,7 +60,7 @@ class EndpointResponse(NamedTuple):
 
     :ivar endpoint: its URL.
     :ivar headers: headers by their names in lower case.
-    :ivar lines: lines of a streamed body, which raise as :meth:`HttpTransport.ask` does.
+    :ivar lines: lines of a streamed body, which raise as :meth:`HttpTransport.send` does.
     """
 
     endpoint: str
@@ -183,7 +183,7 @@ class HttpTransport:
             basic = base64.b64encode(named).decode("ascii")
             self.authorization = f"Basic {basic}"
 
-    def ask(
+    def send(
         self, endpoint: Endpoint, request: Request, deadline: float | None
     ) -> EndpointResponse:
         """

@@ -50,7 +50,7 @@ class Wire:
         self.endpoints = []
         self.anonymous = []
 
-    def ask(self, endpoint, request, deadline):
+    def send(self, endpoint, request, deadline):
         self.endpoints.append(endpoint.url)
         self.anonymous.append(request.anonymous)
         body = (request.body or b"").decode()
@@ -65,8 +65,10 @@ class Wire:
 
 
 def _connect(context, _sync):
-    """Return a cluster of one endpoint behind ``context.wire``, which tests replace."""
-    return Cluster([parse_endpoint(URL)], context.wire, total_seconds=5.0, shuffle=list)
+    """Return a cluster of one endpoint behind ``context.transport``, which tests replace."""
+    return Cluster(
+        [parse_endpoint(URL)], context.transport, total_seconds=5.0, shuffle=list
+    )
 
 
 def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
@@ -79,7 +81,7 @@ def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
     given, args = parse(path[-1].flags, move_flags_to_front(path[-1].flags, words))
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
     context = Context(path, args, values | given, streams, {}, _connect)
-    context.wire = Wire(answers)
+    context.transport = Wire(answers)
     return context
 
 
@@ -92,8 +94,8 @@ def ended(context: Context, run=None, **others) -> Ended:
         failure = error if isinstance(error, CommandError) else to_command_error(error)
         status, said, hint = failure.status, f"{failure.text}\n", failure.hint
     out, err = (each.getvalue() for each in context.streams[1:])
-    assert not context.wire.answers, "nobody asked for the rest"
-    return Ended(status, out, err + said, context.wire.asked, hint)
+    assert not context.transport.answers, "nobody asked for the rest"
+    return Ended(status, out, err + said, context.transport.asked, hint)
 
 
 def run(line: str, *answers, stdin: bytes = b"") -> Ended:

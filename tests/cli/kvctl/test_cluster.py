@@ -34,7 +34,7 @@ class Wire:
         self.deadlines = []
         self.requests = []
 
-    def ask(self, endpoint, request, deadline):
+    def send(self, endpoint, request, deadline):
         self.asked.append(endpoint.url)
         self.deadlines.append(deadline)
         self.requests.append(request)
@@ -72,27 +72,27 @@ def members(*urls):
 
 def test_the_next_endpoint_is_asked_when_one_fails(wire):
     wire.says = {A: down(A), B: 503}
-    assert cluster(wire, A, B, C).ask(Request("GET", "/x")).endpoint == C
+    assert cluster(wire, A, B, C).send(Request("GET", "/x")).endpoint == C
     assert wire.asked == [A, B, C]
 
 
 def test_the_endpoint_that_answered_last_is_asked_first(wire):
     wire.says = {A: down(A)}
     asking = cluster(wire, A, B, C)
-    asking.ask(Request("GET", "/x"))
-    asking.ask(Request("GET", "/x"))
+    asking.send(Request("GET", "/x"))
+    asking.send(Request("GET", "/x"))
     assert wire.asked == [A, B, B]
 
 
 def test_a_status_below_500_is_an_answer(wire):
     wire.says = {A: 404}
-    assert cluster(wire, A, B).ask(Request("GET", "/x")).status == 404
+    assert cluster(wire, A, B).send(Request("GET", "/x")).status == 404
 
 
 def test_when_all_fail_each_one_is_heard(wire):
     wire.says = {A: down(A), B: 502, C: 500}
     with pytest.raises(AllEndpointsFailed) as caught:
-        cluster(wire, A, B, C).ask(Request("GET", "/x"))
+        cluster(wire, A, B, C).send(Request("GET", "/x"))
     assert caught.value.detail == (
         f"error #0: {A}: dial {A}\n"
         f"error #1: client: etcd member {B} returns server error [Bad Gateway]\n"
@@ -106,30 +106,30 @@ def test_what_may_be_sent_once_is_not_sent_to_the_next(wire):
     wire.says = {A: down(A)}
     asking = cluster(wire, A, B)
     with pytest.raises(EndpointFailed, match=f"^dial {A}$"):
-        asking.ask(Request("PUT", "/x"), once=True)
+        asking.send(Request("PUT", "/x"), once=True)
     assert wire.asked == [A]
     # The next command begins with the next one.
-    assert asking.ask(Request("PUT", "/x"), once=True).endpoint == B
+    assert asking.send(Request("PUT", "/x"), once=True).endpoint == B
 
 
 def test_what_was_never_sent_goes_to_the_next_endpoint(wire):
     wire.says = {A: EndpointFailed(A, "refused", sent=False)}
-    assert cluster(wire, A, B).ask(Request("PUT", "/x"), once=True).endpoint == B
+    assert cluster(wire, A, B).send(Request("PUT", "/x"), once=True).endpoint == B
     wire.says[B] = EndpointFailed(B, "refused, too", sent=False)
     with pytest.raises(EndpointFailed, match="refused, too"):
-        cluster(wire, A, B).ask(Request("PUT", "/x"), once=True)
+        cluster(wire, A, B).send(Request("PUT", "/x"), once=True)
 
 
 def test_an_error_of_the_v3_api_is_told_in_its_own_words(wire):
     wire.says = {A: (503, {"message": "etcdserver: request timed out", "code": 14})}
     with pytest.raises(AllEndpointsFailed, match="etcdserver: request timed out"):
-        cluster(wire, A).ask(Request("POST", "/v3/kv/range"))
+        cluster(wire, A).send(Request("POST", "/v3/kv/range"))
 
 
 def test_the_end_of_the_time_is_the_end_of_the_turns(wire):
     wire.says = {A: DeadlineExceeded()}
     with pytest.raises(DeadlineExceeded):
-        cluster(wire, A, B).ask(Request("GET", "/x"))
+        cluster(wire, A, B).send(Request("GET", "/x"))
     assert wire.asked == [A]
 
 
@@ -137,16 +137,16 @@ def test_each_command_has_all_its_time_a_watch_any_and_several_requests_share_th
     wire,
 ):
     asking = cluster(wire, A)
-    asking.ask(Request("GET", "/x"))
-    asking.ask(Request("GET", "/x", long_poll=True))
-    asking.ask(Request("GET", "/x"), deadline=102.0)
+    asking.send(Request("GET", "/x"))
+    asking.send(Request("GET", "/x", long_poll=True))
+    asking.send(Request("GET", "/x"), deadline=102.0)
     assert asking.deadline() == 100.0 + TOTAL_SECONDS
     assert wire.deadlines == [100.0 + TOTAL_SECONDS, None, 102.0]
 
 
 def test_a_command_without_endpoints_fails(wire):
     with pytest.raises(NoEndpoints):
-        cluster(wire).ask(Request("GET", "/x"))
+        cluster(wire).send(Request("GET", "/x"))
 
 
 def test_the_members_urls_take_the_place_of_what_was_given(wire):
@@ -161,7 +161,7 @@ def test_the_same_urls_in_another_order_leave_everything_as_it_was(wire):
     asking = cluster(wire, A, B)
     asking.sync()
     assert asking.endpoints == (A, B)
-    asking.ask(Request("GET", "/x"))
+    asking.send(Request("GET", "/x"))
     assert wire.asked == [A, B, B]
 
 

@@ -79,8 +79,8 @@ def test_the_first_url_that_answers_speaks_for_its_member():
         "member b is unhealthy: got unhealthy result from http://b:1\n"
         "cluster is degraded\n"
     )
-    assert context.wire.endpoints[1:] == ["http://a:1", "http://a:2", "http://b:1"]
-    assert context.wire.anonymous == [False, True, True, True]
+    assert context.transport.endpoints[1:] == ["http://a:1", "http://a:2", "http://b:1"]
+    assert context.transport.anonymous == [False, True, True, True]
 
 
 def test_an_unreachable_member_and_one_without_urls():

@@ -19,7 +19,7 @@ def test_after_the_time_limit_no_endpoint_is_asked_and_it_is_reported():
     told = []
     asking = wire(tell=told.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
-        asking.ask(parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0)
+        asking.send(parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0)
     assert told == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]
 
 
@@ -40,7 +40,7 @@ def test_a_request_is_shown_as_curls_command_line(body, shown):
 
 def test_a_port_that_there_is_not_is_not_another_port():
     with pytest.raises(EndpointFailed, match="invalid port 65537") as caught:
-        wire().ask(parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None)
+        wire().send(parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None)
     assert caught.value.connection
 
 
@@ -52,7 +52,7 @@ def test_a_login_is_shown_without_its_password():
 def streamed(how, **settings):
     with odd_server() as url:
         request = Request("GET", f"/{how}", streamed=True)
-        yield from wire(**settings).ask(parse_endpoint(url), request, None).lines
+        yield from wire(**settings).send(parse_endpoint(url), request, None).lines
 
 
 def test_a_streamed_answer_comes_line_by_line_until_it_is_lost():
@@ -70,5 +70,5 @@ def test_a_line_has_a_limit_as_an_answer_has():
 def test_a_redirect_is_told_and_not_followed():
     asking = wire()
     with odd_server() as url, pytest.raises(EndpointFailed, match="localhost/whoami"):
-        asking.ask(parse_endpoint(url), Request("GET", "/there"), None)
+        asking.send(parse_endpoint(url), Request("GET", "/there"), None)
     asking.close()

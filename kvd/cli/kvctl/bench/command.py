@@ -170,7 +170,7 @@ def _run_load(
     """
     cluster = context.cluster
     load = LoadGenerator(
-        cluster.wire,
+        cluster.transport,
         [parse_endpoint(url) for url in cluster.endpoints],
         context.number("clients"),
         context.seconds("total-timeout"),
@@ -193,14 +193,14 @@ def remove_keys(
     reason = "writes still in flight keep recreating it"
     for _ in range(_CLEANUP_ATTEMPTS_MAX):
         try:
-            response = cluster.ask(
+            response = cluster.send(
                 Request("DELETE", f"{target}?recursive=true&dir=true")
             )
             if response.status not in {200, 404}:
                 reason = response.body.decode("utf-8", "replace").strip()
                 break
             pause(_LATE_WRITE_SECONDS)
-            if cluster.ask(Request("GET", f"{target}?quorum=true")).status == 404:
+            if cluster.send(Request("GET", f"{target}?quorum=true")).status == 404:
                 return
         except ClusterError as error:
             reason = str(error).strip()

@@ -80,7 +80,7 @@ class LoadGenerator:
     :param result: grows meanwhile.
     """
 
-    _wire: HttpTransport
+    _transport: HttpTransport
     _endpoints: Sequence[Endpoint]
     _clients: int
     _timeout_seconds: float
@@ -116,9 +116,9 @@ class LoadGenerator:
             request = self._next_request()
             if request is None:
                 return
-            headers = encode_common_headers(endpoint, self._wire.authorization)
+            headers = encode_common_headers(endpoint, self._transport.authorization)
             try:
-                with closing(self._wire.new_connection(endpoint)) as connection:
+                with closing(self._transport.new_connection(endpoint)) as connection:
                     connection.set_timeout(self._timeout_seconds or None)
                     connection.connect()
                     while request is not None:

@@ -206,16 +206,18 @@ def handshake(url: str, files: TlsFiles) -> HandshakeResult:
     except _EndpointUnreachable:
         return HandshakeResult()
     except ssl.SSLCertVerificationError as error:
-        trouble = error_text(error)
+        verify_error = error_text(error)
     except (OSError, ValueError) as error:
         return HandshakeResult(error=error_text(error))
     unverified = files.context()
     unverified.check_hostname = False
     unverified.verify_mode = ssl.CERT_NONE
     try:
-        return HandshakeResult(_fetch_peer_certificate(url, files, unverified), trouble)
+        return HandshakeResult(
+            _fetch_peer_certificate(url, files, unverified), verify_error
+        )
     except (OSError, ValueError, _EndpointUnreachable):
-        return HandshakeResult(error=trouble)
+        return HandshakeResult(error=verify_error)
 
 
 def _fetch_peer_certificate(

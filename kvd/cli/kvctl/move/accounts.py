@@ -15,18 +15,18 @@ _ROOT: Final = "root"
 async def copy_v2_accounts(source: ClusterClients, target: ClusterClients) -> None:
     """Create the users and roles of the v2 API that the target does not have."""
     source_auth, auth = source.v2.auth, target.v2.auth
-    roles = {account.name for account in await target.ask(auth.roles)}
-    for role in await source.ask(source_auth.roles):
+    roles = {account.name for account in await target.send(auth.roles)}
+    for role in await source.send(source_auth.roles):
         if role.name not in {*roles, _ROOT}:
             await create_if_absent(
-                target.ask(auth.create_role, role.name, role.read, role.write)
+                target.send(auth.create_role, role.name, role.read, role.write)
             )
-    users = {account.name for account in await target.ask(auth.users)}
-    for user in await source.ask(source_auth.users):
+    users = {account.name for account in await target.send(auth.users)}
+    for user in await source.send(source_auth.users):
         if user.name not in users:
             password = _random_password(target, user.name, "v2")
             await create_if_absent(
-                target.ask(auth.create_user, user.name, password, user.roles)
+                target.send(auth.create_user, user.name, password, user.roles)
             )
 
 

@@ -225,7 +225,7 @@ async def _store_pairs(
     """
     if top := context.text("v2-to-v3"):
         top = normalize_prefix(top)
-        if not (await source.ask(source.v2.get, top)).node.dir:
+        if not (await source.send(source.v2.get, top)).node.dir:
             raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
         return [(MigratedStore(source, top), keys)]

@@ -99,8 +99,8 @@ class Migration:
             await self._copy_leases()
             await self._move_keys()
             if self.is_equal:
-                for each in self.migrators:
-                    await each.target.write_marker("")
+                for migrator in self.migrators:
+                    await migrator.target.write_marker("")
         except FirstError as first:
             first.subFailure.raiseException()
         finally:
@@ -110,13 +110,15 @@ class Migration:
     async def _move_keys(self) -> None:
         """Run all movers, until their sources were not written to for long enough."""
         moving = self.migrators
-        hidden = [each for each in moving[1:] if each.source.is_subtree]
+        hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
         # The index of the v2 API's root counts the writes of hidden keys, too.
-        watched = [each for each in moving if each not in hidden]
+        watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
             # Hidden keys once more: they go with a directory that the root's mover makes anew.
             for migrators in (moving, hidden):
-                runs = [Deferred.fromCoroutine(each.run()) for each in migrators]
+                runs = [
+                    Deferred.fromCoroutine(migrator.run()) for migrator in migrators
+                ]
                 await gatherResults(runs, consumeErrors=True)
             since = max(
                 self._switched_seconds or 0, *(e.compared_seconds for e in watched)
@@ -127,10 +129,11 @@ class Migration:
             if self.is_equal:
                 # Each expiry on the source uses up a revision that its watchers see.
                 expiring = sum(
-                    migrator.full_comparison.expiring for migrator in self.migrators
+                    watched_migrator.full_comparison.expiring
+                    for watched_migrator in self.migrators
                 )
-                for migrator in watched:
-                    await migrator.raise_above_source(
+                for watched_migrator in watched:
+                    await watched_migrator.raise_above_source(
                         REVISION_MARGIN + self._leases.count + expiring
                     )
             await self._leases.renew()
@@ -139,14 +142,14 @@ class Migration:
             moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
-        if any(isinstance(each.source, V3Store) for each in self.migrators):
+        if any(isinstance(migrator.source, V3Store) for migrator in self.migrators):
             await self._leases.copy()
 
     @property
     def is_equal(self) -> bool:
         """True if the last comparisons have found no difference, and no doubt."""
         return not any(
-            names.count for each in self.migrators for names in each.problems
+            names.count for migrator in self.migrators for names in migrator.problems
         )
 
     @property
@@ -188,22 +191,25 @@ class Migration:
 
     def request_switchover(self) -> None:
         """Ask for the writers to stop, once all is ready; the move ends when they have."""
-        for each in self.migrators:
-            each.is_preparing = True
+        for migrator in self.migrators:
+            migrator.is_preparing = True
 
     def _tick(self) -> None:
         """Begin the switch if all is ready for it, and say how far the move is."""
-        is_wanted = all(each.is_preparing and each.is_ready for each in self.migrators)
+        is_wanted = all(
+            migrator.is_preparing and migrator.is_ready for migrator in self.migrators
+        )
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
             for line in self.warnings:
                 self._report(f"warning: {line}")
             self._report("stop all clients that write to the source now")
-            for each in self.migrators:
-                each.is_switching = True
+            for migrator in self.migrators:
+                migrator.is_switching = True
         if self._advance is not None:
             slowest = max(
-                self.migrators, key=lambda each: each.progress[1] - each.progress[0]
+                self.migrators,
+                key=lambda migrator: migrator.progress[1] - migrator.progress[0],
             )
             self._advance(*slowest.progress, str(slowest))
             return

@@ -64,7 +64,7 @@ class ClusterHttp:
         """:raises ClusterError: no endpoint answers."""
         target, headers = url.removeprefix(_URL), options["headers"]
         if "Authorization" in headers:
-            self._cluster.wire.authorization = headers["Authorization"]
+            self._cluster.transport.authorization = headers["Authorization"]
         request = Request(
             method,
             target,
@@ -74,7 +74,7 @@ class ClusterHttp:
             anonymous=target.endswith("/authenticate"),
         )
         deadline = time.monotonic() + self._seconds if self._seconds else None
-        http_response = self._cluster.ask(request, deadline=deadline)
+        http_response = self._cluster.send(request, deadline=deadline)
         fields = Headers({name: [text] for name, text in http_response.headers.items()})
         response = _BufferedResponse(http_response.status, fields, http_response.body)
         return succeed(cast(IResponse, response))
@@ -83,7 +83,7 @@ class ClusterHttp:
 class BlockingClusterClients(ClusterClients):
     """A cluster that is asked once, since each of its endpoints was tried then."""
 
-    async def ask(
+    async def send(
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """:raises ClusterError: no endpoint answers, or not as a member does."""

@@ -90,13 +90,13 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
             prefix.encode("utf-8", "surrogateescape"),
         )
         # A user may have no right to other keys.
-        index = run_blocking(side.ask(side.v3.range, keys_of(first), limit=1)).revision
+        index = run_blocking(side.send(side.v3.range, keys_of(first), limit=1)).revision
         store = V3Store(side, LeaseMirror(side, side), first, index)
         records = with_lease_ttls(side, iterate_blocking(store.records()))
     else:
         prefix, piecewise = normalize_prefix(prefix), context.is_set("piecewise")
         side = make_blocking_clients(cluster, seconds=context.seconds("wait"))
-        request = side.ask(side.v2.get, prefix, recursive=not piecewise, quorum=True)
+        request = side.send(side.v2.get, prefix, recursive=not piecewise, quorum=True)
         found = run_blocking(request)
         index, top = found.etcd_index, None if piecewise else found.node
         tree = V2Store(side, prefix, piecewise, implied=False, ages=False)

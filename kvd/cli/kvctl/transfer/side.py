@@ -46,7 +46,7 @@ class ClusterClients:
     report: Reporter
     _reported_seconds: float = attrs.field(default=float("-inf"), init=False)
 
-    async def ask(
+    async def send(
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """
@@ -60,7 +60,7 @@ class ClusterClients:
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
         """Call a method of the v3 API, whose fields have many types; it may be done twice."""
-        return await self.ask(self.v3.call, method, message, reads=True)
+        return await self.send(self.v3.call, method, message, reads=True)
 
     def _should_retry(self, problem: ClientError) -> bool:
         message = problem.message if isinstance(problem, RequestRejected) else ""

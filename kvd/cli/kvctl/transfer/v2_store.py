@@ -72,18 +72,18 @@ class V2Store:
         return self._top != "/"
 
     async def cluster_id(self) -> str:
-        return (await self._side.ask(self._side.v2.get, "/")).cluster_id
+        return (await self._side.send(self._side.v2.get, "/")).cluster_id
 
     async def read_marker(self) -> tuple[int, str]:
         try:
-            found = await self._side.ask(self._side.v2.get, _MARKER, quorum=True)
+            found = await self._side.send(self._side.v2.get, _MARKER, quorum=True)
         except KeyNotFound as absent:
             return absent.index, ""
         return found.etcd_index, found.node.value or ""
 
     async def write_marker(self, cluster_id: str) -> None:
         if cluster_id:
-            await self._side.ask(self._side.v2.set, _MARKER, cluster_id)
+            await self._side.send(self._side.v2.set, _MARKER, cluster_id)
         else:
             await self._remove(_MARKER)
 
@@ -144,7 +144,7 @@ class V2Store:
         """
         get = self._side.v2.get
         try:
-            found = await self._side.ask(get, key, quorum=True, recursive=is_recursive)
+            found = await self._side.send(get, key, quorum=True, recursive=is_recursive)
         except KeyNotFound:
             return None
         except BadResponse:  # longer than the client takes
@@ -205,7 +205,7 @@ class V2Store:
         await for_each(kept, self._import)
 
     async def _import(self, record: Record) -> None:
-        await self._side.ask(
+        await self._side.send(
             self._side.v2.import_node,
             record.key,
             None if self.is_directory(record) else record.value,
@@ -237,13 +237,13 @@ class V2Store:
         """Write a key by one of these methods, by the second one if it is a directory."""
         ttl = None if record.ttl is None else max(1, record.ttl)  # 0 would be for ever
         if record.key.endswith(b"/"):
-            await self._side.ask(to_directory, record.key, ttl=ttl)
+            await self._side.send(to_directory, record.key, ttl=ttl)
         else:
-            await self._side.ask(to_key, record.key, record.value, ttl=ttl)
+            await self._side.send(to_key, record.key, record.value, ttl=ttl)
 
     async def _remove(self, key: Text) -> None:
         try:
-            await self._side.ask(self._side.v2.delete, key, recursive=True)
+            await self._side.send(self._side.v2.delete, key, recursive=True)
         except KeyNotFound:
             return
 

@@ -154,13 +154,13 @@ class V3Store:
         return f"{int(found['header']['cluster_id']):x}"
 
     async def read_marker(self) -> tuple[int, str]:
-        found = await self._side.ask(self._side.v3.range, self._marker)
+        found = await self._side.send(self._side.v3.range, self._marker)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
     async def write_marker(self, cluster_id: str) -> None:
         key, client = self._marker, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
-        await self._side.ask(client.txn, then=then, idempotent=True)
+        await self._side.send(client.txn, then=then, idempotent=True)
 
     async def import_marker(self, cluster_id: str, revision: int) -> bool:
         """Import the marker at a revision; return False if the cluster cannot."""
@@ -172,7 +172,7 @@ class V3Store:
         """Discard the history."""
         revision, _ = await self.read_marker()
         with suppress(Compacted):
-            await self._side.ask(self._side.v3.compact, revision)
+            await self._side.send(self._side.v3.compact, revision)
 
     def is_directory(self, _: Record) -> bool:
         return False
@@ -180,7 +180,7 @@ class V3Store:
     async def count(self) -> int:
         _, mark = await self.read_marker()
         keys = prefix(self._first)
-        found = await self._side.ask(self._side.v3.range, keys, limit=1)
+        found = await self._side.send(self._side.v3.range, keys, limit=1)
         return found.count - (bool(mark) and not self._first)
 
     async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
@@ -191,7 +191,7 @@ class V3Store:
         if only is not None:
             for first in range(0, len(only), _KEYS_PER_TXN):
                 reads = [Get(key) for key in only[first : first + _KEYS_PER_TXN]]
-                done = await self._side.ask(self._side.v3.txn, then=reads)
+                done = await self._side.send(self._side.v3.txn, then=reads)
                 for kv in (kv for found in done.results for kv in found.kvs):
                     yield _kv_to_record(kv)
             return
@@ -215,7 +215,7 @@ class V3Store:
         """Read some keys; fewer, if so many are more than the client takes."""
         while True:
             try:
-                return await self._side.ask(
+                return await self._side.send(
                     self._side.v3.range, keys, limit=limit, revision=self._revision
                 )
             except BadResponse:
@@ -302,7 +302,7 @@ class V3Store:
                 else Put(item.key, item.value, lease=item.lease)
                 for item in writable
             ]
-            return await self._side.ask(
+            return await self._side.send(
                 self._side.v3.txn, then=operations, idempotent=True, **condition
             )
 

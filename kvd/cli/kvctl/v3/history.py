@@ -35,7 +35,7 @@ def run(context: Context) -> None:
     def fetch_history(url: str) -> Message:
         request = Request("GET", f"/ui/api/key?{query}")
         try:
-            response = cluster.wire.ask(
+            response = cluster.transport.send(
                 parse_endpoint(url), request, cluster.deadline()
             )
             return parse_object(response.body)

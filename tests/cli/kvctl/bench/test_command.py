@@ -62,13 +62,13 @@ def removed(*answers):
     context = context_of("bench", *answers)
     pauses = []
     remove_keys(context, "/b", pauses.append)
-    assert context.wire.answers == []
+    assert context.transport.answers == []
     return context, pauses
 
 
 def test_what_was_written_is_removed_and_looked_after():
     context, pauses = removed(DONE, GONE)
-    assert [(method, target) for method, target, _ in context.wire.asked] == [
+    assert [(method, target) for method, target, _ in context.transport.asked] == [
         ("DELETE", "/v2/keys/b?recursive=true&dir=true"),
         ("GET", "/v2/keys/b?quorum=true"),
     ]
@@ -78,7 +78,7 @@ def test_what_was_written_is_removed_and_looked_after():
 
 def test_what_comes_late_is_removed_too():
     context, _ = removed(DONE, DONE, DONE, GONE)
-    assert [method for method, _, _ in context.wire.asked] == [
+    assert [method for method, _, _ in context.transport.asked] == [
         "DELETE",
         "GET",
         "DELETE",

@@ -44,7 +44,7 @@ class Store:
     def put(self, key, value=None, *, expires=False):
         self.nodes[key] = (value, expires)
 
-    def ask(self, method, target, form):
+    def send(self, method, target, form):
         self.asked.append((method, target, form))
         if self.next:
             return self.next.pop(0)
@@ -101,10 +101,10 @@ class StoreWire:
         self._store = store
         self._guard = Lock()
 
-    def ask(self, endpoint, request, deadline):
+    def send(self, endpoint, request, deadline):
         with self._guard:
             form = request.body or b""
-            answer = self._store.ask(request.method, request.target, form)
+            answer = self._store.send(request.method, request.target, form)
         if isinstance(answer, BaseException):
             raise answer
         return answer

@@ -33,7 +33,7 @@ def store():
 
 def imported(store, line="import -", text=None):
     context = context_of(line, stdin=text_of(*RECORDS) if text is None else text)
-    context.wire = StoreWire(store)
+    context.transport = StoreWire(store)
     return ended(context)
 
 

@@ -168,7 +168,7 @@ def test_an_answer_of_no_member_is_none(store):
 
 def test_a_value_that_changes_while_it_is_replaced_is_told(store):
     store.put("/a", b"1")
-    store.next = [refusal(105, ""), store.ask("GET", "/v2/keys/a", b"")]
+    store.next = [refusal(105, ""), store.send("GET", "/v2/keys/a", b"")]
     store.nodes["/a"] = (None, False)
     put = putting(store, Outcome.REPLACED).put
     assert put(v2_record("/a", b"2")) is Outcome.CONFLICT

@@ -29,7 +29,7 @@ def store_of(*answers, **options):
     context = answering.context_of("export -", *answers)
     return V2Store(
         make_blocking_clients(context.cluster), implied=False, **options
-    ), context.wire.asked
+    ), context.transport.asked
 
 
 def exported(top):

@@ -40,7 +40,7 @@ def writer(*answers):
     store = V3Store(side, LeaseMirror(side, side))
     return RecordWriter(
         lambda: store, HEADER, "/b", Outcome.CONFLICT
-    ), context.wire.asked
+    ), context.transport.asked
 
 
 def test_keys_share_a_new_lease_which_is_granted_once_and_found_by_a_second_run():
@@ -81,7 +81,7 @@ def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkey
             side, export_command.iterate_blocking(store.records())
         )
         assert {each.lease for each in records} == {7}
-        bodies = [json.loads(body) for _, _, body in context.wire.asked]
+        bodies = [json.loads(body) for _, _, body in context.transport.asked]
         assert bodies[0]["revision"] == 9
         assert [each["ID"] for each in bodies[1:]] == asked_for
 
